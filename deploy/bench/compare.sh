@@ -1,15 +1,27 @@
 #!/bin/sh
-# Compares Milonga with etcd (three members), Redis (appendfsync always), NATS JetStream (three
-# replicas, each message synced) and ZooKeeper (three members): the same records in the same closed
-# loop, in turns. Skips systems that are not installed. The client of Kafka needs a C++ compiler and
-# make. On Debian:
+# Compares Milonga with Apache Kafka, etcd and PostgreSQL: the same Go clients, three nodes each, in turns.
+# Needs Linux, python3, Go, Java 17, Maven, PostgreSQL's server, an idle machine and 30 GB in TMPDIR.
+#
+#   deploy/bench/compare.sh target/dist/milonga --json results.json --plot plots
+#   deploy/bench/compare.sh "$(deploy/release/optimise.sh)"      # the program of a release
+#   deploy/bench/compare.sh --help
+#
+# `native` compares Milonga's Rust client with etcd (three members), Redis (appendfsync always), NATS
+# JetStream (three replicas, each message synced) and ZooKeeper (three members): the same records in
+# the same closed loop, in turns. It skips systems that are not installed, and builds the program
+# unless MILONGA names one. Its client of Kafka needs a C++ compiler and make. On Debian:
 #
 #   apt install etcd-server redis-server zookeeper g++ make
-#   deploy/bench/compare.sh --concurrency 1,64,256 --dir /var/tmp
-#   deploy/bench/compare.sh --help
-#   MILONGA=$(deploy/release/optimise.sh) deploy/bench/compare.sh      # the program of a release
+#   deploy/bench/compare.sh native --concurrency 1,64,256 --dir /var/tmp
+#   deploy/bench/compare.sh native --help
 set -eu
-cd "$(dirname "$0")/../.."
+here=$(dirname "$0")
+if [ "${1:-}" != native ]; then
+    # It needs none of the harness's packages.
+    CLIENTS_PYTHON=python3 exec "$here/../../tests/clients/harness/python.sh" "$here/clients/compare.py" "$@"
+fi
+shift
+cd "$here/../.."
 [ -n "${MILONGA:-}" ] || cargo build --quiet --profile dist -p milonga
 cargo build --quiet --release --manifest-path deploy/bench/compare/Cargo.toml --target-dir target/compare
 exec target/compare/release/compare --milonga "${MILONGA:-target/dist/milonga}" "$@"

@@ -6,13 +6,10 @@ The exit code is 1 if a target is missed.
 
 import argparse
 import contextlib
-import json
-import os
 import statistics
-import subprocess
 import sys
-from pathlib import Path
 
+from generator import build, cpu_seconds, load
 from harness.cluster import Cluster
 
 WORKLOADS = {"produce-100": "kafka", "put-256": "etcd", "get-256": "etcd", "produce-one": "kafka", "put-one": "etcd"}
@@ -29,32 +26,14 @@ def add_users(cluster):
         cluster.run("user", "grant", "user-0", "write", *(f"{flag}={name.format(number)}" for number in range(GRANTS // 2)))
 
 
-def cpu_seconds(cluster):
-    pids = {it["pid"] for it in cluster.servers().values()} | {it.process.pid for it in cluster.front_ends}
-    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-    return sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK")
-
-
-@contextlib.contextmanager
-def load(program, workload, front_end, seconds, login=""):
-    """The block begins once the clients are at work. The yielded dict has their result after it."""
-    command, result = ["timeout", str(seconds + 120), program, workload, front_end.address, str(seconds)], {}
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | {"LOAD_LOGIN": login}) as process:
-        assert process.stdout.readline(), f"{workload} did not begin"
-        yield result
-        process.stdin.close()
-        output = process.stdout.read()
-    assert process.returncode == 0, f"{workload} failed"
-    result |= json.loads(output)
-
-
 def measure(options, workload, cluster, login="", is_flooded=False):
     (front_end,) = (it for it in cluster.front_ends if it.protocol == WORKLOADS[workload])
-    flood = load(options.load, f"flood-{front_end.protocol}", front_end, options.seconds + 120)
+    pids = {it["pid"] for it in cluster.servers().values()} | {it.process.pid for it in cluster.front_ends}
+    flood = load(options.load, f"flood-{front_end.protocol}", front_end.address, options.seconds + 120)
     with flood if is_flooded else contextlib.nullcontext({"rate": 0}) as refusals:
-        with load(options.load, workload, front_end, options.seconds, login) as result:
-            before = cpu_seconds(cluster)
-        result["cpu"] = (cpu_seconds(cluster) - before) * 1e6 / result["count"]
+        with load(options.load, workload, front_end.address, options.seconds, login=login) as result:
+            before = cpu_seconds(pids)
+        result["cpu"] = (cpu_seconds(pids) - before) * 1e6 / result["count"]
     return result | {"refusals": refusals["rate"]}
 
 
@@ -86,9 +65,7 @@ def main():
     parser.add_argument("--load", help="the program that clients/build.sh has made; default: build it now")
     options = parser.parse_args()
     with Cluster(options.milonga, replicas=3) as plain, Cluster(options.milonga, replicas=3) as guarded:
-        if not options.load:
-            subprocess.run([Path(__file__).with_name("build.sh"), plain.home / "go"], check=True)
-            options.load = plain.home / "go/load"
+        options.load = options.load or build(plain.home)
         add_users(guarded)
         for protocol in "kafka", "etcd":
             plain.add_front_end(protocol)

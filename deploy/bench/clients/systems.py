@@ -1,0 +1,164 @@
+"""Installs and starts the compared systems, with three nodes each on the loopback address."""
+
+import contextlib
+import dataclasses
+import json
+import os
+import pwd
+import shutil
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+from generator import HERE, cpu_seconds
+from harness import MB, wait_until
+from harness.apache_kafka import format_broker
+from harness.cluster import free_port, is_open, memory_bytes, spawn
+
+KAFKA, ETCD = "4.4.0", "3.7.4"
+INSTALLERS = HERE.parents[2] / "tests/clients"
+NODES = 1, 2, 3
+
+
+@dataclasses.dataclass
+class System:
+    ports: dict  # By protocol.
+    pids: frozenset
+    settings: tuple = ()  # Of Kafka's topics.
+    command: tuple = ()  # Milonga's program with its cluster file.
+
+    def addresses(self, protocol):
+        return ",".join(f"127.0.0.1:{port}" for port in self.ports[protocol])
+
+    def cpu_seconds(self):
+        return cpu_seconds(self.pids)
+
+    def memory_mb(self):
+        return sum(map(memory_bytes, self.pids)) / MB if self.pids else None
+
+
+def output(*command, **options):
+    return subprocess.check_output(list(map(str, command)), text=True, timeout=300, **options).strip()
+
+
+def install(folder, installer, *arguments):
+    if not folder.exists():
+        partial = folder.with_name(f"{folder.name}.partial")
+        subprocess.run([INSTALLERS / installer, partial, *arguments], check=True)
+        partial.rename(folder)
+    return folder
+
+
+def kafka_jars(cache):
+    return install(cache / f"kafka-{KAFKA}", "maven_jars.sh", f"org.apache.kafka:kafka_2.13:{KAFKA}")
+
+
+def etcd_program(cache):
+    return install(cache / f"etcd-{ETCD}", "build_etcd.sh") / "etcd"
+
+
+def find_postgres():
+    """Returns the folder of the programs: from PATH, or else Debian's newest."""
+    if found := shutil.which("initdb"):
+        return Path(found).resolve().parent
+    folders = [it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/initdb")]
+    return max(folders, key=lambda it: float(it.parent.name), default=None)
+
+
+class Testbed(contextlib.ExitStack):
+    """A temporary folder and the servers in it, which all end with the `with` block."""
+
+    def __init__(self):
+        super().__init__()
+        self.folder = Path(tempfile.mkdtemp(prefix="milonga-compare-", dir=os.environ.get("TMPDIR", "/var/tmp")))
+        self.callback(shutil.rmtree, self.folder)
+        self.folder.chmod(0o711)  # PostgreSQL may run as another user.
+        self.logs, self.ports = {}, []
+
+    def start(self, *command, stop=signal.SIGKILL, **options):
+        path = self.folder / f"{len(self.logs)}.log"
+        with open(path, "w") as log:
+            process = self.enter_context(spawn(command, stdout=log, stderr=log, start_new_session=True, **options))
+        self.callback(process.send_signal, stop)
+        self.logs[process] = path
+        return process
+
+    def check_alive(self):
+        for process, log in self.logs.items():
+            assert process.poll() is None, f"{process.args} ended:\n{log.read_text()[-2000:]}"
+
+    def wait_for(self, condition):
+        wait_until(lambda: self.check_alive() or condition(), 180, "a server")
+
+    def choose_ports(self):
+        for _ in NODES:
+            self.ports.append(next(port for port in iter(free_port, None) if port not in self.ports))
+        return self.ports[-len(NODES) :]
+
+    def wait_for_ports(self, ports):
+        self.wait_for(lambda: all(map(is_open, ports)))
+
+
+def start_milonga(bed, name, program, writes, protocols):
+    """One chain of three units, and three front ends for each protocol."""
+    folder, flags = bed.folder / name, ["--chains", 1, "--replicas", 3, "--spares", 0]
+    if "--writes" in output(program, "dev", "--help"):
+        flags += ["--writes", writes]
+    elif writes == "chain":  # An older build, given as --before.
+        flags += ["--chain-writes"]
+    dev = bed.start(program, "dev", "--dir", folder, *flags, stop=signal.SIGINT)
+    bed.wait_for(lambda: any(line.startswith("ready") for line in bed.logs[dev].read_text().splitlines()))
+    pids = [server["pid"] for server in json.loads((folder / "processes.json").read_text())]
+    command, ports = (program, "--cluster", folder / "milonga.toml"), {it: bed.choose_ports() for it in protocols}
+    for protocol in protocols:
+        pids += [bed.start(*command, protocol, "--listen", f"127.0.0.1:{port}").pid for port in ports[protocol]]
+        bed.wait_for_ports(ports[protocol])
+    return System(ports, frozenset(pids), command=command)
+
+
+def start_kafka(bed, jars):
+    # The harness tunes its JVMs for a quick start, which would make Kafka slow.
+    java = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-cp", f"{jars}/*"]
+    ports, pids = bed.choose_ports(), []
+    controllers = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, bed.choose_ports())}
+    for node, port in zip(NODES, ports):
+        *_, config = format_broker(jars, bed.folder, node, f"127.0.0.1:{port}", controllers, {"min.insync.replicas": 2})
+        pids.append(bed.start(*java, "kafka.Kafka", config).pid)
+    bed.wait_for_ports(ports)
+    return System({"kafka": ports}, frozenset(pids))
+
+
+def start_etcd(bed, program):
+    ports, peers, pids = bed.choose_ports(), [f"http://127.0.0.1:{port}" for port in bed.choose_ports()], []
+    members = ",".join(f"{node}={peer}" for node, peer in zip(NODES, peers))
+    for node, port, peer in zip(NODES, ports, peers):
+        url = f"http://127.0.0.1:{port}"
+        flags = ["--name", node, "--data-dir", bed.folder / f"etcd-{node}", "--log-level", "error"]
+        flags += ["--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peer]
+        pids.append(bed.start(program, *flags, "--initial-advertise-peer-urls", peer, "--initial-cluster", members).pid)
+    bed.wait_for_ports(ports)
+    return System({"etcd": ports}, frozenset(pids))
+
+
+def start_postgres(bed, programs):
+    """A primary whose commits wait until it and both standbys have synced them."""
+    folder, ports = bed.folder / "postgres", bed.choose_ports()
+    folder.mkdir()
+    owner = {"cwd": folder}
+    if os.geteuid() == 0:  # PostgreSQL refuses to run as root.
+        user = pwd.getpwuid(65534)
+        owner |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+        os.chown(folder, user.pw_uid, user.pw_gid)
+    primary = ["-h", "127.0.0.1", "-p", ports[0], "-U", "bench"]
+    flags = ["-h", "127.0.0.1", "-k", "", "--max_connections=600", "--synchronous_standby_names=FIRST 2 (*)"]
+    output(programs / "initdb", "-D", 1, "-U", "bench", "--auth=trust", "--no-locale", "--no-sync", **owner)
+    for node, port in zip(NODES, ports):
+        if node > 1:
+            output(programs / "pg_basebackup", *primary, "-D", node, "-R", "--checkpoint=fast", "--no-sync", **owner)
+        server = bed.start(programs / "postgres", "-D", node, "-p", port, *flags, stop=signal.SIGQUIT, **owner)
+        bed.wait_for(lambda log=bed.logs[server]: "ready to accept" in log.read_text())
+    query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"
+    bed.wait_for(lambda: output(programs / "psql", *primary, "-XAtc", query, "postgres") == "2")
+    # Its CPU time and memory are not counted: hundreds of processes share memory, and end with their connections.
+    return System({"postgres": ports[:1]}, frozenset())
