@@ -142,6 +142,7 @@ pub async fn take(
     options: BackupOptions,
     observer: &Observer<'_, BackupNotice>,
 ) -> Result<BackupSummary, BackupError> {
+    SourceReader::check_role(log)?;
     let mut before = BackupSummary::read(dir)?;
     if before.is_none() {
         check_directory(dir)?;
@@ -694,7 +695,7 @@ impl PendingBatch {
             EntryKind::Junk { .. } => self.push_junk(position),
             EntryKind::Collected => self.push_tombstones(Span::one(position)),
             EntryKind::Trimmed => return Ok(false),
-            EntryKind::Unwritten | EntryKind::Unknown => {
+            EntryKind::Unwritten | EntryKind::Unknown | EntryKind::Withheld { .. } => {
                 return Err(BackupError::Unreadable(position));
             }
         }

@@ -9,6 +9,7 @@
 //! exports the cluster's status as metrics. Several caretakers may act at once: each step is
 //! idempotent, and random pauses usually let one be first.
 
+mod grants;
 mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt, stream};
 use metrics::{describe_gauge, gauge};
 use milonga_client::control::{CheckOutcome, ClusterWatchdog, place_servers, replace_slow_units};
 use milonga_client::{Log, Options};
@@ -24,9 +25,10 @@ use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
-use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, Span};
-use tokio::sync::watch;
+use milonga_wire::{CaretakerStatus, HealthReport, Role, ServerName, Span};
+use tokio::sync::{mpsc, watch};
 
+use self::grants::answer_grants;
 use self::placement::SequencerPlacement;
 use crate::status::{ClusterHealth, ClusterStatus};
 
@@ -38,6 +40,8 @@ const REPORTED_AFTER: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Most positions resolved per report; readers report the rest again.
 const RESOLVED_MAX: u64 = 65_536;
+/// Reports of holes that are handled at a time, and that may wait.
+const HOLE_REPORTS_MAX: usize = 16;
 
 /// Tells `cluster status` of a caretaker's own problems.
 pub struct CaretakerHealth {
@@ -108,13 +112,25 @@ impl Caretaker {
         Box::pin(async move {
             let log = self.log.clone();
             let clock = &log.host().clock;
-            let checks = restart_after_panic(clock, (self, goes_on), |(caretaker, goes_on)| {
-                Box::pin(caretaker.supervise(*goes_on))
+            let reports = Arc::clone(&self.reports);
+            let (holes, reported) = mpsc::channel(HOLE_REPORTS_MAX);
+            let checks = restart_after_panic(
+                clock,
+                (self, goes_on, holes),
+                |(caretaker, goes_on, holes)| Box::pin(caretaker.supervise(*goes_on, holes)),
+            );
+            let fills = restart_after_panic(clock, (&log, reported), |(log, reported)| {
+                Box::pin(resolve_reported(log, reported))
+            });
+            let grants = restart_after_panic(clock, (&log, reports), |(log, reports)| {
+                Box::pin(answer_grants(log, reports))
             });
             // Only the checks ever end.
             tokio::select! {
                 biased;
                 () = checks => {}
+                () = fills => {}
+                () = grants => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(replace_slow_units(log))) => {}
                 () = restart_after_panic(clock, &log, |log| place_servers(log)) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
@@ -123,12 +139,20 @@ impl Caretaker {
         })
     }
 
-    async fn supervise(&mut self, goes_on: &(dyn Fn() -> bool + Sync)) {
+    async fn supervise(
+        &mut self,
+        goes_on: &(dyn Fn() -> bool + Sync),
+        fills: &mpsc::Sender<Vec<Span>>,
+    ) {
         while goes_on() {
             let pause = self.log.host().random.jittered(self.watchdog.pause());
             let clock = &self.log.host().clock;
             let reports = clock.within(pause, self.reports.next()).await;
             let (suspects, holes) = split_reports(reports.into_iter().flatten());
+            for spans in holes {
+                // Readers repeat a report that finds no room.
+                let _ = fills.try_send(spans);
+            }
             for suspect in suspects {
                 self.watchdog.check_suspect(&suspect).await;
             }
@@ -136,11 +160,6 @@ impl Caretaker {
             self.publish_health(outcome);
             if outcome == CheckOutcome::Serving {
                 self.placement.check(&self.log).await;
-            }
-            for span in holes {
-                if let Err(error) = self.resolve_holes(span).await {
-                    tracing::debug!(%error, %span, "reported holes were not filled");
-                }
             }
         }
     }
@@ -162,22 +181,37 @@ impl Caretaker {
             failing_for: failing.filter(|it| *it >= REPORTED_AFTER),
         });
     }
+}
 
-    /// Reading a hole fills it.
-    async fn resolve_holes(&self, span: Span) -> Result<(), milonga_client::Unavailable> {
-        let end = Position(span.end.0.min(span.start.0.saturating_add(RESOLVED_MAX)));
-        let mut rest = Span::new(span.start, end);
-        while !rest.is_empty() {
-            let entries = self.log.read_some(rest).await?;
-            let Some(last) = entries.last() else { break };
-            rest.start = last.position.next();
+/// Resolves reported holes beside the checks, which no client may hold up by its reports.
+async fn resolve_reported(log: &Log, reported: &mut mpsc::Receiver<Vec<Span>>) {
+    let resolve = |spans| async move {
+        if let Err(error) = resolve_holes(log, spans).await {
+            tracing::debug!(%error, "reported holes were not filled");
         }
-        Ok(())
+    };
+    stream::poll_fn(|context| reported.poll_recv(context))
+        .for_each_concurrent(HOLE_REPORTS_MAX, resolve)
+        .await;
+}
+
+/// Reading a hole fills it.
+async fn resolve_holes(log: &Log, spans: Vec<Span>) -> Result<(), milonga_client::Unavailable> {
+    let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+        return Ok(());
+    };
+    // As one range, so that its holes share one wait for their writers.
+    let mut rest = Span::new(first.start, last.end.min(first.start.plus(RESOLVED_MAX)));
+    while let Some(last) = log.read_some(rest).await?.last() {
+        rest.start = last.position.next();
     }
+    Ok(())
 }
 
 /// Separates the suspected servers, each once, from the holes.
-fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerName>, Vec<Span>) {
+fn split_reports(
+    all: impl Iterator<Item = ReceivedReport>,
+) -> (BTreeSet<ServerName>, Vec<Vec<Span>>) {
     let mut suspects = BTreeSet::new();
     let mut holes = vec![];
     for received in all {
@@ -185,7 +219,7 @@ fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerN
             HealthReport::Suspect { server, .. } => {
                 suspects.insert(server);
             }
-            HealthReport::Holes { spans, .. } => holes.extend(spans),
+            HealthReport::Holes { spans, .. } => holes.push(spans),
             // The unit remembers the damage and reports it to the next check.
             HealthReport::Damaged { .. }
             | HealthReport::Restarting { .. }

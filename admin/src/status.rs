@@ -17,7 +17,7 @@ use serde::Serialize;
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
 use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
-    shared_places, stale_layouts, unemptied_unit, unissued_writes, wrong_clocks,
+    shared_places, stale_layouts, unemptied_unit, wasteful_writers, wrong_clocks,
 };
 use self::machines::explain_by_machines;
 pub use self::machines::{MachineRow, machine_rows};
@@ -286,7 +286,7 @@ impl ClusterStatus {
                 .chain(shared_places(layout))
                 .chain(expiring_certificates(&probe))
                 .chain(failing_caretakers(&probe))
-                .chain(unissued_writes(&probe))
+                .chain(wasteful_writers(&probe))
                 .collect(),
             metrics,
         })

@@ -34,7 +34,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 }
             }
             // A filled hole holds nothing, permanently.
-            EntryKind::Junk { .. } => {}
+            EntryKind::Junk { .. } | EntryKind::Withheld { .. } => {}
             EntryKind::Trimmed
             | EntryKind::Collected
             | EntryKind::Unwritten

@@ -13,6 +13,7 @@ pub(crate) mod resumed_input;
 pub(crate) mod room;
 pub(crate) mod saved;
 pub(crate) mod search;
+mod token;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;

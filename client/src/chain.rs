@@ -34,7 +34,7 @@ use milonga_wire::limits::{
 use milonga_wire::{
     BatchSlice, Chain, ConfirmedEnd, EntryHead, FillRequest, Layout, Payload, Position,
     PositionHolder, ReadAnswer, Refusal, ServerEntry, SpaceClass, Span, Stripes, Term, UnitReply,
-    UnitRequest, WriteKind, WriteOutcome,
+    UnitRequest, VouchedWrite, Voucher, WriteKind, WriteOutcome,
 };
 
 use crate::chain::full::FullUnits;
@@ -60,6 +60,8 @@ fn proves_unwritten(error: &Interruption) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) enum UnitContent {
     Data(EntryHead, Payload),
+    /// Trusted clients, which alone copy entries, never get it.
+    Withheld(EntryHead),
     Junk(Span, Term),
     Trimmed(Span),
     Collected(Span),
@@ -71,7 +73,7 @@ pub(crate) enum UnitContent {
 impl UnitContent {
     pub(crate) fn span(&self) -> Span {
         match self {
-            Self::Data(head, _) => Span::one(head.position),
+            Self::Data(head, _) | Self::Withheld(head) => Span::one(head.position),
             Self::Junk(span, _)
             | Self::Trimmed(span)
             | Self::Collected(span)
@@ -89,9 +91,21 @@ impl UnitContent {
     pub(crate) fn is_final(&self) -> bool {
         matches!(
             self,
-            Self::Data(..) | Self::Junk(..) | Self::Trimmed(_) | Self::Collected(_)
+            Self::Data(..)
+                | Self::Withheld(_)
+                | Self::Junk(..)
+                | Self::Trimmed(_)
+                | Self::Collected(_)
         )
     }
+}
+
+/// A slice that its writer is about to send.
+pub(crate) struct NewSlice {
+    pub(crate) slice: BatchSlice,
+    pub(crate) payload: Payload,
+    /// `None` for a trusted writer.
+    pub(crate) voucher: Option<Voucher>,
 }
 
 /// The result of writing a slice.
@@ -190,14 +204,11 @@ impl<'a> ChainClient<'a> {
     }
 
     /// Writes a new slice: to all units at once, or head to tail (C1).
-    pub(crate) async fn write(
-        &self,
-        slice: &BatchSlice,
-        payload: &Payload,
-    ) -> Result<WriteResult, WriteFailure> {
+    pub(crate) async fn write(&self, new: &NewSlice) -> Result<WriteResult, WriteFailure> {
         if self.chain.is_parallel() {
-            return self.write_to_all(slice, payload).await;
+            return self.write_to_all(new).await;
         }
+        let mut voucher = new.voucher;
         for (index, unit) in self.units().enumerate() {
             let kind = if index == 0 {
                 WriteKind::deciding(self.calls.space)
@@ -205,7 +216,7 @@ impl<'a> ChainClient<'a> {
                 WriteKind::Follow
             };
             let outcomes = self
-                .put(unit, kind, vec![slice.clone()], payload.clone())
+                .put_new(unit, kind, new, &mut voucher)
                 .await
                 .map_err(|error| WriteFailure {
                     is_absent: index == 0 && proves_unwritten(&error),
@@ -298,6 +309,7 @@ impl<'a> ChainClient<'a> {
                     }
                     UnitContent::Data(head, bytes)
                 }
+                ReadAnswer::Withheld(head) => UnitContent::Withheld(head),
                 ReadAnswer::Junk { span, term } => UnitContent::Junk(span, term),
                 ReadAnswer::Trimmed(span) => UnitContent::Trimmed(span),
                 ReadAnswer::Collected(span) => UnitContent::Collected(span),
@@ -442,6 +454,7 @@ impl<'a> ChainClient<'a> {
                     UnitContent::Junk(span, decided) => {
                         junk.entry(*decided).or_default().push(*span);
                     }
+                    UnitContent::Withheld(_) => return Err(unexpected(&unit.name).into()),
                     UnitContent::Trimmed(_) | UnitContent::Collected(_) => {}
                     UnitContent::Unwritten(span)
                     | UnitContent::Unknown(span)
@@ -477,7 +490,8 @@ impl<'a> ChainClient<'a> {
         if slices.is_empty() {
             return Ok(());
         }
-        for outcome in self.put(unit, kind, slices, payload).await? {
+        let request = UnitRequest::Write { kind, slices };
+        for outcome in self.put(unit, kind, request, payload, &mut None).await? {
             match outcome {
                 WriteOutcome::Stored | WriteOutcome::InReserve(_) => {}
                 // The unit is ahead with a trim.
@@ -488,17 +502,46 @@ impl<'a> ChainClient<'a> {
         Ok(())
     }
 
-    /// Writes slices, and notes whether the unit is full.
+    /// Writes a new slice to one unit, which replaces `voucher` by that for the next (VOUCH-4).
+    async fn put_new(
+        &self,
+        unit: &ServerEntry,
+        kind: WriteKind,
+        new: &NewSlice,
+        voucher: &mut Option<Voucher>,
+    ) -> Result<Vec<WriteOutcome>, Interruption> {
+        let slice = new.slice.clone();
+        let request = match *voucher {
+            Some(voucher) => UnitRequest::WriteVouched(Box::new(VouchedWrite {
+                slice,
+                chain: self.chain.clone(),
+                space: self.calls.space,
+                voucher,
+            })),
+            None => UnitRequest::Write {
+                kind,
+                slices: vec![slice],
+            },
+        };
+        self.put(unit, kind, request, new.payload.clone(), voucher)
+            .await
+    }
+
+    /// Sends a write, and notes whether the unit is full.
     async fn put(
         &self,
         unit: &ServerEntry,
         kind: WriteKind,
-        slices: Vec<BatchSlice>,
+        request: UnitRequest,
         payload: Payload,
+        voucher: &mut Option<Voucher>,
     ) -> Result<Vec<WriteOutcome>, Interruption> {
-        let request = UnitRequest::Write { kind, slices };
         let put = match self.ask(unit, request, payload).await {
             Ok((UnitReply::Written(outcomes), _)) => Ok(outcomes),
+            Ok((UnitReply::Vouched { outcome, next }, _)) => {
+                *voucher = Some(next);
+                Ok(vec![outcome])
+            }
             Ok(_) => Err(unexpected(&unit.name).into()),
             Err(error) => Err(error),
         };

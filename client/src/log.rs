@@ -107,7 +107,7 @@ impl Log {
     ) -> Self {
         let calls = Calls::new(host.clone(), caller.cluster, options.call);
         let layouts = Layouts::new(calls.clone(), layout_servers);
-        let session = Session(host.random.id());
+        let session = Session::new(&caller.name, host.random.id());
         let unused = CancellationToken::new();
         let user = Arc::new(unused.clone().drop_guard());
         let shared = LogState {

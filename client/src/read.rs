@@ -197,11 +197,11 @@ pub(crate) fn read_round<'a>(
                     backoff
                     .pause(|| {
                         let start = span.start;
-                        if log.caller().may_resolve() {
+                        if log.caller().is_trusted() {
                             format!("positions from {start} on are being resolved")
                         } else {
                             format!(
-                                "positions from {start} on are holes that no writer or caretaker has filled yet"
+                                "positions from {start} on are holes that no caretaker has filled yet"
                             )
                         }
                     })
@@ -595,6 +595,15 @@ fn add_entries(entries: &mut Vec<Entry>, found: UnitContent) {
             });
             return;
         }
+        UnitContent::Withheld(head) => (
+            Span::one(head.position),
+            EntryKind::Withheld {
+                term: head.term,
+                stamp: head.stamp,
+                time_ms: head.time_ms,
+                streams: head.streams,
+            },
+        ),
         UnitContent::Junk(span, term) => (span, EntryKind::Junk { term }),
         UnitContent::Trimmed(span) => (span, EntryKind::Trimmed),
         UnitContent::Collected(span) => (span, EntryKind::Collected),

@@ -72,9 +72,9 @@ pub enum CertificateError {
         /// The fault.
         why: String,
     },
-    /// Invalid stream names, or streams for a role other than writer.
+    /// Invalid stream names, or streams for a role other than reader or writer.
     #[error(
-        "`{stream}` cannot be one of a {role}'s streams; expected up to {STREAMS_MAX} names of letters, digits and -._~:@/ for a writer"
+        "`{stream}` cannot be one of a {role}'s streams; expected up to {STREAMS_MAX} names of letters, digits and -._~:@/ for a reader or writer"
     )]
     BadStream {
         /// The rejected name.
@@ -224,7 +224,7 @@ pub fn check_streams(caller: &Caller) -> Result<(), CertificateError> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._~:@/".contains(letter);
     let is_right = |(index, name): &(usize, &String)| {
         let is_name = !name.is_empty() && name.chars().all(is_plain);
-        is_name && *index < STREAMS_MAX && caller.role == Role::Writer
+        is_name && *index < STREAMS_MAX && matches!(caller.role, Role::Reader | Role::Writer)
     };
     let mut streams = caller.streams.iter().enumerate();
     match streams.find(|stream| !is_right(stream)) {

@@ -3,12 +3,13 @@
 //!
 //! All crates above are written against [`Network`], [`Service`], [`Disk`], [`Clock`] and
 //! [`Random`], so the same code runs on a simulated machine from a seed. This crate knows nothing
-//! of the protocol except frames and certificates.
+//! of the protocol except frames, certificates and the rights of callers.
 
 pub mod certificates;
 pub mod clock;
 pub mod disk;
 pub mod fs;
+mod guard;
 pub mod net;
 pub mod polling;
 pub mod quic;
@@ -26,6 +27,7 @@ pub mod tls;
 pub use clock::{Clock, Moment};
 pub use disk::{Disk, File};
 pub use fs::FsDisk;
+pub use guard::{GuardedServer, StreamGuard};
 pub use net::{BoxFuture, CallError, Network, Peer, Responder, Service, join_all};
 pub use polling::{PollInterval, pause_while_quiet};
 pub use quic::{BindError, DatagramSocket, ServerHandle, Transport, TransportOptions};

@@ -283,7 +283,40 @@ impl Responder {
 
     /// Sends the answer to request `id` to a closure.
     pub fn new(id: u64, send: impl FnOnce(ReplyHead, Payload) + Send + 'static) -> Self {
-        Self::of(Arc::new(SingleAnswer(Mutex::new(Some(send)))), id, 0)
+        let answer = SingleAnswer {
+            send: Mutex::new(Some(send)),
+            client: None,
+        };
+        Self::of(Arc::new(answer), id, 0)
+    }
+
+    /// Passes the answer through `change` before it is sent.
+    pub fn map(
+        self,
+        change: impl FnOnce(NetworkResponse) -> NetworkResponse + Send + 'static,
+    ) -> Self {
+        Self::on_way_to(Arc::clone(&self.to), move |response| {
+            let NetworkResponse { reply, payload } = change(response);
+            self.send_with(reply, payload);
+        })
+    }
+
+    /// A responder whose answer goes to `receive`. It is congested whenever this one is.
+    pub(crate) fn divert(&self, receive: impl FnOnce(NetworkResponse) + Send + 'static) -> Self {
+        Self::on_way_to(Arc::clone(&self.to), receive)
+    }
+
+    fn on_way_to(
+        client: Arc<dyn ReplySender>,
+        receive: impl FnOnce(NetworkResponse) + Send + 'static,
+    ) -> Self {
+        let send =
+            move |ReplyHead { reply, .. }, payload| receive(NetworkResponse { reply, payload });
+        let answer = SingleAnswer {
+            send: Mutex::new(Some(send)),
+            client: Some(client),
+        };
+        Self::of(Arc::new(answer), 0, 0)
     }
 
     /// Records the answer in `span`, which ends with it.
@@ -342,17 +375,27 @@ impl ReplySender for TracedAnswers {
 }
 
 /// Passes one answer to a closure.
-struct SingleAnswer<F>(Mutex<Option<F>>);
+struct SingleAnswer<F> {
+    send: Mutex<Option<F>>,
+    /// The connection that the closure passes it on to.
+    client: Option<Arc<dyn ReplySender>>,
+}
 
 impl<F: FnOnce(ReplyHead, Payload) + Send + 'static> ReplySender for SingleAnswer<F> {
     fn answer(&self, head: ReplyHead, payload: Payload) {
-        let send = self.0.lock().take();
+        let send = self.send.lock().take();
         if let Some(send) = send {
             send(head, payload);
         }
     }
 
     fn over(&self, _: usize) {}
+
+    fn is_congested(&self) -> bool {
+        self.client
+            .as_ref()
+            .is_some_and(|client| client.is_congested())
+    }
 }
 
 impl fmt::Debug for Responder {

@@ -18,7 +18,7 @@ mod stream_names;
 pub use acceptor::{Acceptor, AcceptorStep, DurableChange, InvalidHistory, LAYOUT_BYTES_MAX, Vote};
 pub use config::{LayoutConfig, LayoutSettings};
 pub use progress::ProgressTable;
-pub use reports::{ReceivedReport, ReportList};
+pub use reports::{GrantsQuestion, ReceivedReport, ReportList};
 pub use server::LayoutService;
 pub use store::{DirectoryContent, LayoutStore, OpenError, StoreOwner};
 pub use stream_names::StreamNames;

@@ -1,14 +1,15 @@
-//! Client reports, kept for the caretaker beside the layout server.
+//! Client reports, and questions about grants, kept for the caretaker beside the layout server.
 //!
 //! Reports are hints. A lost one costs little time, so the list is short and drops the oldest.
 
 use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
 
+use milonga_host::Responder;
 use milonga_host::sync::Mutex;
 use milonga_wire::limits::{SPANS_MAX, TEXT_BYTES_MAX};
-use milonga_wire::{HealthReport, Refusal, ServerName, Span};
-use tokio::sync::Notify;
+use milonga_wire::{HealthReport, Refusal, ServerName, Span, StreamAccess, StreamId};
+use tokio::sync::{Notify, mpsc};
 
 /// A report and its sender.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -19,12 +20,26 @@ pub struct ReceivedReport {
     pub report: HealthReport,
 }
 
+/// A [`milonga_wire::LayoutRequest::Grants`] that waits for its answer.
+#[derive(Debug)]
+pub struct GrantsQuestion {
+    /// The user.
+    pub user: ServerName,
+    /// The use of the streams.
+    pub access: StreamAccess,
+    /// The streams.
+    pub streams: Vec<StreamId>,
+    /// Takes the answer.
+    pub respond: Responder,
+}
+
 /// A bounded list of reports.
 #[derive(Debug)]
 pub struct ReportList {
     list: Mutex<VecDeque<ReceivedReport>>,
     count_max: usize,
     arrived: Notify,
+    questions: Mutex<Option<mpsc::Sender<GrantsQuestion>>>,
 }
 
 impl ReportList {
@@ -34,6 +49,7 @@ impl ReportList {
             list: Mutex::default(),
             count_max: count_max.max(1),
             arrived: Notify::new(),
+            questions: Mutex::default(),
         }
     }
 
@@ -68,6 +84,26 @@ impl ReportList {
                 return taken;
             }
             self.arrived.notified().await;
+        }
+    }
+
+    /// Makes the caller the receiver of questions about grants, of which `count_max` may wait.
+    pub fn receive_questions(&self, count_max: usize) -> mpsc::Receiver<GrantsQuestion> {
+        let (send, receive) = mpsc::channel(count_max);
+        *self.questions.lock() = Some(send);
+        receive
+    }
+
+    /// Passes a question to the caretaker. Without one, refuses it, so that another is asked.
+    pub(crate) fn ask(&self, question: GrantsQuestion) {
+        match self
+            .questions
+            .lock()
+            .as_ref()
+            .map(mpsc::Sender::try_reserve)
+        {
+            Some(Ok(room)) => room.send(question),
+            Some(Err(_)) | None => question.respond.send(Err(Refusal::GrantsUnknown)),
         }
     }
 

@@ -19,7 +19,7 @@ use milonga_host::{
 use milonga_wire::{
     Caller, ClusterId, DecidedLayout, HealthReport, Identity, Incarnation, LayoutReply,
     LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription, ServerKind, ServerName,
-    ServerState, Term, admit,
+    ServerState, StreamAccess, StreamId, Term, admit,
 };
 
 use tokio::sync::{Notify, mpsc};
@@ -30,8 +30,8 @@ use crate::probe::SuspectProber;
 use crate::probe_rounds::Suspect;
 use crate::progress::ProgressTable;
 use crate::store::{LayoutStore, OpenError, save_progress, save_stream_names};
-use crate::stream_names::StreamNames;
-use crate::{LayoutConfig, ReportList};
+use crate::stream_names::{NameQuotas, StreamNames};
+use crate::{GrantsQuestion, LayoutConfig, ReportList};
 
 /// Shortest interval between two writes of the log units' progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -61,6 +61,7 @@ pub struct LayoutService {
     metrics: LayoutMetrics,
     progress: Mutex<ProgressTable>,
     stream_names: Mutex<StreamNames>,
+    name_quotas: Mutex<NameQuotas>,
     disk: Arc<dyn Disk>,
     /// A log unit has advanced beyond the progress on disk.
     progressed: Notify,
@@ -99,6 +100,8 @@ enum PendingAnswer {
     /// Answer at once.
     Now(LayoutReply),
     AfterProbe(Suspect),
+    /// The caretaker tells the grants of this user.
+    ByCaretaker(ServerName, StreamAccess, Vec<StreamId>),
     /// Handle the request again after this time.
     After(Duration, LayoutRequest),
 }
@@ -145,6 +148,7 @@ impl LayoutService {
             state: Mutex::new(state),
             progress: Mutex::new(progress),
             stream_names: Mutex::new(found.stream_names),
+            name_quotas: Mutex::default(),
             reports: Arc::new(ReportList::new(config.reports_max)),
             prober: Arc::new(SuspectProber::new(host, cluster, config)),
             metrics,
@@ -232,7 +236,7 @@ impl LayoutService {
             LayoutRequest::Progress { unit } => {
                 LayoutReply::Progress(self.progress.lock().of(unit))
             }
-            LayoutRequest::NameStreams { names } => self.name_streams(names)?,
+            LayoutRequest::NameStreams { names } => self.name_streams(caller, names)?,
             LayoutRequest::StreamNames { after } => {
                 LayoutReply::StreamNames(self.stream_names.lock().page(&after))
             }
@@ -246,6 +250,11 @@ impl LayoutService {
                 self.metrics.reports.increment(1);
                 LayoutReply::Noted
             }
+            LayoutRequest::Grants {
+                user,
+                access,
+                streams,
+            } => return Ok(PendingAnswer::ByCaretaker(user, access, streams)),
             LayoutRequest::Newest => self.state.lock().acceptor.newest_reply(),
             LayoutRequest::At => self.state.lock().acceptor.at(term),
             LayoutRequest::Confirm => {
@@ -324,8 +333,9 @@ impl LayoutService {
     }
 
     /// Stores names of streams. New ones are rare, so they are saved at once.
-    fn name_streams(&self, names: Vec<String>) -> Result<LayoutReply, Refusal> {
+    fn name_streams(&self, caller: &Caller, names: Vec<String>) -> Result<LayoutReply, Refusal> {
         let mut known = self.stream_names.lock();
+        self.name_quotas.lock().charge(caller, &known, &names)?;
         if known.add(names)?
             && let Err(why) = save_stream_names(&*self.disk, &known)
         {
@@ -482,7 +492,9 @@ impl LayoutService {
                 .is_some_and(|it| !it.leases.is_durable)
         };
         match request {
-            LayoutRequest::Report(_) | LayoutRequest::Progress { .. } => DiskUse::None,
+            LayoutRequest::Report(_)
+            | LayoutRequest::Progress { .. }
+            | LayoutRequest::Grants { .. } => DiskUse::None,
             LayoutRequest::Lease { .. } if is_first() => DiskUse::Write,
             _ if request.writes() => DiskUse::Write,
             _ => DiskUse::AfterWrites,
@@ -512,6 +524,14 @@ impl LayoutService {
                 Ok(PendingAnswer::Now(reply)) => Ok(Reply::Layout(reply)),
                 Ok(PendingAnswer::AfterProbe(suspect)) => {
                     return self.prober.answer_after_probe(suspect, term, respond);
+                }
+                Ok(PendingAnswer::ByCaretaker(user, access, streams)) => {
+                    return self.reports.ask(GrantsQuestion {
+                        user,
+                        access,
+                        streams,
+                        respond,
+                    });
                 }
                 Ok(PendingAnswer::After(wait, request)) => {
                     let server = Weak::clone(&self.server);

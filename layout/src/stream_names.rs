@@ -3,15 +3,17 @@
 //! A name determines its id, so names cannot contradict each other: layout servers keep them
 //! without a vote, and readers merge what several of them know.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use milonga_wire::Refusal;
 use milonga_wire::limits::{STREAM_NAME_BYTES_MAX, STREAM_NAMES_PAGE_MAX};
+use milonga_wire::{Caller, Refusal, Role, ServerName};
 use serde::{Deserialize, Serialize};
 
 /// Remembered names. Later ones are dropped, and their streams are listed by id.
 const NAMES_MAX: usize = 16_384;
+/// New names of one user. Grants by prefix need names, so no user may take all.
+const USER_NAMES_MAX: usize = 1_024;
 
 /// The known names.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -50,9 +52,55 @@ impl StreamNames {
     }
 }
 
+/// The number of names that each user has added since the server's start.
+#[derive(Default)]
+pub(crate) struct NameQuotas(BTreeMap<ServerName, usize>);
+
+impl NameQuotas {
+    /// Counts those of `names` that are not `known`, or refuses them all.
+    pub(crate) fn charge(
+        &mut self,
+        caller: &Caller,
+        known: &StreamNames,
+        names: &[String],
+    ) -> Result<(), Refusal> {
+        if caller.role == Role::User {
+            let added = self.0.entry(caller.name.clone()).or_default();
+            let total = *added + names.iter().filter(|name| !known.0.contains(*name)).count();
+            Refusal::check_count("names of streams from one user", total, 0..=USER_NAMES_MAX)?;
+            *added = total;
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_user_cannot_take_the_names_of_all() {
+        let mut quotas = NameQuotas::default();
+        let mut charge = |user: &str, count| {
+            let caller = Caller::new(
+                milonga_wire::ClusterId([1; 16]),
+                Role::User,
+                user.parse().unwrap(),
+            );
+            quotas
+                .charge(
+                    &caller,
+                    &StreamNames::default(),
+                    &vec![String::new(); count],
+                )
+                .is_ok()
+        };
+
+        assert_eq!(
+            [charge("a", USER_NAMES_MAX), charge("a", 1), charge("b", 1)],
+            [true, false, true]
+        );
+    }
 
     #[test]
     fn names_are_read_in_pages_and_bounded() {

@@ -24,35 +24,37 @@ mod metrics;
 mod pending;
 mod posted;
 mod progress;
-mod reach;
 mod scrub;
+mod vouched;
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_host::net::NetworkRequest;
 use milonga_host::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use milonga_host::sync::{AsyncMutex, AsyncMutexGuard, Mutex, Notify, yield_now};
 use milonga_host::{
-    BoxFuture, Clock, DiskThread, Host, Moment, Network, Random, Responder, Service,
+    BoxFuture, Clock, DiskThread, GuardedServer, Host, Moment, Network, Peer, Random, Responder,
+    Service, StreamGuard,
 };
 use milonga_wire::{
     Address, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
     Request as WireRequest, RequestHead, RequiredRole, Role, ServerDescription, ServerKind,
-    ServerState, SpaceClass, Term, UnitProgress, UnitReply, UnitRequest, WriteKind, admit,
+    ServerState, SpaceClass, Term, UnitProgress, UnitReply, UnitRequest, admit,
 };
 
 use crate::config::UnitConfig;
 use crate::storage::Storage;
-use crate::unit::{PreparedCommand, Unit, head_bytes, is_announcement, is_command, stores};
+use crate::unit::{PreparedCommand, Unit, is_announcement, is_command};
 use load::LoadMeter;
 use metrics::UnitMetrics;
-use pending::{DirectRequest, IssueChecks, PendingConfirmations, QueuedCommand, RequestRecipient};
+use pending::{DirectRequest, PendingConfirmations, QueuedCommand, RequestRecipient};
 use posted::{PostedBatches, PostedRecords};
+use vouched::{UncheckedWrite, VoucherChecks};
 
 /// Bytes of commands in one commit; the others wait for the next.
 const COMMIT_BYTES_MAX: usize = 16 << 20;
@@ -68,8 +70,6 @@ const COLLECTION_REST: u32 = 3;
 const COLLECTION_PAUSES: (Duration, Duration) = (Duration::from_millis(1), HOUSEKEEPING_IDLE);
 /// Times that other housekeeping may be postponed for waiting commands.
 const POSTPONED_MAX: u32 = 10;
-
-const DISTRUSTED: &str = "this client wrote to positions that were not issued to it; its writes are refused until this unit is restarted";
 
 /// Direct requests that may wait for the store.
 const DEFERRED_MAX: usize = 65_536;
@@ -116,7 +116,10 @@ pub struct UnitService {
     /// The queue is empty, and all commands are answered.
     idle: Notify,
     confirmations: PendingConfirmations,
-    issue_checks: IssueChecks,
+    vouchers: VoucherChecks,
+    guard: Arc<StreamGuard>,
+    /// This server, for requests that wait in its guard.
+    this: Weak<Self>,
     /// A batch was committed.
     progressed: Notify,
     /// Layout servers of the newest known layout.
@@ -202,7 +205,7 @@ impl UnitService {
         let latest_record_ms = AtomicU64::new(storage.durable().latest_ms);
         let unit = Unit::new(&*storage, incarnation, config.entry_bytes_max);
         let core = UnitCore { unit, storage };
-        let service = Arc::new(Self {
+        let service = Arc::new_cyclic(|this| Self {
             status: Mutex::new(UnitStatus::of(&core)),
             load: Mutex::new(LoadMeter::new(host.clock.now())),
             net: Arc::clone(&host.net),
@@ -221,7 +224,9 @@ impl UnitService {
             work: Notify::new(),
             idle: Notify::new(),
             confirmations: PendingConfirmations::default(),
-            issue_checks: IssueChecks::default(),
+            vouchers: VoucherChecks::default(),
+            guard: StreamGuard::new(host),
+            this: Weak::clone(this),
             progressed: Notify::new(),
             voters: Mutex::default(),
             cluster,
@@ -240,7 +245,7 @@ impl UnitService {
             }
         }
         host.tasks.spawn(Arc::clone(&service).run_confirmations());
-        host.tasks.spawn(Arc::clone(&service).run_issue_checks());
+        host.tasks.spawn(Arc::clone(&service).run_key_fetches());
         host.tasks.spawn(Arc::clone(&service).run_reports());
         service
     }
@@ -304,6 +309,30 @@ impl CommandQueue {
 
 impl Service for UnitService {
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
+        if let Some(this) = self.this.upgrade() {
+            self.guard.serve(this, caller, request, respond);
+        }
+    }
+}
+
+impl GuardedServer for UnitService {
+    fn layout_servers(&self) -> Vec<Peer> {
+        let voters = self.voters.lock();
+        let known = if voters.is_empty() {
+            &self.config.layout_servers
+        } else {
+            &*voters
+        };
+        let peer = |address: &Address| Peer::at(address.clone(), Some(ServerKind::Layout));
+        known.iter().map(peer).collect()
+    }
+
+    fn serve_permitted(
+        self: Arc<Self>,
+        caller: &Caller,
+        request: NetworkRequest,
+        respond: Responder,
+    ) {
         let NetworkRequest { head, payload } = request;
         let recipient = self.status.lock().recipient;
         let cluster = self.cluster;
@@ -315,24 +344,17 @@ impl Service for UnitService {
         match request {
             WireRequest::Describe => respond.send(Ok(Reply::Described(self.describe().into()))),
             WireRequest::Unit(command) if is_command(&command) => {
-                let bytes = payload.len() + head_bytes(&command);
-                // The sequencer of a mirror learns of records once they are written.
-                let is_mirrored = matches!(
-                    &command,
-                    UnitRequest::Write { kind: WriteKind::Follow, .. } if caller.may(Role::Control)
-                );
-                let asked = PreparedCommand {
+                self.enqueue(QueuedCommand::new(
+                    term, command, payload, recipient, respond,
+                ));
+            }
+            WireRequest::Unit(UnitRequest::WriteVouched(write)) => {
+                self.serve_vouched(UncheckedWrite {
                     term,
-                    command,
+                    write,
                     payload,
-                    confirmed: is_mirrored,
-                };
-                self.enqueue(QueuedCommand {
-                    asked,
                     recipient,
                     respond,
-                    bytes,
-                    by: caller.name.clone(),
                 });
             }
             WireRequest::Unit(UnitRequest::Post { stamp }) => {
@@ -348,10 +370,13 @@ impl Service for UnitService {
                 let write = self.posted.lock().post(now, records, bytes_max);
                 write.into_iter().for_each(|write| self.enqueue(write));
             }
-            WireRequest::Unit(UnitRequest::Place { by, slice }) => {
+            WireRequest::Unit(UnitRequest::Place { by, slice, content }) => {
                 let now = self.clock.now();
                 let bytes_max = self.config.queue_bytes_max;
-                let write = self.posted.lock().place(now, by, term, slice, bytes_max);
+                let write = self
+                    .posted
+                    .lock()
+                    .place(now, by, term, slice, content, bytes_max);
                 write.into_iter().for_each(|write| self.enqueue(write));
                 respond.send(Ok(Reply::Unit(UnitReply::Noted)));
             }
@@ -401,7 +426,6 @@ impl UnitService {
             damaged: status.damaged,
             busy_per_mille: self.load.lock().per_mille(self.clock.now()),
             latest_record_ms: self.latest_record_ms.load(Ordering::Relaxed),
-            unissued_writers: self.issue_checks.distrusted().iter().cloned().collect(),
             ..ServerDescription::new(
                 ServerKind::LogUnit,
                 self.config.name.clone(),
@@ -647,24 +671,11 @@ impl UnitService {
             let damages = unit.damages();
             let failed = unit.failure().is_some();
             let mut batch = unit.batch(&mut **storage);
-            let distrusted = self.issue_checks.distrusted();
             for waiting in waiting {
                 let PreparedCommand { term, command, confirmed, .. } = &waiting.asked;
                 if !confirmed && let Some(least) = unit.to_confirm(*term, command) {
                     self.confirmations.push(waiting, least);
                     continue;
-                }
-                if stores(command) && distrusted.contains(&waiting.by) {
-                    waiting.respond.send(Err(Refusal::malformed(DISTRUSTED)));
-                    continue;
-                }
-                if !confirmed && let Some(reach) = unit.find_unissued(*term, command) {
-                    if reach.is_far {
-                        let bytes_max = self.config.queue_bytes_max;
-                        self.issue_checks.push(waiting, reach.to, bytes_max);
-                        continue;
-                    }
-                    self.issue_checks.note(&waiting, reach, self.clock.now());
                 }
                 let QueuedCommand {
                     asked,
@@ -686,7 +697,8 @@ impl UnitService {
             }
             let changes = !batch.is_empty();
             if changes {
-                self.metrics.count_batch(&batch);self.latest_record_ms.fetch_max(batch.latest_ms(), Ordering::Relaxed);
+                self.metrics.count_batch(&batch);
+                self.latest_record_ms.fetch_max(batch.latest_ms(), Ordering::Relaxed);
             }
             let before = self.clock.now();
             let replies = unit.commit(batch);

@@ -23,10 +23,9 @@
 //!   announcement only if it is blank, or this incarnation was sealed. It is a member from the
 //!   start that was announced first: positions that it lacks there were never written to it. Below,
 //!   they are unknown.
-//! - U7 A write far beyond the positions that are known to be issued, and any fill beyond them, is
-//!   accepted only once the sequencer has confirmed them. A write ends within a window above the
-//!   unit's end or the announced start, whichever is higher; a fill also below the end that it
-//!   names; a copy below the announced start.
+//! - U7 An untrusted client writes only what the sequencer has vouched for. Any write ends within a
+//!   window above the unit's end or the announced start, whichever is higher; a fill also below the
+//!   end that it names; a copy below the announced start.
 //! - U8 The trim point never falls, and never passes the watermark in the request, or the positions
 //!   known to the unit.
 //! - U9 After a failed commit no command is accepted until a restart, and no absent position is
@@ -62,7 +61,7 @@ use std::cmp::Ordering;
 use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
 use milonga_wire::{
     Backpointers, Identity, Incarnation, Payload, Position, Refusal, SealReply, ServerState,
-    StreamId, Stripes, Term, UnitProgress, UnitReply, UnitRequest, WriteKind, WriteMode,
+    StreamId, Stripes, Term, UnitProgress, UnitReply, UnitRequest, WriteMode,
 };
 
 pub use batch::CommandBatch;
@@ -74,11 +73,6 @@ use fences::Fences;
 
 /// Ranges in the answer to a seal.
 const HELD_MAX: usize = 1_024;
-/// Writes are accepted without a check up to this many positions beyond the sequencer's last
-/// answer, or up to this many times the positions issued between its last two answers: more than it
-/// issues before the next one. This limits the positions that one writer can take from others.
-const AHEAD_MIN: u64 = 1 << 12;
-const AHEAD_TIMES: u64 = 4;
 /// Stripes whose watermark is remembered, so that the next query continues from there.
 const WATERMARKS_MAX: usize = 64;
 
@@ -117,12 +111,7 @@ struct UnitState {
 impl UnitState {
     /// U2.
     fn check_term(&self, asked: Term) -> Result<(), Refusal> {
-        let current = self.term;
-        match asked.cmp(&current) {
-            Ordering::Equal => Ok(()),
-            Ordering::Less => Err(stale(asked, current)),
-            Ordering::Greater => Err(Refusal::FutureTerm { asked, current }),
-        }
+        check_term(asked, self.term)
     }
 
     /// Start of the open segment of the term `asked`, if that is the unit's and was announced (U2,
@@ -142,35 +131,21 @@ impl UnitState {
     }
 }
 
+/// Checks that a request has the unit's term (U2).
+pub(crate) fn check_term(asked: Term, current: Term) -> Result<(), Refusal> {
+    match asked.cmp(&current) {
+        Ordering::Equal => Ok(()),
+        Ordering::Less => Err(stale(asked, current)),
+        Ordering::Greater => Err(Refusal::FutureTerm { asked, current }),
+    }
+}
+
 fn stale(asked: Term, current: Term) -> Refusal {
     Refusal::StaleTerm {
         asked,
         current,
         newest: None,
     }
-}
-
-/// A write or fill beyond the positions known to be issued (U7).
-#[derive(Copy, Clone, Debug, Eq, PartialEq)]
-pub struct UnissuedReach {
-    /// End of its positions.
-    pub to: Position,
-    /// Accepted only once the sequencer has confirmed the positions.
-    pub is_far: bool,
-    /// Accepted now, but later ones will soon be far.
-    pub is_urgent: bool,
-}
-
-/// The sequencer's last answer about a term.
-#[derive(Copy, Clone, Debug)]
-struct IssuedEnd {
-    term: Term,
-    /// End of the issued positions.
-    end: Position,
-    /// Positions issued since the answer before.
-    grown: u64,
-    /// The last query got no answer: positions held by the unit count as issued.
-    is_silent: bool,
 }
 
 /// State of a log unit: a copy of the durable state, and what a restart forgets.
@@ -195,7 +170,6 @@ pub struct Unit {
     start_batch: u64,
     /// True once the layout servers reported the unit's earlier progress (U13).
     checked: bool,
-    issued: Option<IssuedEnd>,
     fences: Fences,
 }
 
@@ -226,7 +200,6 @@ impl Unit {
             damaged: storage.damaged(),
             start_batch: durable.batch,
             checked: false,
-            issued: None,
             fences: Fences::default(),
         }
     }
@@ -301,52 +274,6 @@ impl Unit {
             return Some(Term(term.0 - 1));
         }
         (!self.checked).then_some(Term::GENESIS)
-    }
-
-    /// The part of a write or a fill beyond the positions known to be issued (U7). Writes may go a
-    /// little beyond, since others are in flight.
-    pub fn find_unissued(&self, term: Term, command: &UnitRequest) -> Option<UnissuedReach> {
-        let start = self.state.announced_in(term).ok()?;
-        let issued = self.issued.filter(|issued| issued.term == term);
-        let mut known = start;
-        let mut ahead = AHEAD_MIN;
-        if let Some(issued) = issued {
-            known = known.max(issued.end);
-            ahead = ahead.max(AHEAD_TIMES.saturating_mul(issued.grown));
-            if issued.is_silent {
-                known = known.max(self.state.end);
-            }
-        }
-        let (to, ahead) = match command {
-            UnitRequest::Write { kind, slices } if *kind != WriteKind::Copy => {
-                let ends = slices.iter().map(|slice| slice.span().end);
-                (ends.max()?, ahead)
-            }
-            UnitRequest::Fill(fill) if fill.kind != WriteKind::Copy => {
-                (fill.spans.iter().map(|span| span.end).max()?, 0)
-            }
-            UnitRequest::Fence { spans, .. } => (spans.iter().map(|span| span.end).max()?, 0),
-            _ => return None,
-        };
-        (to > known).then(|| UnissuedReach {
-            to,
-            is_far: to > known.plus(ahead),
-            is_urgent: to > known.plus(ahead / 2),
-        })
-    }
-
-    /// Records that the sequencer of `term` has issued the positions below `end`; `None` if it did
-    /// not answer.
-    pub fn note_issued(&mut self, term: Term, end: Option<Position>) {
-        let known = self.issued.filter(|known| known.term == term);
-        let before = known.map_or(Position::FIRST, |known| known.end);
-        let end_now = end.unwrap_or(before).max(before);
-        self.issued = Some(IssuedEnd {
-            term,
-            end: end_now,
-            grown: known.map_or(0, |_| end_now.since(before)),
-            is_silent: end.is_none(),
-        });
     }
 
     /// True once the layout servers reported the progress of earlier incarnations.
@@ -552,6 +479,8 @@ impl Unit {
             | UnitRequest::StreamUsage { .. }
             | UnitRequest::StreamBytes { .. }
             | UnitRequest::LearnStreams { .. }
+            | UnitRequest::WriteVouched(_)
+            | UnitRequest::Unused { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => Err(Refusal::malformed("not a command")),
         })

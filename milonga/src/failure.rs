@@ -342,7 +342,7 @@ convert! {
     }
     PlayError wraps Unavailable {
         NotFound: Removed,
-        Failed: Trimmed | Operation | Unopened | ValueTrimmed | InLog | ValuesTooLarge,
+        Failed: Withheld | Trimmed | Operation | Unopened | ValueTrimmed | InLog | ValuesTooLarge,
         Damage: Lost | Snapshot,
         Unavailable: Undecided,
     }
@@ -389,7 +389,7 @@ convert! {
         NotFound: UnknownUser | UnknownRole | NotGranted,
     }
     ListenError {
-        Usage: NotWriter | NoHostName,
+        Usage: NotTrusted | NoHostName,
         Failed: Bind,
     }
 }

@@ -376,7 +376,7 @@ fn over_tls_a_client_may_do_what_its_certificate_says() {
     let dev = Dev::start(&SMALL);
     let certs = dev.file("certs");
     for line in [
-        "--role writer --name front --host localhost",
+        "--role trusted --name front --host localhost",
         "--role writer --name shop --stream orders",
         "--role server --name other",
     ] {
@@ -425,7 +425,7 @@ async fn a_front_end_serves_its_new_certificate_after_a_hangup() {
     let dev = Dev::start(&SMALL);
     let certs = dev.file("certs");
     let issue = |host| {
-        let line = "certs issue --force --role writer --name front --host".split(' ');
+        let line = "certs issue --force --role trusted --name front --host".split(' ');
         run(&line.chain([host, "--dir", &certs]).collect::<Vec<_>>()).done();
     };
     issue("elsewhere");

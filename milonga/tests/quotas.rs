@@ -97,8 +97,12 @@ fn a_writer_writes_to_the_streams_that_its_certificate_names() {
     let shop = |args: &[&str]| dev.run_as("shop.toml", args);
     shop(&["log", "append", "x", "--stream", "orders"]).done();
     shop(&["kv", "put", "shoes", "1", "--map", "stock"]).done();
-    shop(&["log", "read", "0.."]).done();
-    let why = format!("shop may write to orders, {stream} only");
+    dev.run(&["log", "append", "confidential", "--stream", "returns"])
+        .done();
+    let read = shop(&["log", "read", "0..", "-o", "json"]).done().lines();
+    assert_eq!(read.last().unwrap()["kind"], "withheld");
+    assert!(read.iter().any(|entry| entry["data"] == "eA=="));
+    let why = format!("shop may use orders, {stream} only");
     for refused in [
         &["log", "append", "x"][..],
         &[

@@ -28,6 +28,12 @@ pub enum PlayError {
         "position {0} is lost on all log units that answered; restart the others, or try `milonga cluster repair`; if no copy is left, see `milonga cluster declare-lost`"
     )]
     Lost(Position),
+    /// The record at this position is also in a stream that this client may not read, as after a
+    /// transaction with another object, or the client has lost its grant.
+    #[error(
+        "the record at position {0} is in a stream that this client may not read; it needs the right to read all objects of that transaction"
+    )]
+    Withheld(Position),
     /// This program cannot apply the record at this position. Every replica of this version stops
     /// there; other objects go on.
     #[error("position {position}: {why}")]

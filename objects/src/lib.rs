@@ -83,6 +83,7 @@ pub use replay::followers::FollowGuard;
 pub use retention::RetentionPolicy;
 pub use roll_back::RollBackError;
 pub use snapshot::Snapshot;
+pub use snapshot::streams_of_object;
 pub use state_machine::{Object, SnapshotProgress, SnapshotSteps};
 pub use transaction::commit::{CommitResult, ConflictReport, TransactError, TransactionBuilder};
 pub use transaction::part::{ObjectPart, PartVersion};

@@ -510,7 +510,7 @@ impl Objects {
     /// Publishes transaction outcomes that their writers failed to publish. Replicas that cannot
     /// decide them would wait forever (X4).
     fn publish_missing_decisions(&self) {
-        if !self.log().caller().may_resolve() {
+        if !self.log().caller().may_write_all() {
             return self.replay_state().forget_unloaded_outcomes();
         }
         let missing = self.replay_state().unpublished(None, Position(u64::MAX));

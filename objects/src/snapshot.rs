@@ -63,14 +63,27 @@ impl Snapshot {
     }
 }
 
+/// The stream of an object's updates, and the two with its snapshots.
+pub fn streams_of_object(kind: &str, stream: StreamId) -> [StreamId; 3] {
+    let object = ObjectId {
+        stream,
+        kind: kind.to_owned(),
+    };
+    [stream, stream_of(&object), parts_stream_of(&object)]
+}
+
 /// The stream with an object's manifests.
 pub(crate) fn stream_of(object: &ObjectId) -> StreamId {
-    StreamId::of_name(&format!("snapshots/{}/{}", object.kind, object.stream))
+    object
+        .stream
+        .companion(&format!("snapshots/{}", object.kind))
 }
 
 /// The stream with the parts of an object's snapshots.
 pub(crate) fn parts_stream_of(object: &ObjectId) -> StreamId {
-    StreamId::of_name(&format!("snapshot-parts/{}/{}", object.kind, object.stream))
+    object
+        .stream
+        .companion(&format!("snapshot-parts/{}", object.kind))
 }
 
 /// Loads an object from its newest snapshot that holds nothing at or above `limit`; `None` if no
@@ -249,10 +262,11 @@ pub(crate) async fn image(log: &Log, position: Position) -> Result<Option<ImageR
 
 /// Fails for an entry that no unit can read: unlike a trimmed one, it may come back.
 pub(crate) fn readable(entry: Entry) -> Result<Entry, PlayError> {
-    if entry.kind == EntryKind::Unknown {
-        return Err(PlayError::Lost(entry.position));
+    match entry.kind {
+        EntryKind::Unknown => Err(PlayError::Lost(entry.position)),
+        EntryKind::Withheld { .. } => Err(PlayError::Withheld(entry.position)),
+        _ => Ok(entry),
     }
-    Ok(entry)
 }
 
 /// Reads parts of a snapshot, without keeping them. Returns the first that was replaced by junk.
@@ -279,7 +293,7 @@ async fn read_pinned(
     log: &Log,
     manifest: &SnapshotManifest,
 ) -> Result<Option<ImageReader>, PlayError> {
-    if manifest.bytes < PINNED_BYTES || !log.caller().may_resolve() {
+    if manifest.bytes < PINNED_BYTES || !log.caller().may_write_all() {
         return read(log, manifest, None).await;
     }
     let mut pinned = ReadPin::new(log, manifest.object.stream, manifest.needs()).await;

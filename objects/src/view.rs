@@ -258,7 +258,7 @@ impl<O: Object> View<O> {
     ) -> Result<(Position, O::Outcome), DecideError> {
         let streams = [self.stream(), leases_stream()];
         // A certificate limited to some streams cannot write to that one.
-        let may_write = self.log().caller().streams.is_empty();
+        let may_write = self.log().caller().may_write_all();
         let count = if may_write { 2 } else { 1 };
         self.update_in(update, &streams[..count]).await
     }

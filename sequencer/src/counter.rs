@@ -223,6 +223,7 @@ impl PositionCounter {
             first,
             count,
             time_ms: self.time(now_ms),
+            vouchers: vec![],
             streams,
         })
     }
@@ -347,6 +348,13 @@ impl PositionCounter {
         }
     }
 
+    /// The streams that a subscription has, and that `request` does not remove.
+    pub(crate) fn subscribed_streams(&self, request: &MovesRequest) -> Vec<StreamId> {
+        self.serving(self.term).map_or(vec![], |serving| {
+            serving.subscriptions.kept_streams(request)
+        })
+    }
+
     /// True if an awaited target has moved.
     pub(crate) fn has_woken(&self) -> bool {
         matches!(&self.state, IssueState::Serving(serving) if serving.subscriptions.has_woken())
@@ -447,6 +455,11 @@ impl PositionCounter {
             IssueState::Serving(serving) => Some(Arc::clone(&serving.decided)),
             IssueState::Blank | IssueState::Sealed(_) => None,
         }
+    }
+
+    /// The layout of `term`, or the reason why that is not being served.
+    pub(crate) fn layout_in(&self, term: Term) -> Result<Arc<DecidedLayout>, Refusal> {
+        Ok(Arc::clone(&self.serving(term)?.decided))
     }
 
     /// The newest decided layout seen.

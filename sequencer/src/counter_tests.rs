@@ -32,7 +32,10 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         start: Position(start),
         end,
         stripe_width: 4,
-        chains: vec![Chain::new(vec![Identity([10; 16])])],
+        chains: vec![Chain {
+            writes: milonga_wire::WriteMode::Parallel,
+            ..Chain::new(vec![Identity([10; 16])])
+        }],
     };
     let segments = match start {
         0 => vec![segment(0, None)],

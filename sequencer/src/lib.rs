@@ -26,6 +26,7 @@ pub mod quota;
 mod server;
 mod streams;
 mod subscriptions;
+mod unused;
 
 pub use config::{SequencerConfig, SequencerSettings};
 pub use counter::{CounterStatus, PositionCounter};

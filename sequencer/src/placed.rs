@@ -64,6 +64,7 @@ mod tests {
         };
         for number in 0..=REMEMBERED_MAX {
             let token = Token {
+                vouchers: vec![],
                 term: Term(1),
                 first: Position(10 + number as u64),
                 count: 1,

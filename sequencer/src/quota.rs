@@ -1,7 +1,7 @@
 //! Quotas: bytes per second and streams for each client. Pure: time is an argument.
 //!
-//! The sequencer enforces them before anything is written, so a refusal leaves nothing behind. It
-//! trusts the size that a request names: quotas restrain busy clients, not dishonest ones.
+//! The sequencer enforces them before anything is written, so a refusal leaves nothing behind. Its
+//! vouchers hold an untrusted client to the sizes that it has named.
 //!
 //! - Q7 In any interval a client gets positions for at most its rate times the interval, one more
 //!   second, and one more append.

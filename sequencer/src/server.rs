@@ -5,6 +5,8 @@
 //! wait when it begins (H43). Requests that wait for a move are answered by a task of their own, so
 //! that no token waits for them.
 
+mod batches;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +14,25 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Histogram};
 use milonga_host::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use milonga_host::sync::{Mutex, Notify};
-use milonga_host::{Clock, Host, Moment, Peer, Responder, ServerMetrics, Service, Tasks, net};
+use milonga_host::{
+    Clock, GuardedServer, Host, Moment, Peer, Responder, ServerMetrics, Service, StreamGuard,
+    Tasks, WeakTasks, net,
+};
 use milonga_wire::limits::WAIT_MS_MAX;
 use milonga_wire::{
-    Address, AnswerTiming, BatchSlice, BootstrapPage, Caller, ClusterId, Identity, Incarnation,
-    Place, Position, Refusal, Reply, Request, RequestTarget, SequencerReply, SequencerRequest,
-    ServerDescription, ServerKind, ServerName, ServerState, Span, Stamp, StreamId, Term, Token,
-    TokenRequests, UnitRequest, admit,
+    Address, AnswerTiming, BootstrapPage, Caller, ClusterId, Identity, Incarnation, Place,
+    Position, Refusal, Reply, Request, SequencerReply, SequencerRequest, ServerDescription,
+    ServerKind, ServerName, ServerState, StreamId, Term, Token, TokenRequests, VoucherKey, admit,
 };
 
+use self::batches::DescribedBatch;
 use crate::confirm::{ConfirmOutcome, LayoutClient, SkipOutcome, peers_of};
 use crate::counter::EndQuery;
 use crate::journal::Journal;
 use crate::placed::PlacedBatches;
 use crate::quota::{Quotas, UsageTable};
 use crate::subscriptions::WaitTarget;
+use crate::unused::UnusedPositions;
 use crate::{CounterStatus, PositionCounter, SequencerConfig};
 
 /// Seals and bootstraps that may wait for the layout servers.
@@ -42,7 +48,9 @@ const MARK_EVERY: Duration = Duration::from_millis(WAIT_MS_MAX);
 /// A running sequencer, the [`Service`] of a transport.
 pub struct Sequencer {
     shared: Arc<SequencerState>,
-    tasks: Tasks,
+    guard: Arc<StreamGuard>,
+    /// Ends the background tasks with the server.
+    _tasks: Tasks,
 }
 
 /// State shared with background tasks. It has no [`Tasks`], which would keep themselves alive.
@@ -58,6 +66,11 @@ struct SequencerState {
     counter: Mutex<PositionCounter>,
     journal: Mutex<Journal>,
     placed: Mutex<PlacedBatches>,
+    voucher_key: VoucherKey,
+    /// Lock order: after `placed`, before `counter`.
+    unused: Mutex<UnusedPositions>,
+    audit_due: Notify,
+    tasks: WeakTasks,
     /// `None` without quotas, which saves the look-up for each token.
     ledger: Option<Mutex<UsageTable>>,
     began: Moment,
@@ -96,6 +109,7 @@ impl Sequencer {
         let identity = Identity::of_name(cluster, &config.name);
         let incarnation = Incarnation(host.random.next());
         let counter = PositionCounter::new(cluster, identity, incarnation, config.streams_max);
+        let guard = StreamGuard::new(&host);
         let shared = Arc::new(SequencerState {
             cluster,
             name: config.name.clone(),
@@ -115,6 +129,10 @@ impl Sequencer {
             counter: Mutex::new(counter),
             journal: Mutex::default(),
             placed: Mutex::default(),
+            voucher_key: VoucherKey([host.random.id(), host.random.id()]),
+            unused: Mutex::default(),
+            audit_due: Notify::new(),
+            tasks: host.tasks.downgrade(),
             end_lease: config.end_lease,
             leased: Mutex::default(),
             wants_lease: AtomicBool::new(false),
@@ -128,10 +146,12 @@ impl Sequencer {
         host.tasks.spawn(Arc::clone(&shared).run_rounds());
         host.tasks.spawn(Arc::clone(&shared).run_marks());
         host.tasks.spawn(Arc::clone(&shared).run_wakeups());
+        host.tasks.spawn(Arc::clone(&shared).run_audits());
         tracing::info!(name = %config.name, %identity, %incarnation, "sequencer started");
         Arc::new(Self {
             shared,
-            tasks: host.tasks,
+            guard,
+            _tasks: host.tasks,
         })
     }
 
@@ -155,17 +175,176 @@ impl Sequencer {
     pub fn drain(&self) {
         self.shared.end_waits();
     }
+}
+
+impl Service for Sequencer {
+    fn serve(&self, caller: &Caller, request: net::NetworkRequest, respond: Responder) {
+        self.guard
+            .serve(self.shared.clone(), caller, request, respond);
+    }
+}
+
+impl GuardedServer for SequencerState {
+    fn implied_streams(&self, request: &Request) -> Vec<StreamId> {
+        match request {
+            Request::Sequencer(SequencerRequest::Moves(moves)) => {
+                self.counter.lock().subscribed_streams(moves)
+            }
+            _ => vec![],
+        }
+    }
+
+    /// Layout servers to ask for the newest layout: those of the newest known layout, else the
+    /// configured ones.
+    fn layout_servers(&self) -> Vec<Peer> {
+        match self.counter.lock().newest() {
+            Some(newest) => peers_of(&newest.layout),
+            None => self
+                .layout
+                .iter()
+                .map(|address| Peer::at(address.clone(), Some(ServerKind::Layout)))
+                .collect(),
+        }
+    }
+
+    fn serve_permitted(
+        self: Arc<Self>,
+        caller: &Caller,
+        request: net::NetworkRequest,
+        respond: Responder,
+    ) {
+        let head = request.head;
+        let here = Some(self.incarnation);
+        if let Err(refusal) = admit(caller, &head, self.cluster, self.identity, here) {
+            return respond.send(Err(refusal));
+        }
+        let term = head.term;
+        let request = match head.request {
+            Request::Sequencer(request) => request,
+            Request::Describe => {
+                return respond.send(Ok(Reply::Described(self.describe().into())));
+            }
+            Request::Metrics => {
+                let mut metrics = self.metrics.metrics();
+                let streams = self.counter.lock().streams() as u64;
+                metrics.insert("streams".to_owned(), streams);
+                return respond.send(Ok(Reply::Metrics(metrics)));
+            }
+            Request::Machine(_) => return respond.send(Err(Refusal::wrong_kind("machine"))),
+            Request::Unit(_) => return respond.send(Err(Refusal::wrong_kind("log unit"))),
+            Request::Layout(_) => return respond.send(Err(Refusal::wrong_kind("layout server"))),
+            Request::Traced(_) => return respond.send(Err(Refusal::wrapped())),
+        };
+        self.serve_request(&caller.name, term, request, respond);
+    }
+}
+
+impl SequencerState {
+    fn serve_request(
+        self: &Arc<Self>,
+        by: &ServerName,
+        term: Term,
+        request: SequencerRequest,
+        respond: Responder,
+    ) {
+        let serve_end = |query, timing, respond| {
+            self.serve_end(
+                EndRequest {
+                    term,
+                    query,
+                    respond,
+                },
+                timing,
+            );
+        };
+        let reply = match request {
+            SequencerRequest::Tokens {
+                count,
+                streams,
+                bytes,
+            } => self
+                .token(term, count, &streams, bytes, by)
+                .map(SequencerReply::Token),
+            SequencerRequest::PlacedTokens {
+                above,
+                stamp,
+                streams,
+                lengths,
+            } => {
+                let batch = DescribedBatch {
+                    by,
+                    stamp,
+                    streams: &streams,
+                    lengths: &lengths,
+                    digests: None,
+                };
+                self.place(term, &batch, above).map(SequencerReply::Token)
+            }
+            SequencerRequest::VouchedTokens {
+                stamp,
+                streams,
+                lengths,
+                digests,
+                above,
+            } => {
+                let batch = DescribedBatch {
+                    by,
+                    stamp,
+                    streams: &streams,
+                    lengths: &lengths,
+                    digests: Some(&digests),
+                };
+                let token = match above {
+                    Some(above) => self.place(term, &batch, above),
+                    None => self.token_for(term, &batch),
+                };
+                token.map(SequencerReply::Token)
+            }
+            SequencerRequest::VoucherKey => Ok(SequencerReply::VoucherKey(self.voucher_key)),
+            SequencerRequest::Advance { from, to, streams } => {
+                let mut core = self.counter.lock();
+                let end = core.advance(term, from, to, &streams);
+                self.announce_moves(&core);
+                self.metrics.set_state(&core);
+                end.map(|end| SequencerReply::Advanced { end })
+            }
+            SequencerRequest::End { streams } => {
+                return serve_end(EndQuery::Tails(streams), AnswerTiming::Confirmed, respond);
+            }
+            SequencerRequest::Tail { streams } => {
+                return serve_end(EndQuery::Tails(streams), AnswerTiming::Immediate, respond);
+            }
+            SequencerRequest::WaitFor { position } => {
+                return serve_end(EndQuery::Position(position), AnswerTiming::OnMove, respond);
+            }
+            SequencerRequest::Moves(request) => {
+                let timing = request.timing;
+                return serve_end(EndQuery::Moves(by.clone(), request), timing, respond);
+            }
+            SequencerRequest::Seal => return self.serve_seal(term, respond),
+            SequencerRequest::Bootstrap(page) => return self.serve_bootstrap(term, page, respond),
+            SequencerRequest::Issued { position } => {
+                let issued = self.journal.lock().look_up(position);
+                Ok(SequencerReply::Issued(issued))
+            }
+            SequencerRequest::Probe => {
+                let serving = self.counter.lock().status() == CounterStatus::Serving;
+                Ok(SequencerReply::Probed { serving })
+            }
+        };
+        respond.send(reply.map(Reply::Sequencer));
+    }
 
     /// Runs `work` once the layout servers have shown a layout of term `needs` or later, else
     /// refuses.
     fn run_once_decided(
-        &self,
+        self: &Arc<Self>,
         asked: Term,
         needs: Term,
         respond: Responder,
-        work: impl FnOnce(&SequencerState) -> Result<Reply, Refusal> + Send + 'static,
+        work: impl FnOnce(&Self) -> Result<Reply, Refusal> + Send + 'static,
     ) {
-        let shared = Arc::clone(&self.shared);
+        let shared = Arc::clone(self);
         if shared.jumps.fetch_add(1, Ordering::Relaxed) >= JUMPS_MAX {
             shared.jumps.fetch_sub(1, Ordering::Relaxed);
             return respond.send(Err(Refusal::busy("seals that skip terms")));
@@ -188,65 +367,8 @@ impl Sequencer {
         });
     }
 
-    /// Issues positions to a batch and sends them to the units of the chain (PAR-14). A batch
-    /// across several stripes is left to the client.
-    fn place(
-        &self,
-        term: Term,
-        batch: (ServerName, Stamp),
-        above: Position,
-        streams: &[StreamId],
-        lengths: &[u32],
-    ) -> Result<Token, Refusal> {
-        let shared = &self.shared;
-        let (by, stamp) = batch.clone();
-        // Locked until the positions are issued: a repeated request must not get others.
-        let mut placed = shared.placed.lock();
-        if let Some(issued) = placed.find(&batch, term, above)? {
-            return Ok(issued);
-        }
-        let bytes: u64 = lengths.iter().map(|length| u64::from(*length)).sum();
-        let count = lengths.len() as u32;
-        let token = shared.token(term, count, streams, bytes, &by)?;
-        placed.add(batch, token.clone());
-        drop(placed);
-        let span = Span::new(token.first, token.first.plus(u64::from(count)));
-        let layout = shared.counter.lock().layout();
-        // Without bytes, a client only asks what was issued before.
-        let Some(decided) = layout.filter(|it| it.layout.term == term && bytes > 0) else {
-            return Ok(token);
-        };
-        let mut slices = decided.layout.slices(span);
-        if let (Some((chain, _, _)), None) = (slices.next(), slices.next()) {
-            let slice = BatchSlice {
-                first: token.first,
-                term,
-                stamp,
-                time_ms: token.time_ms,
-                run: token.first,
-                streams: token.streams.clone(),
-                lengths: lengths.to_vec(),
-            };
-            for unit in decided.layout.units_of(chain) {
-                let request = Request::Unit(UnitRequest::Place {
-                    by: by.clone(),
-                    slice: slice.clone(),
-                });
-                let peer = Peer::listed(unit, ServerKind::LogUnit);
-                let to = Some(RequestTarget::listed(unit));
-                let request = net::NetworkRequest::new(shared.cluster, to, term, request);
-                let client = shared.layout_client.clone();
-                self.tasks.spawn(async move {
-                    // The client writes to a unit that does not learn its positions.
-                    let _ = client.net.call(&peer, request, client.within).await;
-                });
-            }
-        }
-        Ok(token)
-    }
-
-    fn seal(&self, term: Term, respond: Responder) {
-        let sealed = self.shared.seal(term);
+    fn serve_seal(self: &Arc<Self>, term: Term, respond: Responder) {
+        let sealed = self.seal(term);
         if let Err(Refusal::TermJump { .. }) = sealed {
             // A proposer of this term needs a decided layout of the previous one.
             let needs = Term(term.0 - 1);
@@ -255,110 +377,22 @@ impl Sequencer {
         respond.send(sealed);
     }
 
-    fn bootstrap(&self, term: Term, page: Box<BootstrapPage>, respond: Responder) {
-        let jumps = self.shared.counter.lock().jumps(term);
+    fn serve_bootstrap(self: &Arc<Self>, term: Term, page: Box<BootstrapPage>, respond: Responder) {
+        let jumps = self.counter.lock().jumps(term);
         if jumps {
-            let work = move |shared: &SequencerState| shared.bootstrap(term, &page);
+            let work = move |shared: &Self| shared.bootstrap(term, &page);
             return self.run_once_decided(term, term, respond, work);
         }
-        respond.send(self.shared.bootstrap(term, &page));
+        respond.send(self.bootstrap(term, &page));
     }
-}
 
-impl Service for Sequencer {
-    fn serve(&self, caller: &Caller, request: net::NetworkRequest, respond: Responder) {
-        let shared = &self.shared;
-        let head = request.head;
-        let here = Some(shared.incarnation);
-        if let Err(refusal) = admit(caller, &head, shared.cluster, shared.identity, here) {
-            return respond.send(Err(refusal));
-        }
-        let term = head.term;
-        let request = match head.request {
-            Request::Sequencer(request) => request,
-            Request::Describe => {
-                return respond.send(Ok(Reply::Described(shared.describe().into())));
-            }
-            Request::Metrics => {
-                let mut metrics = shared.metrics.metrics();
-                let streams = shared.counter.lock().streams() as u64;
-                metrics.insert("streams".to_owned(), streams);
-                return respond.send(Ok(Reply::Metrics(metrics)));
-            }
-            Request::Machine(_) => return respond.send(Err(Refusal::wrong_kind("machine"))),
-            Request::Unit(_) => return respond.send(Err(Refusal::wrong_kind("log unit"))),
-            Request::Layout(_) => return respond.send(Err(Refusal::wrong_kind("layout server"))),
-            Request::Traced(_) => return respond.send(Err(Refusal::wrapped())),
-        };
-        let by = &caller.name;
-        let serve_end = |query, timing, respond| {
-            shared.serve_end(
-                EndRequest {
-                    term,
-                    query,
-                    respond,
-                },
-                timing,
-            );
-        };
-        let reply = match request {
-            SequencerRequest::Tokens {
-                count,
-                streams,
-                bytes,
-            } => shared
-                .token(term, count, &streams, bytes, by)
-                .map(SequencerReply::Token),
-            SequencerRequest::PlacedTokens {
-                above,
-                stamp,
-                streams,
-                lengths,
-            } => {
-                let token = self.place(term, (by.clone(), stamp), above, &streams, &lengths);
-                token.map(SequencerReply::Token)
-            }
-            SequencerRequest::Advance { from, to, streams } => {
-                let mut core = shared.counter.lock();
-                let end = core.advance(term, from, to, &streams);
-                shared.announce_moves(&core);
-                shared.metrics.set_state(&core);
-                end.map(|end| SequencerReply::Advanced { end })
-            }
-            SequencerRequest::End { streams } => {
-                return serve_end(EndQuery::Tails(streams), AnswerTiming::Confirmed, respond);
-            }
-            SequencerRequest::Tail { streams } => {
-                return serve_end(EndQuery::Tails(streams), AnswerTiming::Immediate, respond);
-            }
-            SequencerRequest::WaitFor { position } => {
-                return serve_end(EndQuery::Position(position), AnswerTiming::OnMove, respond);
-            }
-            SequencerRequest::Moves(request) => {
-                let timing = request.timing;
-                return serve_end(EndQuery::Moves(by.clone(), request), timing, respond);
-            }
-            SequencerRequest::Seal => return self.seal(term, respond),
-            SequencerRequest::Bootstrap(page) => return self.bootstrap(term, page, respond),
-            SequencerRequest::Issued { position } => {
-                let issued = shared.journal.lock().look_up(position);
-                Ok(SequencerReply::Issued(issued))
-            }
-            SequencerRequest::Probe => {
-                let serving = shared.counter.lock().status() == CounterStatus::Serving;
-                Ok(SequencerReply::Probed { serving })
-            }
-        };
-        respond.send(reply.map(Reply::Sequencer));
-    }
-}
-
-impl SequencerState {
     /// Adds time marks to the journal at intervals; reading the clock for each token would cost too
     /// much. Also ages unfinished bootstraps and subscriptions, and ends waits.
     async fn run_marks(self: Arc<Self>) {
         loop {
             self.counter.lock().tick();
+            self.unused.lock().tick();
+            self.audit_due.notify_one();
             let next = self.counter.lock().next();
             if let Some(next) = next {
                 self.journal.lock().mark(next, self.clock.wall_ms());
@@ -591,20 +625,8 @@ impl SequencerState {
         }
     }
 
-    /// Layout servers to ask for the newest layout: those of the newest known layout, else the
-    /// configured ones.
-    fn layout_servers(&self) -> Vec<Peer> {
-        match self.counter.lock().newest() {
-            Some(newest) => peers_of(&newest.layout),
-            None => self
-                .layout
-                .iter()
-                .map(|address| Peer::at(address.clone(), Some(ServerKind::Layout)))
-                .collect(),
-        }
-    }
-
     fn describe(&self) -> ServerDescription {
+        let wasteful_writers = self.unused.lock().wasteful_writers();
         let core = self.counter.lock();
         let state = match core.status() {
             CounterStatus::Blank => ServerState::Blank,
@@ -616,6 +638,7 @@ impl SequencerState {
             blank: core.status() == CounterStatus::Blank,
             end: core.next().unwrap_or_default(),
             state,
+            wasteful_writers,
             token_requests: self.metrics.token_requests(),
             ..ServerDescription::new(
                 ServerKind::Sequencer,

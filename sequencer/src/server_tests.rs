@@ -5,7 +5,7 @@ use std::time::Duration;
 use milonga_host::{BoxFuture, CallError, Network, Random};
 use milonga_wire::{
     DecidedLayout, LayoutReply, LayoutRequest, Payload, Position, RequestHead, RequestTarget, Role,
-    ServerKind, TermProgress as Votes,
+    ServerKind, Span, TermProgress as Votes, UnitRequest,
 };
 use tokio::sync::oneshot;
 
@@ -549,7 +549,7 @@ async fn a_posted_batch_gets_its_positions_once_and_the_unit_learns_them() {
     tokio::task::yield_now().await;
     let calls = std::mem::take(&mut *fixture.net.calls.lock());
     let placed = calls.into_iter().map(|asked| match asked.head.request {
-        Request::Unit(UnitRequest::Place { by, slice }) => (by.to_string(), slice.span()),
+        Request::Unit(UnitRequest::Place { by, slice, .. }) => (by.to_string(), slice.span()),
         other => panic!("{other:?}"),
     });
     let span = Span::new(Position(0), Position(2));

@@ -132,6 +132,20 @@ impl SubscriptionTable {
         may_wait
     }
 
+    /// The streams of the subscription of `request`, except those that it removes.
+    pub(crate) fn kept_streams(&self, request: &MovesRequest) -> Vec<StreamId> {
+        let subscription = self.subscribers.get(&request.id);
+        let mut kept = subscription
+            .map(|it| it.streams.clone())
+            .unwrap_or_default();
+        for change in &request.changes {
+            if let SubscriptionChange::Remove(stream) = change {
+                kept.remove(stream);
+            }
+        }
+        kept.into_iter().collect()
+    }
+
     pub(crate) fn has_woken(&self) -> bool {
         !self.woken.is_empty()
     }

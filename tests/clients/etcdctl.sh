@@ -157,7 +157,7 @@ tool=$(command -v etcdutl || echo etcdctl) # Version 3.4 has one program for bot
 "$tool" snapshot status saved.db
 "$tool" snapshot restore saved.db --data-dir restored
 if [ -x "$2/etcd" ]; then # Only one package brings the server.
-    "$MILONGA" certs issue --dir "$certs" --role writer --name front --host localhost
+    "$MILONGA" certs issue --dir "$certs" --role trusted --name front --host localhost
     sed "s/admin[.]/front./" "$WORK/cluster/milonga.toml" >"$WORK/cluster/front.toml"
     move_from_etcd restored get colour
     all_keys | cmp - restored.keys

@@ -124,7 +124,7 @@ def several_addresses(client, _):
 def certificates(*_):
     """As from another machine, with an ordinary client certificate."""
     milonga, cluster = os.environ["MILONGA"], os.environ["WORK"] + "/cluster"
-    issue = "certs issue --role writer --name python --host 127.0.0.1".split()
+    issue = "certs issue --role trusted --name python --host 127.0.0.1".split()
     subprocess.run([milonga, *issue, "--dir", f"{cluster}/certs"], check=True)
     with open(f"{cluster}/milonga.toml") as admin, open(f"{cluster}/python.toml", "w") as own:
         own.write(admin.read().replace("admin.", "python."))

@@ -4,8 +4,7 @@
 
 use crate::{
     ClusterId, FillRequest, HealthReport, Identity, Incarnation, LayoutRequest, MachineRequest,
-    Refusal, Request, RequestHead, Role, SequencerRequest, ServerName, StreamId, UnitRequest,
-    WriteKind,
+    Refusal, Request, RequestHead, Role, SequencerRequest, ServerName, UnitRequest, WriteKind,
 };
 
 /// Client or server that a certificate names.
@@ -17,7 +16,7 @@ pub struct Caller {
     pub role: Role,
     /// The name.
     pub name: ServerName,
-    /// Streams that it may write to, by name or id. Empty: all.
+    /// Streams that it may read and write, by name or id. Empty: all that its role permits.
     pub streams: Vec<String>,
 }
 
@@ -42,41 +41,6 @@ impl Caller {
     pub fn proves(&self, name: &ServerName) -> bool {
         self.name == *name || self.role == Role::Machine && name.is_on(&self.name)
     }
-
-    /// Checks whether this client may resolve holes and partial writes of others. Readers, and
-    /// writers that are limited to some streams, only report them.
-    pub fn may_resolve(&self) -> bool {
-        self.may(Role::Writer) && self.streams.is_empty()
-    }
-
-    /// Checks whether this client may write records of `stream`, if its role permits writes.
-    pub fn may_write_to(&self, stream: StreamId) -> bool {
-        let mut names = self.streams.iter();
-        self.streams.is_empty() || names.any(|name| StreamId::of_text(name) == stream)
-    }
-
-    /// A caller limited to some streams writes only records of those streams, to every unit of a
-    /// chain. It cannot complete writes of other clients, so it reports them, as readers do.
-    fn may_write(&self, request: &Request) -> bool {
-        let may = |stream: &StreamId| self.may_write_to(*stream);
-        match request {
-            _ if self.streams.is_empty() => true,
-            Request::Sequencer(
-                SequencerRequest::Tokens { streams, .. }
-                | SequencerRequest::PlacedTokens { streams, .. },
-            ) => !streams.is_empty() && streams.iter().all(may),
-            Request::Unit(UnitRequest::Write { slices, .. }) => slices.iter().all(|slice| {
-                let mut streams = slice.streams.iter();
-                !slice.streams.is_empty() && streams.all(|link| may(&link.stream))
-            }),
-            Request::Layout(LayoutRequest::NameStreams { names }) => {
-                names.iter().all(|name| may(&StreamId::of_name(name)))
-            }
-            // Junk goes to positions whose streams are unknown.
-            Request::Unit(UnitRequest::Fill(_) | UnitRequest::Fence { .. }) => false,
-            _ => true,
-        }
-    }
 }
 
 /// Access that a request requires.
@@ -88,6 +52,8 @@ pub enum RequiredRole {
     AtLeast(Role),
     /// A client of at least this role, or a server.
     AtLeastOrServer(Role),
+    /// A server of any kind.
+    Server,
     /// An admin, or a machine, which begins a cluster by itself.
     AdminOrMachine,
     /// The holder of a join token.
@@ -115,12 +81,16 @@ impl RequiredRole {
                         WriteKind::Decide
                         | WriteKind::DecideEssential
                         | WriteKind::DecideInReserve
-                        | WriteKind::Follow => Self::AtLeast(Role::Writer),
+                        | WriteKind::Follow => Self::AtLeast(Role::Trusted),
                         WriteKind::Copy => Self::AtLeast(Role::Control),
                     }
                 }
-                // The sequencer has checked the streams of the batches it places.
-                UnitRequest::Fence { .. } | UnitRequest::Post { .. } => Self::AtLeast(Role::Writer),
+                UnitRequest::Fence { .. } => Self::AtLeast(Role::Trusted),
+                // The sequencer has checked the streams of these batches.
+                UnitRequest::WriteVouched(_) | UnitRequest::Post { .. } => {
+                    Self::AtLeast(Role::Writer)
+                }
+                UnitRequest::Unused { .. } => Self::Server,
                 UnitRequest::Seal
                 | UnitRequest::Announce { .. }
                 | UnitRequest::Trim { .. }
@@ -144,8 +114,10 @@ impl RequiredRole {
                 | SequencerRequest::WaitFor { .. }
                 | SequencerRequest::Issued { .. } => Self::AtLeastOrServer(Role::Reader),
                 SequencerRequest::Tokens { .. } | SequencerRequest::PlacedTokens { .. } => {
-                    Self::AtLeast(Role::Writer)
+                    Self::AtLeast(Role::Trusted)
                 }
+                SequencerRequest::VouchedTokens { .. } => Self::AtLeast(Role::Writer),
+                SequencerRequest::VoucherKey => Self::Server,
                 SequencerRequest::Seal
                 | SequencerRequest::Bootstrap(_)
                 | SequencerRequest::Advance { .. } => Self::AtLeast(Role::Control),
@@ -167,6 +139,7 @@ impl RequiredRole {
                 | LayoutRequest::Learn { .. }
                 | LayoutRequest::ProbeSuspect { .. } => Self::AtLeast(Role::Control),
                 LayoutRequest::Lease { .. } => Self::AtLeastOrServer(Role::Control),
+                LayoutRequest::Grants { .. } => Self::Server,
                 LayoutRequest::Genesis { .. } => Self::AdminOrMachine,
             },
             Request::Machine(request) => match request {
@@ -178,8 +151,8 @@ impl RequiredRole {
         }
     }
 
-    /// True if the request and its outcome belong in the audit log: it changes more than a writer
-    /// may.
+    /// True if the request and its outcome belong in the audit log: it changes more than a trusted
+    /// client may.
     pub fn is_audited(request: &Request) -> bool {
         let exempt = matches!(
             request,
@@ -192,7 +165,8 @@ impl RequiredRole {
                         | LayoutRequest::Report(HealthReport::Progress(_))
                 )
         );
-        Self::of(request).needs() >= Role::Control && !exempt
+        let required = Self::of(request);
+        required.needs() >= Role::Control && required != Self::Server && !exempt
     }
 
     /// True if `role` is sufficient.
@@ -201,6 +175,7 @@ impl RequiredRole {
             Self::Anyone => role != Role::Token,
             Self::AtLeast(least) => role.includes(least),
             Self::AtLeastOrServer(least) => role.is_server() || role.includes(least),
+            Self::Server => role.is_server(),
             Self::AdminOrMachine => matches!(role, Role::Admin | Role::Machine),
             Self::Token => role == Role::Token,
         }
@@ -209,6 +184,7 @@ impl RequiredRole {
     fn needs(self) -> Role {
         match self {
             Self::Anyone => Role::Reader,
+            Self::Server => Role::Server,
             Self::AdminOrMachine => Role::Admin,
             Self::Token => Role::Token,
             Self::AtLeast(least) | Self::AtLeastOrServer(least) => least,
@@ -244,9 +220,7 @@ pub fn admit(
     if !access.allows(caller.role) {
         let verb = match &head.request {
             // The message is for users, who know this request as the first step of an append.
-            Request::Sequencer(
-                SequencerRequest::Tokens { .. } | SequencerRequest::PlacedTokens { .. },
-            ) => "append",
+            Request::Sequencer(SequencerRequest::VouchedTokens { .. }) => "append",
             request => request.verb(),
         };
         return Err(Refusal::WrongRole {
@@ -255,12 +229,7 @@ pub fn admit(
             verb: verb.to_owned(),
         });
     }
-    if !caller.may_write(&head.request) {
-        return Err(Refusal::OtherStream {
-            client: caller.name.clone(),
-            may: caller.streams.clone(),
-        });
-    }
+    caller.check_streams(&head.request)?;
     let open = matches!(
         head.request,
         Request::Describe
@@ -270,6 +239,7 @@ pub fn admit(
                 LayoutRequest::Newest
                     | LayoutRequest::At
                     | LayoutRequest::Report(_)
+                    | LayoutRequest::Grants { .. }
                     | LayoutRequest::Progress { .. }
             )
     );
@@ -296,11 +266,8 @@ pub fn admit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::tests::every_request;
-    use crate::{
-        Backpointers, BatchSlice, EntryHead, Position, RequestTarget, ServerKind, StreamLink, Term,
-        WriteMode,
-    };
+    use crate::message::tests::{every_request, vouched_tokens};
+    use crate::{RequestTarget, ServerKind, StreamId, Term, WriteMode};
 
     fn head(request: Request) -> RequestHead {
         RequestHead {
@@ -328,11 +295,7 @@ mod tests {
 
     #[test]
     fn a_reader_cannot_append_and_a_writer_cannot_seal() {
-        let token = head(Request::Sequencer(SequencerRequest::Tokens {
-            count: 1,
-            streams: vec![],
-            bytes: 0,
-        }));
+        let token = head(Request::Sequencer(vouched_tokens(vec![])));
         let seal = head(Request::Unit(UnitRequest::Seal));
 
         assert_eq!(
@@ -404,21 +367,29 @@ mod tests {
                 "confirm a failure",
                 "lease the end",
             ];
-            let changes = !access.allows(Role::Writer) && !exempt.contains(&request.verb());
+            let changes = !access.allows(Role::Trusted)
+                && access != RequiredRole::Server
+                && !exempt.contains(&request.verb());
             assert_eq!(RequiredRole::is_audited(&request), changes, "{request:?}");
         }
     }
 
-    /// A writer limited to some streams is checked at the sequencer and at every unit, because no
-    /// unit knows whether it is a head.
+    fn is_admitted(role: Role, streams: &[&str], request: Request) -> bool {
+        let mut caller = Caller::new(ClusterId([1; 16]), role, "c".parse().unwrap());
+        caller.streams = streams.iter().map(ToString::to_string).collect();
+        admit(
+            &caller,
+            &head(request),
+            caller.cluster,
+            Identity([2; 16]),
+            None,
+        )
+        .is_ok()
+    }
+
     #[test]
     fn a_writer_that_has_streams_of_its_own_writes_to_no_other() {
-        let mut caller = Caller::new(ClusterId([1; 16]), Role::Writer, "c".parse().unwrap());
-        caller.streams = vec!["a".to_owned(), StreamId::of_name("b").to_string()];
-        let asks = |request| {
-            let here = (ClusterId([1; 16]), Identity([2; 16]), Incarnation(3));
-            admit(&caller, &head(request), here.0, here.1, Some(here.2))
-        };
+        let own = ["a", &StreamId::of_name("b").to_string()];
         for (names, is_allowed) in [
             (&["a"][..], true),
             (&["a", "b"], true),
@@ -426,45 +397,65 @@ mod tests {
             (&["a", "c"], false),
             (&[], false),
         ] {
-            let streams: Vec<StreamId> = names.iter().map(|name| StreamId::of_name(name)).collect();
-            let links = streams.iter().map(|stream| StreamLink {
-                stream: *stream,
-                backpointers: Backpointers::Unknown,
-            });
-            let slice = BatchSlice::one(EntryHead {
-                position: Position(7),
-                term: Term(1),
-                stamp: "00000000000000000000000000000000-1-0".parse().unwrap(),
-                time_ms: 0,
-                streams: links.collect(),
-                len: 1,
-            });
-            let write = |kind| {
-                let slices = vec![slice.clone()];
-                Request::Unit(UnitRequest::Write { kind, slices })
-            };
-            let count = 1;
-            let bytes = 1;
-            for request in [
-                Request::Sequencer(SequencerRequest::Tokens {
-                    count,
-                    streams,
-                    bytes,
-                }),
-                write(WriteKind::Decide),
-                write(WriteKind::Follow),
-            ] {
-                match asks(request) {
-                    Ok(()) => assert!(is_allowed, "{names:?}"),
-                    Err(Refusal::OtherStream { .. }) => assert!(!is_allowed, "{names:?}"),
-                    Err(other) => panic!("{other}"),
+            let request = vouched_tokens(names.iter().copied().map(StreamId::of_name).collect());
+
+            assert_eq!(
+                is_admitted(Role::Writer, &own, Request::Sequencer(request)),
+                is_allowed,
+                "{names:?}"
+            );
+        }
+    }
+
+    /// Every request about the stream `s`, from a writer of another stream, a reader of `s` and a
+    /// writer of `s`. A request that is not listed here must be refused to all three.
+    #[test]
+    fn untrusted_clients_may_send_only_the_listed_requests() {
+        use {LayoutRequest as L, SequencerRequest as S, UnitRequest as U};
+        for request in every_request() {
+            let expected = match &request {
+                // These show positions, sizes and names. The guard filters the records of a read.
+                Request::Describe
+                | Request::Metrics
+                | Request::Machine(MachineRequest::Describe)
+                | Request::Unit(
+                    U::Read { .. }
+                    | U::Watermark { .. }
+                    | U::Missing { .. }
+                    | U::StreamTails { .. }
+                    | U::StreamTrims { .. }
+                    | U::StreamUsage { .. }
+                    | U::StreamBytes { .. },
+                )
+                | Request::Sequencer(S::WaitFor { .. } | S::Issued { .. })
+                | Request::Layout(
+                    L::Newest
+                    | L::At
+                    | L::Confirm
+                    | L::Progress { .. }
+                    | L::StreamNames { .. }
+                    | L::Report(HealthReport::Holes { .. }),
+                ) => [true; 3],
+                Request::Unit(U::StreamPositions { .. })
+                | Request::Sequencer(S::End { .. } | S::Tail { .. } | S::Moves(_)) => {
+                    [false, true, true]
                 }
-            }
-            if !names.is_empty() {
-                let names = names.iter().map(ToString::to_string).collect();
-                let named = asks(Request::Layout(LayoutRequest::NameStreams { names }));
-                assert_eq!(named.is_ok(), is_allowed, "{named:?}");
-            }
+                Request::Sequencer(S::VouchedTokens { .. })
+                | Request::Layout(L::NameStreams { .. }) => [false, false, true],
+                // These store nothing without a token.
+                Request::Unit(U::WriteVouched(_) | U::Post { .. }) => [true, false, true],
+                _ => [false; 3],
+            };
+
+            let admitted = [
+                (Role::Writer, "other"),
+                (Role::Reader, "s"),
+                (Role::Writer, "s"),
+            ]
+            .map(|(role, stream)| is_admitted(role, &[stream], request.clone()));
+
+            assert_eq!(admitted, expected, "{request:?}");
+            assert_eq!(is_admitted(Role::User, &[], request), expected[2]);
         }
     }
 

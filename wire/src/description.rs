@@ -123,8 +123,8 @@ pub struct ServerDescription {
     pub clock_ms: u64,
     /// A time that none of its records exceeds, in milliseconds since 1970 (log unit).
     pub latest_record_ms: u64,
-    /// Clients that wrote to positions which were never issued to them (log unit).
-    pub unissued_writers: Vec<ServerName>,
+    /// Clients that have lately taken many positions without writing them (sequencer).
+    pub wasteful_writers: Vec<ServerName>,
     /// Requests for tokens since its start (sequencer).
     pub token_requests: TokenRequests,
     /// Time until its certificate expires, if that is soon.
@@ -163,7 +163,7 @@ impl ServerDescription {
             busy_per_mille: 0,
             clock_ms,
             latest_record_ms: 0,
-            unissued_writers: vec![],
+            wasteful_writers: vec![],
             token_requests: TokenRequests::default(),
             certificate_ends_in: None,
             caretaker: CaretakerStatus::default(),

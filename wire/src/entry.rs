@@ -6,14 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::{InvalidName, hex_id};
 use crate::limits::{BACKPOINTERS, BATCH_RECORDS_MAX, SLICE_BYTES_MAX, STREAMS_PER_ENTRY_MAX};
-use crate::{Backpointers, Position, Refusal, Span, StreamLink, Term};
+use crate::{Backpointers, Position, Refusal, ServerName, Span, StreamId, StreamLink, Term};
 use std::str::FromStr;
 
 hex_id!(
-    /// Client session, one per process: 128 random bits.
+    /// Client session, one per process: 96 random bits, and 32 that depend on the client's name.
     Session,
     "client session"
 );
+
+impl Session {
+    /// A session of the client with that name in its certificate.
+    pub fn new(client: &ServerName, mut random: [u8; 16]) -> Self {
+        random[12..].copy_from_slice(&StreamId::of_name(client.as_str()).0[12..]);
+        Self(random)
+    }
+
+    /// True if `client` may stamp records with it (VOUCH-7).
+    pub fn belongs_to(self, client: &ServerName) -> bool {
+        self == Self::new(client, self.0)
+    }
+}
 
 /// Identifies one record of one append, so that an append is stored exactly once however often it
 /// is retried.
@@ -205,7 +218,7 @@ impl BatchSlice {
             {
                 return Err(Refusal::malformed("a record names a stream twice"));
             }
-            if link.stream == crate::StreamId::NONE {
+            if link.stream == StreamId::NONE {
                 return Err(Refusal::malformed(
                     "a record names the id that stands for no stream",
                 ));

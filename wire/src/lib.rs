@@ -23,8 +23,10 @@ mod position;
 mod refusal;
 mod role;
 mod stream;
+mod stream_access;
 mod testing;
 mod versioned;
+mod voucher;
 
 pub use access::{Caller, RequiredRole, admit};
 pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame};
@@ -63,6 +65,10 @@ pub use place::{Place, Spread};
 pub use position::{Position, Span, Stripes, Term};
 pub use refusal::{Refusal, truncate};
 pub use role::Role;
-pub use stream::{Backpointers, StreamId, StreamLink, StreamTrim, StreamUsage};
+pub use stream::{
+    Backpointers, StreamAccess, StreamFamily, StreamId, StreamLink, StreamTrim, StreamUsage,
+};
+pub use stream_access::{COMMON_STREAMS, USERS_STREAM};
 pub use testing::Frame;
 pub use versioned::UnreadableFormat;
+pub use voucher::{ContentDigest, VouchedStep, VouchedWrite, Voucher, VoucherKey};

@@ -33,6 +33,8 @@ pub const STREAM_NAMES_PAGE_MAX: usize = 1_024;
 /// drops any. A sequencer that receives the tails of such a unit must drop some, and so knows that
 /// its list is incomplete.
 pub const STREAMS_MAX: u32 = 1 << 20;
+/// Streams in one question about the grants of a user.
+pub const GRANTED_STREAMS_MAX: usize = 16_384;
 /// Changes of a subscription in one request.
 pub const SUBSCRIPTION_CHANGES_MAX: usize = 16_384;
 /// Spans of recent positions that are kept for one subscribed stream.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::TEXT_BYTES_MAX;
 use crate::{
     ClusterId, DecidedLayout, Identity, Incarnation, InvalidLayout, Layout, Position, Rank, Role,
-    ServerName, Span, Term,
+    ServerName, Span, StreamAccess, StreamId, Term,
 };
 
 /// Reason why a server refused a request. A refused request has had no effect, except after
@@ -242,13 +242,13 @@ pub enum Refusal {
     },
     /// The certificate permits other streams only. Nothing changed.
     #[error(
-        "{client} may write to {} only; name one of those streams, or issue it another certificate",
+        "{client} may use {} only; name one of those streams, or issue it another certificate",
         .may.join(", ")
     )]
     OtherStream {
         /// Name in the certificate.
         client: ServerName,
-        /// Streams that it may write to.
+        /// Streams that it may read and write.
         may: Vec<String>,
     },
     /// A chain has too few units for positions to be issued.
@@ -283,6 +283,49 @@ pub enum Refusal {
         /// The reason, with instructions.
         why: String,
     },
+    /// The sequencer has not vouched for this write. Nothing was written.
+    #[error("the sequencer has not vouched for these records at these positions; take a new token")]
+    InvalidVoucher,
+    /// The client has too many positions that hold no records. No position was issued.
+    #[error(
+        "{client} has taken too many positions without writing them; write those, or wait a minute"
+    )]
+    UnusedPositions {
+        /// Name in its certificate.
+        client: ServerName,
+    },
+    /// The user has no grant for a stream, or does not exist. Nothing changed.
+    #[error("{}", missing_grant(.client, *.access, *.stream))]
+    NotGranted {
+        /// Name in its certificate.
+        client: ServerName,
+        /// The refused use.
+        access: StreamAccess,
+        /// The stream.
+        stream: StreamId,
+    },
+    /// The grants of a user could not be read. Nothing changed.
+    #[error(
+        "no caretaker has told the grants of this user; try again, and see `milonga cluster status`"
+    )]
+    GrantsUnknown,
+}
+
+fn missing_grant(user: &ServerName, access: StreamAccess, stream: StreamId) -> String {
+    match access {
+        StreamAccess::Read if stream.is_common() => {
+            format!("there is no user {user}; see `milonga user add`")
+        }
+        StreamAccess::Write if stream.is_common() => format!(
+            "the user {user} may not create or remove objects, move cursors or change retention; use a writer certificate for that"
+        ),
+        _ if stream == StreamId::NONE => {
+            format!("the user {user} may not {access} records without a stream; name one")
+        }
+        _ => format!(
+            "the user {user} may not {access} stream {stream}; see `milonga user grant {user} {access}` with `--stream` or `--object`"
+        ),
+    }
 }
 
 /// Describes the layouts that a layout server knows.

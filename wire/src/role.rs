@@ -14,8 +14,13 @@ use crate::identity::InvalidName;
 pub enum Role {
     /// Reads, follows, asks for the end, reports holes.
     Reader,
-    /// Also takes tokens, writes, completes, fills, reports suspects.
+    /// A writer that may use only the streams and objects that are granted to the user of its name.
+    User,
+    /// Also appends, with the sequencer's vouchers, and reports suspects.
     Writer,
+    /// Also appends without vouchers, completes, fills, and reads and changes the users. Front ends
+    /// need it.
+    Trusted,
     /// Also seals, proposes, bootstraps, announces, copies, trims.
     Control,
     /// Also runs operations that may lose data, and `cluster init`.
@@ -38,9 +43,11 @@ pub enum Role {
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Reader,
+        Self::User,
         Self::Writer,
+        Self::Trusted,
         Self::Control,
         Self::Admin,
         Self::LogUnit,
@@ -55,7 +62,9 @@ impl Role {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Reader => "reader",
+            Self::User => "user",
             Self::Writer => "writer",
+            Self::Trusted => "trusted",
             Self::Control => "control",
             Self::Admin => "admin",
             Self::LogUnit => "logunit",
@@ -78,7 +87,10 @@ impl Role {
     /// True if this role has the permissions of the client role `least`.
     pub fn includes(self, least: Self) -> bool {
         match self {
-            Self::Reader | Self::Writer | Self::Control | Self::Admin => self >= least,
+            Self::Reader | Self::Writer | Self::Trusted | Self::Control | Self::Admin => {
+                self >= least
+            }
+            Self::User => Self::Writer >= least,
             Self::Machine => Self::Control >= least,
             Self::LogUnit | Self::Sequencer | Self::Layout | Self::Server | Self::Token => false,
         }
@@ -91,7 +103,13 @@ impl Role {
             Self::Sequencer => kind == ServerKind::Sequencer,
             Self::Layout => kind == ServerKind::Layout,
             Self::Server | Self::Machine => true,
-            Self::Reader | Self::Writer | Self::Control | Self::Admin | Self::Token => false,
+            Self::Reader
+            | Self::User
+            | Self::Writer
+            | Self::Trusted
+            | Self::Control
+            | Self::Admin
+            | Self::Token => false,
         }
     }
 }
@@ -111,7 +129,7 @@ impl FromStr for Role {
             .find(|role| role.as_str() == text)
             .ok_or_else(|| {
                 let all =
-                    "reader, writer, control, admin, machine, server, logunit, sequencer or layout";
+                    "user, reader, writer, trusted, control, admin, machine, server, logunit, sequencer or layout";
                 InvalidName::new(text, "role", all)
             })
     }

@@ -17,6 +17,13 @@ hex_id!(
     "stream id"
 );
 
+/// The first bytes of an id, which a stream shares with those of its snapshots.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
+pub struct StreamFamily([u8; 12]);
+
+/// The first half of the id of each stream of resumed records (4.6).
+const RESUME_PREFIX: &[u8; 8] = b"resumed:";
+
 impl StreamId {
     /// Stands for the records without a stream, in trims and in [`StreamUsage`]. No record may name
     /// it, and it has no tail.
@@ -29,9 +36,53 @@ impl StreamId {
         Self(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
     }
 
+    /// The stream called `label` in the family of this one. So a server, which knows no objects,
+    /// can give the reader of an object its snapshots.
+    pub fn companion(self, label: &str) -> Self {
+        Self::of_name(&format!("{label}/{self}")).with_prefix(&self.family().0)
+    }
+
+    /// The part of the id that its companions have, too.
+    pub fn family(self) -> StreamFamily {
+        StreamFamily(std::array::from_fn(|index| self.0[index]))
+    }
+
+    /// The stream of the records that resume the append called `name` (4.6).
+    pub fn for_resume(name: &str) -> Self {
+        Self::of_name(name).with_prefix(RESUME_PREFIX)
+    }
+
+    /// True for the result of [`StreamId::for_resume`].
+    pub fn is_for_resume(self) -> bool {
+        self.0.starts_with(RESUME_PREFIX)
+    }
+
+    fn with_prefix(mut self, prefix: &[u8]) -> Self {
+        self.0[..prefix.len()].copy_from_slice(prefix);
+        self
+    }
+
     /// Stream of `text`, which is an id as printed, or a name.
     pub fn of_text(text: &str) -> Self {
         text.parse().unwrap_or_else(|_| Self::of_name(text))
+    }
+}
+
+/// A use of a stream.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
+pub enum StreamAccess {
+    /// Reading or following it.
+    Read,
+    /// Appending to it.
+    Write,
+}
+
+impl fmt::Display for StreamAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Read => "read",
+            Self::Write => "write",
+        })
     }
 }
 

@@ -149,7 +149,7 @@ struct DescriptionV1 {
     busy_per_mille: u32,
     clock_ms: u64,
     latest_record_ms: u64,
-    unissued_writers: Vec<ServerName>,
+    wasteful_writers: Vec<ServerName>,
     token_requests: TokenRequests,
     certificate_ends_in: Option<Duration>,
     caretaker: CaretakerStatus,

@@ -109,19 +109,16 @@ pub(super) fn failing_caretakers(probe: &ClusterProbe) -> Vec<ClusterIssue> {
     failing.collect()
 }
 
-/// Clients that wrote to positions that were never issued.
-pub(super) fn unissued_writes(probe: &ClusterProbe) -> Vec<ClusterIssue> {
+/// Clients that take positions, and do not write them.
+pub(super) fn wasteful_writers(probe: &ClusterProbe) -> Vec<ClusterIssue> {
     let clients: BTreeSet<&str> = probe
         .answers()
-        .flat_map(|unit| &unit.unissued_writers)
+        .flat_map(|server| &server.wasteful_writers)
         .map(ServerName::as_str)
         .collect();
     clients.into_iter().map(|client| {
         issue(
-            "made-up-positions",
-            client,
-            "wrote to positions that were never issued, and so blocked appends of other clients",
-            "stop the program with this client certificate; log units now refuse such writes from it",
+            "unused-positions", client, "takes many positions without writing them, which slows readers of the whole log", "check the program with this certificate, and that it reaches the log units; the sequencer limits it meanwhile",
         )
     }).collect()
 }

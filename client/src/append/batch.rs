@@ -22,10 +22,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::limits::BATCH_RECORDS_MAX;
 use milonga_wire::{
     BatchSlice, ConfirmedEnd, DecidedLayout, HealthReport, Payload, Position, Refusal,
-    SequencerReply, SequencerRequest, Span, Stamp, StreamId, Term, Token,
+    SequencerReply, Span, Stamp, StreamId, Term, Token,
 };
 
 use crate::append::early::{PostedBatch, is_stored, post};
@@ -34,17 +33,12 @@ use crate::append::resume::resolve;
 use crate::append::room::{full_everywhere, full_unit_of};
 use crate::append::saved::{RecordOutcome, RecordRange};
 use crate::append::search::find_batch;
-use crate::chain::WriteResult;
+use crate::append::token::token_request;
+use crate::chain::{NewSlice, WriteResult};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::metrics::observe;
 use crate::cluster::retry::{Backoff, Interruption, Unavailable};
 use crate::log::Log;
-
-/// After this many tokens in a row whose positions were taken, an append skips positions: another
-/// client writes where nothing was issued (H57).
-const TAKEN_TOKENS_MAX: u32 = 3;
-/// Positions skipped the first time. The number doubles each time after that.
-const SKIPPED_MIN: u32 = 16;
 
 /// One batch in progress.
 struct BatchAppend<'a> {
@@ -163,16 +157,9 @@ impl<'a> BatchAppend<'a> {
         self.posted = post(self.log, self.stamp, || join_records(self.records));
         // Ranges of record numbers that are proved not to be in the log yet.
         let mut missing = vec![(0, self.records.len() as u32)];
-        let mut taken_tokens = 0;
-        let mut skipped = 0;
         while let Some((from, to)) = missing.pop() {
             let asked = self.log.host().clock.now();
-            if taken_tokens >= TAKEN_TOKENS_MAX {
-                skipped = SKIPPED_MIN
-                    .max(2 * skipped)
-                    .min(BATCH_RECORDS_MAX - (to - from));
-            }
-            let positions = match self.take_token(from, to, skipped).await {
+            let positions = match self.take_token(from, to).await {
                 Ok(positions) => positions,
                 Err(why) => return self.finish(vec![], Some(why)),
             };
@@ -185,7 +172,7 @@ impl<'a> BatchAppend<'a> {
                     let readers = &self.log.shared.own_readers;
                     let own =
                         readers.begin(&token, self.stamp.plus(from), &self.records[part.clone()]);
-                    let is_whole = token.count as usize == self.records.len() && skipped == 0;
+                    let is_whole = token.count as usize == self.records.len();
                     self.before = is_whole.then_some(StreamsBefore {
                         term: token.term,
                         streams: token.streams,
@@ -220,11 +207,6 @@ impl<'a> BatchAppend<'a> {
             if let Some(why) = unfinished.stop.filter(|_| !unfinished.absent.is_empty()) {
                 return self.finish(vec![], Some(why));
             }
-            (taken_tokens, skipped) = if unfinished.absent.is_empty() {
-                (0, 0)
-            } else {
-                (taken_tokens + 1, skipped)
-            };
             missing.extend(unfinished.absent);
             if !missing.is_empty() && self.backoff.is_over() {
                 let why = Unavailable::Deadline(
@@ -246,14 +228,14 @@ impl<'a> BatchAppend<'a> {
     async fn write(
         &mut self,
         decided: &DecidedLayout,
-        slices: &[(BatchSlice, Payload)],
+        slices: &[NewSlice],
         to: u32,
         order: RecordOrder,
     ) -> Unfinished {
         // The sequencer sends the units positions of one stripe only.
         let posted = self.posted.take();
         self.is_posted = posted.is_some();
-        if let (Some(posted), [(slice, _)]) = (posted, slices)
+        if let (Some(posted), [NewSlice { slice, .. }]) = (posted, slices)
             && is_stored(self.log, posted).await
         {
             let mut unfinished = Unfinished::default();
@@ -270,12 +252,12 @@ impl<'a> BatchAppend<'a> {
     async fn write_in_parallel(
         &mut self,
         decided: &DecidedLayout,
-        slices: &[(BatchSlice, Payload)],
+        slices: &[NewSlice],
     ) -> Unfinished {
-        let ends: Vec<SliceOutcome> = if let [(slice, payload)] = slices {
+        let ends: Vec<SliceOutcome> = if let [new] = slices {
             let is_sent = self.is_posted;
             let backoff = &mut self.backoff;
-            vec![write_slice(self.log, backoff, decided, slice, payload, is_sent).await]
+            vec![write_slice(self.log, backoff, decided, new, is_sent).await]
         } else {
             let log = self.log;
             let limit = self
@@ -283,15 +265,15 @@ impl<'a> BatchAppend<'a> {
                 .options
                 .deadline
                 .saturating_sub(self.backoff.waited());
-            join_all(slices.iter().map(|(slice, payload)| async move {
+            join_all(slices.iter().map(|new| async move {
                 let mut backoff =
                     Backoff::new(&log.shared.host.clock, &log.shared.host.random, limit);
-                write_slice(log, &mut backoff, decided, slice, payload, false).await
+                write_slice(log, &mut backoff, decided, new, false).await
             }))
             .await
         };
         let mut unfinished = Unfinished::default();
-        for ((slice, _), end) in slices.iter().zip(ends) {
+        for (NewSlice { slice, .. }, end) in slices.iter().zip(ends) {
             self.note_outcomes(slice, end, &mut unfinished);
         }
         unfinished
@@ -302,13 +284,14 @@ impl<'a> BatchAppend<'a> {
     async fn write_in_order(
         &mut self,
         decided: &DecidedLayout,
-        slices: &[(BatchSlice, Payload)],
+        slices: &[NewSlice],
         to: u32,
     ) -> Unfinished {
-        for (slice, payload) in slices {
+        for new in slices {
+            let slice = &new.slice;
             let backoff = &mut self.backoff;
             let is_sent = self.is_posted;
-            let end = write_slice(self.log, backoff, decided, slice, payload, is_sent).await;
+            let end = write_slice(self.log, backoff, decided, new, is_sent).await;
             let mut unfinished = Unfinished::default();
             self.note_outcomes(slice, end, &mut unfinished);
             self.keep_order(slice, to, &mut unfinished);
@@ -403,19 +386,13 @@ impl<'a> BatchAppend<'a> {
         }))
     }
 
-    /// Takes positions for the records `from..to`, after `skipped` positions that stay unused, and
-    /// the time of the records. If the reply is lost, its positions become holes: nothing was
+    /// Takes positions for the records `from..to`, and their time.
+    /// If the reply is lost, its positions become holes: nothing was
     /// written there. For posted records, the positions are requested again in the same term, and
     /// searched for after it (C3).
-    async fn take_token(
-        &mut self,
-        from: u32,
-        to: u32,
-        skipped: u32,
-    ) -> Result<IssuedPositions, Unavailable> {
-        let count = to - from + skipped;
+    async fn take_token(&mut self, from: u32, to: u32) -> Result<IssuedPositions, Unavailable> {
+        let count = to - from;
         let records = &self.records[from as usize..to as usize];
-        let bytes = records.iter().map(|record| record.len() as u64).sum();
         loop {
             let decided = self.log.layout().await?;
             let layout = &decided.layout;
@@ -428,23 +405,18 @@ impl<'a> BatchAppend<'a> {
             {
                 return Err(why);
             }
-            let streams = self.streams.to_vec();
             let unlocated = self.unlocated;
-            let request = if let Some(posted) = &self.posted {
+            if let Some(posted) = &self.posted {
                 self.unlocated = Some((posted.term, posted.above));
-                SequencerRequest::PlacedTokens {
-                    above: posted.above,
-                    stamp: self.stamp,
-                    streams,
-                    lengths: records.iter().map(|record| record.len() as u32).collect(),
-                }
-            } else {
-                SequencerRequest::Tokens {
-                    count,
-                    streams,
-                    bytes,
-                }
-            };
+            }
+            let above = self.posted.as_ref().map(|posted| posted.above);
+            let request = token_request(
+                self.log.caller(),
+                self.stamp.plus(from),
+                self.streams,
+                records,
+                above,
+            );
             let calls = &self.log.calls;
             let call = calls.sequencer(&layout.sequencer, layout.term, request);
             let peer = layout.sequencer.name.as_str();
@@ -459,13 +431,6 @@ impl<'a> BatchAppend<'a> {
             let trouble = match answer {
                 Ok(SequencerReply::Token(token)) if is_valid(&token, layout.term, count) => {
                     self.log.shared.early.note(token.term, token.first);
-                    let first = token.first.plus(skipped.into());
-                    let count = count - skipped;
-                    let token = Token {
-                        first,
-                        count,
-                        ..token
-                    };
                     return Ok(IssuedPositions::New { decided, token });
                 }
                 Ok(_) => unexpected(&"the sequencer").into(),
@@ -488,32 +453,18 @@ impl<'a> BatchAppend<'a> {
 
     /// Cuts the positions of `token` at the stripe boundaries. The first one gets record number
     /// `from`.
-    fn cut_slices(
-        &self,
-        decided: &DecidedLayout,
-        token: &Token,
-        from: u32,
-    ) -> Vec<(BatchSlice, Payload)> {
-        let batch = Span::new(token.first, token.first.plus(u64::from(token.count)));
-        let slice = |span: Span| {
-            let record = from + span.start.since(batch.start) as u32;
-            let records = &self.records[record as usize..][..span.len() as usize];
-            let slice = BatchSlice {
-                first: span.start,
-                term: token.term,
-                stamp: self.stamp.plus(record),
-                time_ms: token.time_ms,
-                run: batch.start,
-                streams: token.streams.clone(),
-                lengths: records.iter().map(|record| record.len() as u32).collect(),
-            };
-            (slice, join_records(records))
-        };
-        decided
-            .layout
-            .slices(batch)
-            .map(|(_, _, span)| slice(span))
-            .collect()
+    fn cut_slices(&self, decided: &DecidedLayout, token: &Token, from: u32) -> Vec<NewSlice> {
+        let mut vouchers = token.vouchers.iter().copied();
+        let slices = decided.layout.slices(token.span()).map(|(_, _, span)| {
+            let records = &self.records[from as usize..][token.records_at(span)];
+            let lengths = records.iter().map(|record| record.len() as u32).collect();
+            NewSlice {
+                slice: token.slice(span, self.stamp.plus(from), lengths),
+                payload: join_records(records),
+                voucher: vouchers.next(),
+            }
+        });
+        slices.collect()
     }
 
     fn finish(self, mut unknown: Vec<RecordRange>, why: Option<Unavailable>) -> BatchOutcome {
@@ -588,10 +539,10 @@ async fn write_slice(
     log: &Log,
     backoff: &mut Backoff,
     decided: &DecidedLayout,
-    slice: &BatchSlice,
-    payload: &Payload,
+    new: &NewSlice,
     mut is_sent: bool,
 ) -> SliceOutcome {
+    let slice = &new.slice;
     let layout = &decided.layout;
     let (chain, _) = layout.chain_of(slice.first);
     let chain = log.chain(layout, chain);
@@ -603,7 +554,7 @@ async fn write_slice(
         return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));
     }
     loop {
-        let written = chain.write(slice, payload);
+        let written = chain.write(new);
         let written = log.within(backoff, "the chain", written).await;
         is_sent |= match &written {
             Ok(Err(failure)) => !failure.is_absent,
@@ -627,7 +578,7 @@ async fn write_slice(
                     end: slice.span().end,
                     term: slice.term,
                 };
-                if !log.caller().may_resolve() {
+                if !log.caller().is_trusted() {
                     let spans = vec![Span::one(position)];
                     let end = slice.span().end;
                     log.report(HealthReport::Holes { spans, end }).await;
@@ -645,7 +596,7 @@ async fn write_slice(
                 return SliceOutcome::all(slice, RecordOutcome::Unknown, Some(stop));
             }
             Err(error) => match chain.window_step(&error, slice.first) {
-                Some(step) if log.caller().may_resolve() => {
+                Some(step) if log.caller().is_trusted() => {
                     let end = ConfirmedEnd {
                         end: slice.first,
                         term: slice.term,

@@ -163,7 +163,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn appends_made_at_once_share_a_token_and_each_gets_its_own_position() {
         let cluster = Cluster::new(1, 3, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let appended = join_all((0..50).map(|number| log.append(name(number)))).await;
 
         assert_eq!(cluster.seen("q", "take tokens"), 1);
@@ -179,7 +179,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_batch_waits_for_tasks_that_are_about_to_append() {
         let cluster = Cluster::new(1, 3, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let appended = join_all((0..50).map(|number| {
             let log = log.clone();
             async move {
@@ -197,7 +197,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn appends_to_different_streams_share_nothing() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let streams: Vec<[StreamId; 1]> = ["a", "b"].map(|name| [StreamId::of_name(name)]).into();
         let both = join_all((0..20).map(|n| log.append_to(name(n), &streams[n % 2]))).await;
 
@@ -216,7 +216,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn appends_that_arrive_at_the_limit_of_batches_in_flight_share_the_next() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let gate = Gate::new();
         let mut first = vec![];
         for number in 0..WORKERS {
@@ -249,7 +249,7 @@ mod tests {
     async fn a_second_batch_waits_until_it_is_as_large_as_the_first() {
         for (later, batches_in_flight) in [(3, 1), (4, 2)] {
             let cluster = Cluster::new(1, 1, 1);
-            let log = cluster.client(Role::Writer);
+            let log = cluster.client(Role::Trusted);
             let append = |number| {
                 let log = log.clone();
                 tokio::spawn(async move { log.append(name(number)).await })
@@ -277,7 +277,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn more_batches_are_in_flight_if_the_queue_fills_them() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let gate = Gate::new();
         let held = gate.clone();
         cluster.rule(move |server, request| {
@@ -304,7 +304,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_append_whose_turn_comes_too_late_is_not_appended() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer).with_options(Options {
+        let log = cluster.client(Role::Trusted).with_options(Options {
             deadline: Duration::from_millis(400),
             call: Duration::from_secs(60),
             ..Options::default()

@@ -128,8 +128,8 @@ async fn resolve_within(
                 for entry in entries {
                     let mine = stamp.plus(entry.position.since(placed.first) as u32);
                     outcomes.push(match entry.kind {
-                        EntryKind::Data { stamp, .. } if stamp == mine => RecordOutcome::Appended(entry.position),
-                        EntryKind::Data { .. } | EntryKind::Junk { .. } => RecordOutcome::NotAppended,
+                        EntryKind::Data { stamp, .. } | EntryKind::Withheld { stamp, .. } if stamp == mine => RecordOutcome::Appended(entry.position),
+                        EntryKind::Data { .. } | EntryKind::Withheld { .. } | EntryKind::Junk { .. } => RecordOutcome::NotAppended,
                         EntryKind::Trimmed | EntryKind::Collected | EntryKind::Unknown => RecordOutcome::Unknown,
                         EntryKind::Unwritten => {
                             return Err(Unavailable::Protocol("this client does not resolve holes, so it cannot resolve an append either".to_owned()));

@@ -86,7 +86,7 @@ impl Log {
             Ok(ResumedInput {
                 doubtful,
                 producer: self.producer(&[streams, &[saved.resume_stream()]].concat()),
-                session: Session(self.host().random.id()),
+                session: Session::new(&self.caller().name, self.host().random.id()),
                 found,
             })
         })
@@ -112,7 +112,8 @@ async fn find_resumed(
     while let Some(entries) = reader.next().await? {
         for entry in entries {
             match entry.kind {
-                EntryKind::Data { stamp, streams, .. } => {
+                EntryKind::Data { stamp, streams, .. }
+                | EntryKind::Withheld { stamp, streams, .. } => {
                     let all = streams.iter().map(|link| link.stream);
                     let earlier: BTreeSet<StreamId> = all.filter(|it| *it != stream).collect();
                     if earlier != wanted {
@@ -253,7 +254,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_resume_into_other_streams_than_the_one_before_is_refused() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let [a, b] = ["a", "b"].map(StreamId::of_name);
         let saved = SavedAppend {
             session: log.session(),

@@ -63,26 +63,17 @@ pub struct SavedAppend {
     pub before: u64,
 }
 
-/// The first half of the id of each resume stream, by which retention recognises it.
-const RESUME_PREFIX: &[u8; 8] = b"resumed:";
-
 impl SavedAppend {
     /// The stream that records join if [`Log::resume_input`](crate::Log::resume_input) appends
     /// them. A certificate that is limited to other streams cannot append them.
     pub fn resume_stream(&self) -> StreamId {
         let name = format!("resumed/{}-{}.{}", self.session, self.request, self.first);
-        let hash = StreamId::of_name(&name).0;
-        StreamId(std::array::from_fn(|index| {
-            match RESUME_PREFIX.get(index) {
-                Some(byte) => *byte,
-                None => hash[index] ^ hash[index - RESUME_PREFIX.len()],
-            }
-        }))
+        StreamId::for_resume(&name)
     }
 
     /// True if `stream` is the [`SavedAppend::resume_stream`] of some append.
     pub fn is_resume_stream(stream: StreamId) -> bool {
-        stream.0.starts_with(RESUME_PREFIX)
+        stream.is_for_resume()
     }
 }
 

@@ -3,10 +3,12 @@
 //!
 //! C3 depends on this as on `resume.rs`: a record that was not found is appended again.
 
+use bytes::Bytes;
 use milonga_wire::limits::BATCH_RECORDS_MAX;
-use milonga_wire::{Position, SequencerReply, SequencerRequest, Span, Stamp, Term};
+use milonga_wire::{Position, SequencerReply, Span, Stamp, Term};
 
 use crate::append::saved::RecordRange;
+use crate::append::token::token_request;
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -49,12 +51,9 @@ pub(crate) async fn locate(
             let why = "until the next term, only the client that appended can find this out";
             return Err(Unavailable::Protocol(why.into()));
         }
-        let request = SequencerRequest::PlacedTokens {
-            above: placed.first,
-            stamp: Stamp { record: 0, ..stamp },
-            streams: vec![],
-            lengths: vec![0; records as usize],
-        };
+        let empty = vec![Bytes::new(); records as usize];
+        let first = Stamp { record: 0, ..stamp };
+        let request = token_request(log.caller(), first, &[], &empty, Some(placed.first));
         let trouble = match log.ask_sequencer(layout, request).await {
             Ok(SequencerReply::Token(token)) => {
                 return Ok(Some(token.first.plus(stamp.record.into())));
@@ -84,7 +83,7 @@ pub(crate) async fn find_batch(
         let entries = log.read_some(rest).await?;
         for entry in &entries {
             match entry.kind {
-                EntryKind::Data { stamp: found, .. }
+                EntryKind::Data { stamp: found, .. } | EntryKind::Withheld { stamp: found, .. }
                     if (found.session, found.request) == (stamp.session, stamp.request) =>
                 {
                     // Other records of the same append may have been appended alone.
@@ -97,7 +96,7 @@ pub(crate) async fn find_batch(
                         return Ok(Some(Position(first)));
                     }
                 }
-                EntryKind::Data { .. } | EntryKind::Junk { .. } => {}
+                EntryKind::Data { .. } | EntryKind::Withheld { .. } | EntryKind::Junk { .. } => {}
                 // It is likelier to be of another stream, so the search goes on.
                 EntryKind::Collected => has_tombstone = true,
                 EntryKind::Trimmed | EntryKind::Unknown | EntryKind::Unwritten => {

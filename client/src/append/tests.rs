@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_wire::limits::WINDOW_POSITIONS;
-use milonga_wire::{
-    ConfirmedEnd, FillRequest, Payload, Role, SequencerRequest, SpaceClass, Span, Term,
-    UnitRequest, WriteKind,
-};
+use milonga_wire::{Role, SequencerRequest, SpaceClass, Span, Term, WriteKind};
 
 use super::*;
 use crate::append::saved::{RecordOutcome, RecordRange, SavedAppend};
@@ -24,7 +21,11 @@ fn records(count: u8) -> Vec<Bytes> {
 /// All records of the log, with their positions.
 async fn held(cluster: &Cluster) -> Vec<(u64, Bytes)> {
     let span = Span::new(Position::FIRST, Position(u64::MAX));
-    let entries = cluster.client(Role::Writer).read_range(span).await.unwrap();
+    let entries = cluster
+        .client(Role::Trusted)
+        .read_range(span)
+        .await
+        .unwrap();
     let data = |entry: Entry| Some((entry.position.0, entry.payload()?.clone()));
     entries.into_iter().filter_map(data).collect()
 }
@@ -46,7 +47,7 @@ async fn an_append_is_one_entry_though_every_server_loses_its_first_reply() {
         let is_first = lost.insert((server.to_owned(), request.verb()));
         is_first.then_some(Fault::LoseReply)
     });
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let appended = log.append_batch(&records(4), &[]).await.unwrap();
 
     cluster.heal();
@@ -60,7 +61,7 @@ async fn an_append_is_one_entry_though_every_server_loses_its_first_reply() {
 async fn a_lost_token_burns_its_position_and_nothing_else() {
     let cluster = Cluster::new(1, 2, 1);
     cluster.rule(once("q", "take tokens", Fault::LoseReply));
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
 
     assert_eq!(log.append("a").await.unwrap(), Position(1));
     assert_eq!(held(&cluster).await, [(1, Bytes::from("a"))]);
@@ -70,8 +71,8 @@ async fn a_lost_token_burns_its_position_and_nothing_else() {
 #[tokio::test(start_paused = true)]
 async fn a_hole_left_by_a_slow_writer_is_filled_once_and_its_entry_lands_once_elsewhere() {
     let cluster = Cluster::new(1, 3, 1);
-    let writer = cluster.client(Role::Writer);
-    let reader = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let reader = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let slow = tokio::spawn(async move { writer.append("slow").await });
@@ -93,8 +94,8 @@ async fn a_hole_left_by_a_slow_writer_is_filled_once_and_its_entry_lands_once_el
 #[tokio::test(start_paused = true)]
 async fn a_token_of_an_ended_term_that_was_not_written_is_taken_again() {
     let cluster = Cluster::new(2, 2, 1);
-    let writer = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u", "write", Fault::Hold(gate.clone())));
     let late = tokio::spawn(async move { writer.append("late").await });
@@ -121,7 +122,7 @@ async fn a_token_of_an_ended_term_that_was_not_written_is_taken_again() {
 #[tokio::test(start_paused = true)]
 async fn an_entry_that_reached_a_head_before_its_term_ended_is_found_there() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
     let late = tokio::spawn(async move { writer.append("late").await });
@@ -140,8 +141,8 @@ async fn an_entry_that_reached_a_head_before_its_term_ended_is_found_there() {
 #[tokio::test(start_paused = true)]
 async fn a_token_below_the_next_terms_start_is_resolved_before_another_is_taken() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let late = tokio::spawn(async move { writer.append("late").await });
@@ -160,7 +161,7 @@ async fn a_token_below_the_next_terms_start_is_resolved_before_another_is_taken(
 #[tokio::test(start_paused = true)]
 async fn a_client_of_an_ended_term_goes_on_in_the_next() {
     let cluster = Cluster::new(2, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     cluster.next_term().await;
     cluster.forget();
@@ -176,8 +177,8 @@ async fn a_client_of_an_ended_term_goes_on_in_the_next() {
 #[tokio::test(start_paused = true)]
 async fn an_ordered_append_keeps_its_order_when_a_middle_slice_loses_its_place() {
     let cluster = Cluster::new(2, 2, 2);
-    let log = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     let mut producer = log.producer(&[]);
     let gate = Gate::new();
     cluster.rule(once("u-10", "write", Fault::Hold(gate.clone())));
@@ -202,8 +203,8 @@ async fn an_ordered_append_keeps_its_order_when_a_middle_slice_loses_its_place()
 #[tokio::test(start_paused = true)]
 async fn a_batch_appends_again_only_the_slice_that_lost_its_place() {
     let cluster = Cluster::new(2, 2, 2);
-    let log = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-10", "write", Fault::Hold(gate.clone())));
     let appending = tokio::spawn(async move { log.append_batch(&records(6), &[]).await });
@@ -225,7 +226,7 @@ async fn an_unknown_append_carries_what_resolves_it() {
         ("u-00", RecordOutcome::NotAppended),
     ] {
         let cluster = Cluster::new(1, 2, 1);
-        let log = cluster.client_with(Role::Writer, short_deadline());
+        let log = cluster.client_with(Role::Trusted, short_deadline());
         log.append("before").await.unwrap();
         // From the write to `reached` on, no unit receives anything.
         let mut silent = false;
@@ -245,11 +246,11 @@ async fn an_unknown_append_carries_what_resolves_it() {
 
         let saved: SavedAppend = saved.to_string().parse().unwrap();
         for _ in 0..2 {
-            let other = cluster.client(Role::Writer);
+            let other = cluster.client(Role::Trusted);
             assert_eq!(other.resume(&saved).await.unwrap(), [(0, outcome)]);
         }
         cluster.next_term().await;
-        let other = cluster.client(Role::Writer);
+        let other = cluster.client(Role::Trusted);
         assert_eq!(other.resume(&saved).await.unwrap(), [(0, outcome)]);
     }
 }
@@ -287,7 +288,7 @@ async fn what_was_trimmed_meanwhile_stays_unknown() {
 #[tokio::test(start_paused = true)]
 async fn a_producer_stops_after_an_unknown_outcome() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client_with(Role::Writer, short_deadline());
+    let log = cluster.client_with(Role::Trusted, short_deadline());
     let mut producer = log.producer(&[]);
     let mut silent = false;
     cluster.rule(move |server, request| {
@@ -313,7 +314,7 @@ async fn a_producer_stops_after_an_unknown_outcome() {
 #[tokio::test(start_paused = true)]
 async fn a_resume_numbers_records_like_the_call_of_their_producer() {
     let cluster = Cluster::new(2, 2, 2);
-    let log = cluster.client_with(Role::Writer, short_deadline());
+    let log = cluster.client_with(Role::Trusted, short_deadline());
     let mut batches = 0;
     cluster.rule(move |server, request| {
         batches += u32::from(is_write(request, WriteKind::Follow));
@@ -337,7 +338,7 @@ async fn a_resume_numbers_records_like_the_call_of_their_producer() {
 #[tokio::test(start_paused = true)]
 async fn an_append_that_never_got_a_token_is_proved_not_appended() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client_with(Role::Writer, short_deadline());
+    let log = cluster.client_with(Role::Trusted, short_deadline());
     cluster.rule(|server, _| server.starts_with('q').then_some(Fault::Down));
 
     let refused = log.append("a").await;
@@ -351,7 +352,7 @@ async fn an_append_that_never_got_a_token_is_proved_not_appended() {
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_is_a_definite_answer() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     cluster.full("u-00", true);
     for _ in 0..3 {
         let refused = log.append("a").await;
@@ -368,7 +369,7 @@ async fn a_full_disk_is_a_definite_answer() {
 #[tokio::test(start_paused = true)]
 async fn where_one_chain_is_full_the_others_take_appends() {
     let cluster = Cluster::new(2, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     cluster.full("u-00", true);
     let mut appended = vec![];
     for _ in 0..4 {
@@ -388,7 +389,7 @@ fn is_full(why: &Unavailable) -> bool {
 async fn a_unit_below_the_head_that_is_full_is_asked_before_more_is_decided() {
     for full in ["u-01", "u-02"] {
         let cluster = Cluster::new(1, 3, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         log.append("a").await.unwrap();
         cluster.full(full, true);
         let is_full = |why: &Unavailable| {
@@ -427,7 +428,7 @@ async fn a_unit_below_the_head_that_is_full_is_asked_before_more_is_decided() {
 #[tokio::test(start_paused = true)]
 async fn a_unit_that_has_its_reserve_left_takes_what_is_under_way_and_is_asked_before_more() {
     let cluster = Cluster::new(1, 3, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     cluster.in_reserve("u-02");
 
     assert_eq!(log.append("a").await.unwrap(), Position(0));
@@ -443,7 +444,7 @@ async fn a_unit_that_has_its_reserve_left_takes_what_is_under_way_and_is_asked_b
 #[tokio::test(start_paused = true)]
 async fn each_class_of_space_is_refused_by_itself() {
     let cluster = Cluster::new(1, 2, 1);
-    let bulk = cluster.client(Role::Writer);
+    let bulk = cluster.client(Role::Trusted);
     let essential = bulk.with_space(SpaceClass::Essential);
     let reserve = bulk.with_space(SpaceClass::Reserve);
     cluster.refuse_bulk("u-00");
@@ -468,8 +469,8 @@ async fn each_class_of_space_is_refused_by_itself() {
 #[tokio::test(start_paused = true)]
 async fn a_chain_that_diverged_is_reported_and_never_acknowledged() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     other.append("of another").await.unwrap();
     cluster.write("u-01", 1, cluster.slot("u-01", 0)).await;
 
@@ -487,7 +488,7 @@ async fn a_chain_that_diverged_is_reported_and_never_acknowledged() {
 #[tokio::test(start_paused = true)]
 async fn an_append_over_a_bound_is_refused_before_anything_is_asked() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let stream = StreamId([1; 16]);
 
     let large = log.append(vec![0; ENTRY_BYTES_MAX + 1]).await;
@@ -509,7 +510,7 @@ async fn an_append_over_a_bound_is_refused_before_anything_is_asked() {
 #[tokio::test(start_paused = true)]
 async fn an_append_far_above_what_the_units_hold_moves_their_windows_on() {
     let cluster = Cluster::new(2, 2, 3);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let decided = log.layout().await.unwrap();
     let layout = &decided.layout;
     let burnt = 5 * WINDOW_POSITIONS / 2;
@@ -540,7 +541,7 @@ async fn an_append_far_above_what_the_units_hold_moves_their_windows_on() {
 #[tokio::test(start_paused = true)]
 async fn an_append_that_never_reached_the_head_is_not_appended() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client_with(Role::Writer, short_deadline());
+    let log = cluster.client_with(Role::Trusted, short_deadline());
     cluster.rule(|server, request| {
         (server == "u-00" && request.verb() == "write").then_some(Fault::Down)
     });
@@ -565,7 +566,7 @@ async fn an_append_that_never_reached_the_head_is_not_appended() {
 #[tokio::test(start_paused = true)]
 async fn an_append_at_a_head_whose_disk_failed_is_not_proved_to_be_lost() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client_with(Role::Writer, short_deadline());
+    let log = cluster.client_with(Role::Trusted, short_deadline());
     cluster.rule(|server, request| {
         let why = "a test".to_owned();
         match request.verb() {
@@ -592,7 +593,7 @@ async fn an_append_ends_soon_after_its_deadline_whichever_server_is_silent() {
     ] {
         let cluster = Cluster::new(1, 2, 1);
         let log = cluster.client_with(
-            Role::Writer,
+            Role::Trusted,
             Options {
                 deadline: Duration::from_secs(2),
                 ..Options::default()
@@ -612,38 +613,66 @@ async fn an_append_ends_soon_after_its_deadline_whichever_server_is_silent() {
     }
 }
 
-/// H57: 60,000 positions are taken that were never issued. An append skips them with a few tokens.
+/// VOUCH-6: each batch has slices on both chains, and the ninth exceeds the allowance.
 #[tokio::test(start_paused = true)]
-async fn an_append_passes_over_positions_that_were_taken_without_a_token() {
-    let cluster = Cluster::new(1, 2, 1);
-    let fill = FillRequest {
-        kind: WriteKind::Decide,
-        decided: Term::GENESIS,
-        spans: vec![Span::new(Position::FIRST, Position(60_000))],
-        end: ConfirmedEnd {
-            end: Position(60_000),
-            term: Term::GENESIS,
-        },
+async fn only_a_writer_that_leaves_positions_unused_is_limited_and_named() {
+    let cluster = Cluster::new(2, 1, 4_096);
+    let [honest, faulty] = [0, 1].map(|_| cluster.client(Role::Writer));
+    let records = vec![Bytes::new(); BATCH_RECORDS_MAX as usize];
+    let layout = cluster.layout();
+    let take = |session| {
+        let stamp = milonga_wire::Stamp {
+            session,
+            request: 0,
+            record: 0,
+        };
+        faulty.ask_sequencer(
+            &layout,
+            super::token::token_request(faulty.caller(), stamp, &[], &records, None),
+        )
     };
-    for unit in ["u-00", "u-01"] {
-        // A unit that reaches the sequencer would refuse (U7).
-        cluster.cut(unit, "q-0");
-        cluster
-            .command(unit, UnitRequest::Fill(fill.clone()), Payload::new())
-            .await;
+
+    assert!(take(honest.session()).await.is_err(), "VOUCH-7");
+    for batch in 0..9 {
+        assert_eq!(take(faulty.session()).await.is_ok(), batch < 8);
+        honest.append_batch(&records, &[]).await.unwrap();
     }
-    cluster.heal();
+
+    honest.host().clock.sleep(Duration::from_secs(3)).await;
+    let described = honest
+        .calls
+        .describe(&layout.sequencer, milonga_wire::ServerKind::Sequencer)
+        .await
+        .unwrap();
+    assert_eq!(described.wasteful_writers, [faulty.caller().name.clone()]);
+}
+
+/// PAR-14 with VOUCH-2.
+#[tokio::test(start_paused = true)]
+async fn an_untrusted_writer_far_away_posts_its_records() {
+    let cluster = Cluster::parallel(2);
+    cluster.set_round_trip(
+        cluster.layout().sequencer.name.as_str(),
+        Duration::from_millis(50),
+    );
     let log = cluster.client(Role::Writer);
-    let position = log.append("on").await.unwrap();
-    assert!(position >= Position(60_000));
-    assert!(cluster.seen("q", "take tokens") < 24);
+
+    for record in ["first", "second"] {
+        let position = log.append(record).await.unwrap();
+        assert_eq!(log.read(position).await.unwrap().payload().unwrap(), record);
+    }
+
+    assert_eq!(
+        ["write-vouched", "post"].map(|verb| cluster.seen("u-00", verb)),
+        [1, 1]
+    );
 }
 
 /// A client that is far from the sequencer, with one record in the log: it knows the term now.
 async fn from_afar() -> (Cluster, Log) {
     let cluster = Cluster::parallel(3);
     cluster.set_round_trip("q-0", Duration::from_millis(80));
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("first").await.unwrap();
     cluster.forget();
     (cluster, log)
@@ -706,7 +735,7 @@ async fn an_append_without_known_positions_is_resumed() {
         };
         let saved: SavedAppend = saved.to_string().parse().unwrap();
         cluster.heal();
-        let other = cluster.client(Role::Writer);
+        let other = cluster.client(Role::Trusted);
         assert!(other.resume(&saved).await.is_err());
         let outcome = if is_stored {
             RecordOutcome::Appended(Position(1))

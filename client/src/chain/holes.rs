@@ -20,7 +20,7 @@ pub(crate) async fn resolve_holes(
         spans.iter().all(|span| span.end <= end.end) && end.term == layout.term,
         "C5"
     );
-    if !log.caller().may_resolve() {
+    if !log.caller().is_trusted() {
         log.report(HealthReport::Holes {
             spans: spans.iter().copied().take(SPANS_MAX).collect(),
             end: end.end,

@@ -11,12 +11,13 @@
 use futures_util::future::join;
 use milonga_host::join_all;
 use milonga_wire::{
-    BatchSlice, ConfirmedEnd, Payload, Position, PositionHolder, ServerEntry, Span, Stripes,
-    UnitReply, UnitRequest, WriteKind, WriteOutcome,
+    ConfirmedEnd, Payload, Position, PositionHolder, ServerEntry, Span, Stripes, UnitReply,
+    UnitRequest, WriteKind, WriteOutcome,
 };
 
 use super::{
-    ChainClient, UnitContent, WriteFailure, WriteResult, met_tombstone, proves_unwritten, spans,
+    ChainClient, NewSlice, UnitContent, WriteFailure, WriteResult, met_tombstone, proves_unwritten,
+    spans,
 };
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::Interruption;
@@ -26,15 +27,11 @@ type UnitAnswer<'a> = (&'a ServerEntry, Result<WriteOutcome, Interruption>);
 
 impl ChainClient<'_> {
     /// Writes a new slice to all units at once (PAR-1).
-    pub(super) async fn write_to_all(
-        &self,
-        slice: &BatchSlice,
-        payload: &Payload,
-    ) -> Result<WriteResult, WriteFailure> {
+    pub(super) async fn write_to_all(&self, new: &NewSlice) -> Result<WriteResult, WriteFailure> {
         let kind = WriteKind::deciding(self.calls.space);
         let answers = self.units().map(|unit| async move {
-            let slices = vec![slice.clone()];
-            let put = self.put(unit, kind, slices, payload.clone()).await;
+            let mut voucher = new.voucher;
+            let put = self.put_new(unit, kind, new, &mut voucher).await;
             let none = || unexpected(&unit.name).into();
             let outcome = put.and_then(|all| all.first().copied().ok_or_else(none));
             (unit, outcome)
@@ -221,7 +218,12 @@ struct UnitGaps {
 fn without(found: UnitContent, missing: &[Span]) -> Vec<UnitContent> {
     let span = found.span();
     let gaps = spans::intersect(&[span], missing);
-    if gaps.is_empty() || !matches!(found, UnitContent::Data(..) | UnitContent::Junk(..)) {
+    if gaps.is_empty()
+        || !matches!(
+            found,
+            UnitContent::Data(..) | UnitContent::Withheld(_) | UnitContent::Junk(..)
+        )
+    {
         return vec![found];
     }
     let UnitContent::Junk(_, term) = found else {

@@ -18,7 +18,7 @@ fn has_record(cluster: &Cluster, unit: &str, position: u64) -> bool {
 async fn an_append_waits_for_the_slowest_unit_and_for_no_order() {
     for slow in UNITS {
         let cluster = Cluster::parallel(3);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let gate = Gate::new();
         cluster.rule(once(slow, "write", Fault::Hold(gate.clone())));
         let append = tokio::spawn(async move { log.append("a").await });
@@ -39,7 +39,7 @@ async fn an_append_that_one_unit_refuses_at_first_is_on_all_units_in_the_end() {
     for refusing in UNITS {
         let cluster = Cluster::parallel(3);
         cluster.rule(once(refusing, "write", Fault::Refuse(Refusal::Draining)));
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         assert_eq!(log.append("a").await.unwrap(), Position(0));
         assert!(UNITS.iter().all(|unit| has_record(&cluster, unit, 0)));
     }
@@ -50,8 +50,8 @@ async fn an_append_that_one_unit_refuses_at_first_is_on_all_units_in_the_end() {
 async fn a_reader_completes_what_one_unit_holds() {
     for reached in UNITS {
         let cluster = Cluster::parallel(3);
-        let writer = cluster.client(Role::Writer);
-        let reader = cluster.client(Role::Writer);
+        let writer = cluster.client(Role::Trusted);
+        let reader = cluster.client(Role::Trusted);
         let gates = UNITS.map(|_| Gate::new());
         for (unit, gate) in UNITS
             .iter()
@@ -80,8 +80,8 @@ async fn a_reader_completes_what_one_unit_holds() {
 #[tokio::test(start_paused = true)]
 async fn a_record_that_reached_no_unit_is_appended_elsewhere() {
     let cluster = Cluster::parallel(3);
-    let writer = cluster.client(Role::Writer);
-    let reader = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let reader = cluster.client(Role::Trusted);
     let gates = UNITS.map(|_| Gate::new());
     for (unit, gate) in UNITS.iter().zip(&gates) {
         cluster.rule(once(unit, "write", Fault::Hold(gate.clone())));
@@ -106,7 +106,7 @@ async fn a_record_that_reached_no_unit_is_appended_elsewhere() {
 async fn the_watermark_is_the_lowest_of_all_units() {
     for lacking in UNITS {
         let cluster = Cluster::parallel(3);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         for record in ["a", "b", "c"] {
             log.append(record).await.unwrap();
         }
@@ -120,7 +120,7 @@ async fn the_watermark_is_the_lowest_of_all_units() {
 #[tokio::test(start_paused = true)]
 async fn one_full_unit_gets_the_record_that_the_others_hold() {
     let cluster = Cluster::parallel(3);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     cluster.in_reserve("u-01");
     assert_eq!(log.append("a").await.unwrap(), Position(0));
     assert!(UNITS.iter().all(|unit| has_record(&cluster, unit, 0)));
@@ -134,7 +134,7 @@ async fn one_full_unit_gets_the_record_that_the_others_hold() {
 async fn units_that_differ_are_named() {
     for (other, named) in [("u-00", "u-01"), ("u-01", "u-01"), ("u-02", "u-02")] {
         let cluster = Cluster::parallel(3);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         log.append("of another").await.unwrap();
         cluster.write(other, 1, cluster.slot(other, 0)).await;
         let error = log.append("mine").await.unwrap_err().to_string();
@@ -147,7 +147,7 @@ async fn units_that_differ_are_named() {
 #[tokio::test(start_paused = true)]
 async fn the_next_terms_write_and_read_as_before() {
     let cluster = Cluster::parallel(3);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     assert!(
         cluster
@@ -169,7 +169,7 @@ async fn the_next_terms_write_and_read_as_before() {
 async fn what_one_unit_lost_is_read_from_another() {
     for damaged in UNITS {
         let cluster = Cluster::parallel(3);
-        cluster.client(Role::Writer).append("a").await.unwrap();
+        cluster.client(Role::Trusted).append("a").await.unwrap();
         cluster.damage(damaged, 0);
         for _ in 0..3 {
             let reader = cluster.client(Role::Reader);
@@ -184,7 +184,7 @@ async fn what_one_unit_lost_is_read_from_another() {
 async fn a_unit_that_is_down_hides_nothing_of_a_closed_segment() {
     for down in UNITS {
         let cluster = Cluster::parallel(3);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         log.append("a").await.unwrap();
         let control = cluster.client(Role::Control);
         rebuild(&control, "a test").await.unwrap();

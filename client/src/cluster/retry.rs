@@ -84,6 +84,7 @@ impl RetryAction {
                 | Refusal::Unknown { .. }
                 | Refusal::DiskFailed { .. } => Self::Supervise,
                 Refusal::Busy { .. }
+                | Refusal::GrantsUnknown
                 | Refusal::Draining
                 | Refusal::Unconfirmed { .. }
                 | Refusal::Outranked { .. }
@@ -97,7 +98,7 @@ impl RetryAction {
                 | Refusal::Fenced { .. }
                 // A unit may return, or a spare may replace it.
                 | Refusal::TooFewReplicas { .. } => Self::Retry,
-                Refusal::OverQuota { .. } => Self::SlowDown,
+                Refusal::OverQuota { .. } | Refusal::UnusedPositions { .. } => Self::SlowDown,
                 Refusal::WrongCluster { .. }
                 | Refusal::WrongRole { .. }
                 | Refusal::BeyondEnd { .. }
@@ -113,6 +114,8 @@ impl RetryAction {
                 | Refusal::Declined { .. }
                 | Refusal::TooManyStreams { .. }
                 | Refusal::OtherStream { .. }
+                | Refusal::NotGranted { .. }
+                | Refusal::InvalidVoucher
                 | Refusal::Mirror => Self::GiveUp,
             },
         }

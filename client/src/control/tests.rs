@@ -631,7 +631,7 @@ async fn a_term_raises_the_trim_points_that_lag() {
 #[tokio::test(start_paused = true)]
 async fn a_new_term_sends_its_sequencer_the_latest_time_of_a_record() {
     let cluster = Cluster::new(2, 1, 3);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..5 {
         log.append("a").await.unwrap();
     }

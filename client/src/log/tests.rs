@@ -13,7 +13,7 @@ use crate::testing::{Cluster, Fault, Gate, is_write, once, rebuild};
 #[tokio::test(start_paused = true)]
 async fn the_end_never_goes_back_within_a_session() {
     let cluster = Cluster::new(2, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     cluster.burn(9, &[]);
     assert_eq!(log.end().await.unwrap().position, Position(10));
@@ -33,7 +33,7 @@ async fn the_end_never_goes_back_within_a_session() {
 #[tokio::test(start_paused = true)]
 async fn the_end_includes_the_last_positions_of_streams() {
     let cluster = Cluster::new(2, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let one = StreamId([1; 16]);
     let other = StreamId([2; 16]);
     for _ in 0..6 {
@@ -96,7 +96,7 @@ async fn a_control_client_bootstraps_a_restarted_sequencer() {
 #[tokio::test(start_paused = true)]
 async fn a_writer_reports_and_waits_until_a_control_client_changes_the_layout() {
     let cluster = Cluster::new(2, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     cluster.restart_sequencer("q-0");
     let waiting = log.clone();
@@ -127,7 +127,7 @@ async fn a_change_goes_on_when_the_operation_that_began_it_has_ended() {
         ..Options::default()
     };
     let log = cluster.client_with(Role::Control, hurried);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     writer.append("a").await.unwrap();
     cluster.restart_sequencer("q-0");
     let gate = Gate::new();
@@ -301,7 +301,7 @@ async fn many_control_clients_that_meet_a_failure_make_few_terms() {
 #[tokio::test(start_paused = true)]
 async fn an_unconfirmed_end_is_not_returned() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     cluster.rule(|server, request| {
         let refusal = Refusal::Unconfirmed { term: Term(0) };

@@ -29,6 +29,18 @@ pub enum EntryKind {
         /// The bytes of the record.
         payload: Bytes,
     },
+    /// A record with a stream that this client may not read. It has the fields of
+    /// [`EntryKind::Data`], except the bytes. Readers of its other streams get it in this form.
+    Withheld {
+        /// The term of the write that decided it.
+        term: Term,
+        /// The session, append and record number.
+        stamp: Stamp,
+        /// Time at which the position was issued, in milliseconds since 1970.
+        time_ms: u64,
+        /// The streams of the record, with its backpointers.
+        streams: Vec<StreamLink>,
+    },
     /// A filled hole.
     Junk {
         /// The term of the fill that decided it.
@@ -58,7 +70,7 @@ impl Entry {
     /// The time of the record in milliseconds since 1970; `None` if the entry is not a record.
     pub fn time_ms(&self) -> Option<u64> {
         match &self.kind {
-            EntryKind::Data { time_ms, .. } => Some(*time_ms),
+            EntryKind::Data { time_ms, .. } | EntryKind::Withheld { time_ms, .. } => Some(*time_ms),
             _ => None,
         }
     }
@@ -71,7 +83,9 @@ impl Entry {
     /// The backpointers in `stream`, if this is one of its records.
     pub(crate) fn link_to(&self, stream: StreamId) -> Option<&StreamLink> {
         match &self.kind {
-            EntryKind::Data { streams, .. } => streams.iter().find(|link| link.stream == stream),
+            EntryKind::Data { streams, .. } | EntryKind::Withheld { streams, .. } => {
+                streams.iter().find(|link| link.stream == stream)
+            }
             _ => None,
         }
     }

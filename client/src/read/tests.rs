@@ -18,8 +18,8 @@ fn all() -> Span {
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_loses_the_race_to_fill_reads_the_winner() {
     let cluster = Cluster::new(1, 3, 1);
-    let writer = cluster.client(Role::Writer);
-    let reader = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let reader = cluster.client(Role::Trusted);
     let written = Gate::new();
     let filled = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(written.clone())));
@@ -42,8 +42,8 @@ async fn a_reader_that_loses_the_race_to_fill_reads_the_winner() {
 async fn a_reader_that_could_not_resolve_a_hole_does_not_call_it_junk() {
     for (unit, written) in [("u-00", true), ("u-01", false)] {
         let cluster = Cluster::new(1, 2, 1);
-        let writer = cluster.client(Role::Writer);
-        let reader = cluster.client(Role::Writer);
+        let writer = cluster.client(Role::Trusted);
+        let reader = cluster.client(Role::Trusted);
         let gate = Gate::new();
         let is_cut_off = Arc::new(AtomicBool::new(true));
         let held = gate.clone();
@@ -75,8 +75,8 @@ async fn a_reader_that_could_not_resolve_a_hole_does_not_call_it_junk() {
 #[tokio::test(start_paused = true)]
 async fn a_half_written_entry_is_completed_down_its_chain() {
     let cluster = Cluster::new(1, 3, 1);
-    let writer = cluster.client(Role::Writer);
-    let reader = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let reader = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -99,7 +99,7 @@ async fn a_half_written_entry_is_completed_down_its_chain() {
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_holes_is_filled_at_once() {
     let cluster = Cluster::new(2, 2, 2);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     cluster.burn(20, &[]);
     log.append("b").await.unwrap();
@@ -121,8 +121,8 @@ async fn a_batch_of_holes_is_filled_at_once() {
 #[tokio::test(start_paused = true)]
 async fn an_entry_in_flight_is_waited_for_before_anything_is_filled() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
-    let reader = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let reader = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -142,8 +142,8 @@ async fn an_entry_in_flight_is_waited_for_before_anything_is_filled() {
 #[tokio::test(start_paused = true)]
 async fn an_entry_in_flight_is_read_soon_after_it_is_written() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
-    let reader = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let reader = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -165,7 +165,7 @@ async fn an_entry_in_flight_is_read_soon_after_it_is_written() {
 #[tokio::test(start_paused = true)]
 async fn reads_at_and_above_the_end_fill_nothing() {
     let cluster = Cluster::new(2, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
 
     for position in [1, 2, 1_000, u64::MAX - 1].map(Position) {
@@ -184,7 +184,7 @@ async fn reads_at_and_above_the_end_fill_nothing() {
 #[tokio::test(start_paused = true)]
 async fn reads_below_the_watermark_spread_over_the_chain() {
     let cluster = Cluster::new(1, 3, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..10 {
         log.append("a").await.unwrap();
     }
@@ -201,7 +201,7 @@ async fn reads_below_the_watermark_spread_over_the_chain() {
 #[tokio::test(start_paused = true)]
 async fn reads_go_to_the_nearest_replicas_that_answer() {
     let cluster = Cluster::new(1, 4, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for (unit, ms) in [("u-00", 80), ("u-01", 1), ("u-02", 3), ("u-03", 10)] {
         cluster.set_round_trip(unit, Duration::from_millis(ms));
     }
@@ -234,8 +234,8 @@ async fn reads_go_to_the_nearest_replicas_that_answer() {
 #[tokio::test(start_paused = true)]
 async fn above_the_watermark_only_the_tail_is_asked() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
-    let log = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..4 {
         log.append("a").await.unwrap();
     }
@@ -268,7 +268,7 @@ async fn above_the_watermark_only_the_tail_is_asked() {
 #[tokio::test(start_paused = true)]
 async fn what_one_unit_lost_is_read_from_the_tail() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..4 {
         log.append("a").await.unwrap();
     }
@@ -284,7 +284,7 @@ async fn what_one_unit_lost_is_read_from_the_tail() {
 #[tokio::test(start_paused = true)]
 async fn an_entry_that_every_unit_lost_is_reported_as_lost() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..3 {
         log.append("a").await.unwrap();
     }
@@ -309,7 +309,7 @@ async fn an_entry_that_every_unit_lost_is_reported_as_lost() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_reports_holes_and_continues_once_they_are_resolved() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let reader = cluster.client(Role::Reader);
     cluster.burn(2, &[]);
     writer.append("a").await.unwrap();
@@ -334,7 +334,7 @@ async fn a_reader_reports_holes_and_continues_once_they_are_resolved() {
 async fn replies_that_are_cut_short_leave_no_gap() {
     let cluster = Cluster::new(2, 2, 3);
     let log = cluster.client_with(
-        Role::Writer,
+        Role::Trusted,
         Options {
             read_bytes: 100,
             ..Options::default()
@@ -365,7 +365,7 @@ async fn replies_that_are_cut_short_leave_no_gap() {
 #[tokio::test(start_paused = true)]
 async fn what_came_too_late_is_read_in_smaller_parts() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..20 {
         log.append(vec![0; 10_000]).await.unwrap();
     }
@@ -385,7 +385,7 @@ async fn what_came_too_late_is_read_in_smaller_parts() {
 async fn a_hole_that_holds_the_watermark_back_is_resolved_by_readers_above_it() {
     let cluster = Cluster::new(1, 3, 1);
     cluster.rule(once("q", "take tokens", Fault::LoseReply));
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for number in 0..20_u8 {
         log.append(vec![number]).await.unwrap();
     }
@@ -409,7 +409,7 @@ async fn a_reader_that_resolves_no_holes_asks_for_the_end_again_before_it_return
     let cluster = Cluster::new(1, 1, 1);
     cluster.rule(once("q", "take tokens", Fault::LoseReply));
     let log = cluster.client_with(
-        Role::Writer,
+        Role::Trusted,
         Options {
             resolve_holes: false,
             ..Options::default()

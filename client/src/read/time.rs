@@ -175,7 +175,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_search_by_time_skips_no_unreadable_record() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         for _ in 0..20 {
             log.append("x").await.unwrap();
         }

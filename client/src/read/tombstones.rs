@@ -195,7 +195,9 @@ impl Explanation {
         for answer in answers {
             let is_trimmed = match answer {
                 // The trim has reached the other unit, and not yet this one.
-                UnitContent::Data(head, _) => head.streams.iter().any(|link| link.stream == stream),
+                UnitContent::Data(head, _) | UnitContent::Withheld(head) => {
+                    head.streams.iter().any(|link| link.stream == stream)
+                }
                 UnitContent::Trimmed(_) => true,
                 UnitContent::Junk(..) | UnitContent::Collected(_) => false,
                 UnitContent::Unwritten(span)

@@ -55,7 +55,7 @@ async fn a_trim_resolves_the_holes_below_it_first() {
 #[tokio::test(start_paused = true)]
 async fn an_explicit_fill_turns_a_hole_into_junk_and_keeps_a_record() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append("a").await.unwrap();
     cluster.burn(1, &[]);
 

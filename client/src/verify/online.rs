@@ -57,7 +57,8 @@ pub struct VerifyOptions {
 /// A callback that gets the number of positions done, and their total.
 pub type ProgressCallback<'a> = &'a (dyn Fn(u64, u64) + Send + Sync);
 
-/// Verifies all positions below the current end. A reader's certificate is enough.
+/// Verifies all positions below the current end. A reader's certificate is enough, but
+/// of the records that are withheld from it, only the heads are compared.
 ///
 /// # Errors
 /// [`Unavailable`] if there is no layout or no end. Units that do not answer are findings.
@@ -634,6 +635,13 @@ async fn read(
                     payload.chunks().iter().for_each(|chunk| crc.update(chunk));
                     reply.bytes += payload.len() as u64;
                     let record = ComparedRecord::of(&head, crc.finalize());
+                    if !head.streams.is_empty() {
+                        reply.links.insert(head.position, head.streams);
+                    }
+                    UnitAnswer::Data(record)
+                }
+                UnitContent::Withheld(head) => {
+                    let record = ComparedRecord::of(&head, 0);
                     if !head.streams.is_empty() {
                         reply.links.insert(head.position, head.streams);
                     }

@@ -433,7 +433,7 @@ fn cluster() -> Cluster {
 }
 
 async fn frontend(cluster: &Cluster) -> EtcdRoutes {
-    let (host, caller) = cluster.connect(Role::Writer);
+    let (host, caller) = cluster.connect(Role::Trusted);
     let log = Log::new(host, caller, vec![cluster.address()], Options::default());
     let info = FrontendInfo {
         name: "test".to_owned(),

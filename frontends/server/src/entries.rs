@@ -4,7 +4,6 @@
 //!   appends one.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
@@ -24,10 +23,6 @@ pub const INTERNAL_STREAMS: [&str; 5] = [
     "milonga/leases",
     UsersState::KIND,
 ];
-
-/// The streams with the hashes of passwords and tokens.
-static SECRET_STREAMS: LazyLock<[StreamId; 3]> =
-    LazyLock::new(|| streams_of_object(UsersState::KIND, UsersState::stream()));
 
 /// The end of the year 9999, and of the times in RFC 3339. A record may have any time.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -61,27 +56,16 @@ pub fn check_not_internal(streams: &[StreamId]) -> Result<(), ReservedStream> {
     let is_named = |name: &&str| streams.contains(&StreamId::of_name(name));
     match INTERNAL_STREAMS.into_iter().find(is_named) {
         Some(name) => Err(ReservedStream(name)),
-        None if streams.iter().copied().any(is_secret_stream) => {
+        None if streams.iter().copied().any(StreamId::is_secret) => {
             Err(ReservedStream(UsersState::KIND))
         }
         None => Ok(()),
     }
 }
 
-/// The stream of an object, and the two with its snapshots.
-pub fn streams_of_object(kind: &str, stream: StreamId) -> [StreamId; 3] {
-    let beside = |prefix| StreamId::of_name(&format!("{prefix}/{kind}/{stream}"));
-    [stream, beside("snapshots"), beside("snapshot-parts")]
-}
-
-/// True for the streams of the users and of their snapshots (AUTH-32).
-pub fn is_secret_stream(stream: StreamId) -> bool {
-    SECRET_STREAMS.contains(&stream)
-}
-
-/// True for a record of such a stream.
+/// True for a record of the users or of their snapshots (AUTH-32).
 pub fn is_secret(entry: &Entry) -> bool {
-    streams_of(entry).any(is_secret_stream)
+    streams_of(entry).any(StreamId::is_secret)
 }
 
 /// The streams of a record. Other entries have none.
@@ -123,6 +107,7 @@ pub fn kind_name(entry: &Entry) -> &'static str {
     match entry.kind {
         EntryKind::Data { .. } if is_secret(entry) => "secret",
         EntryKind::Data { .. } => "data",
+        EntryKind::Withheld { .. } => "withheld",
         EntryKind::Junk { .. } => "junk",
         EntryKind::Trimmed | EntryKind::Collected => "trimmed",
         EntryKind::Unwritten => "unwritten",
@@ -172,7 +157,9 @@ impl PrintedEntry {
                 printed.stream_names = known.cloned().collect();
                 printed.data = (!is_secret(entry)).then(|| STANDARD.encode(payload));
             }
-            EntryKind::Junk { term } => printed.term = Some(term.0),
+            EntryKind::Junk { term } | EntryKind::Withheld { term, .. } => {
+                printed.term = Some(term.0);
+            }
             EntryKind::Trimmed
             | EntryKind::Collected
             | EntryKind::Unwritten
@@ -191,7 +178,7 @@ fn format_time(time_ms: u64) -> String {
 pub fn belongs_to(entry: &Entry, stream: Option<StreamId>) -> bool {
     match (&entry.kind, stream) {
         (_, None) | (EntryKind::Trimmed | EntryKind::Unknown, _) => true,
-        (EntryKind::Data { streams, .. }, Some(stream)) => {
+        (EntryKind::Data { streams, .. } | EntryKind::Withheld { streams, .. }, Some(stream)) => {
             streams.iter().any(|link| link.stream == stream)
         }
         (EntryKind::Junk { .. } | EntryKind::Collected | EntryKind::Unwritten, Some(_)) => false,

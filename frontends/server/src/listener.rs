@@ -29,8 +29,10 @@ const DESCRIPTORS_RESERVED: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// The front end's own certificate may not append.
-    #[error("a front end needs a writer certificate; try `milonga certs issue --role writer`")]
-    NotWriter,
+    #[error(
+        "a front end needs a certificate that may read the users; try `milonga certs issue --role trusted`"
+    )]
+    NotTrusted,
     /// The certificate names no host, so every client would refuse it.
     #[error(
         "the certificate of {name} has no host name for clients to verify; issue one \
@@ -148,8 +150,8 @@ impl ClientListener {
         security: PortSecurity,
         log: &Log,
     ) -> Result<Self, ListenError> {
-        if !log.caller().may(Role::Writer) {
-            return Err(ListenError::NotWriter);
+        if !log.caller().may(Role::Trusted) {
+            return Err(ListenError::NotTrusted);
         }
         let PortSecurity {
             tls,

@@ -21,6 +21,7 @@ impl RefusalClass {
         match refusal {
             Refusal::Busy { .. }
             | Refusal::Draining
+            | Refusal::GrantsUnknown
             | Refusal::Unconfirmed { .. }
             | Refusal::StaleTerm { .. }
             | Refusal::FutureTerm { .. }
@@ -30,6 +31,7 @@ impl RefusalClass {
             | Refusal::Outranked { .. }
             | Refusal::Decided { .. }
             | Refusal::OverQuota { .. }
+            | Refusal::UnusedPositions { .. }
             | Refusal::TooFewReplicas { .. }
             | Refusal::Fenced { .. }
             | Refusal::Behind { .. } => Self::Temporary,
@@ -50,10 +52,12 @@ impl RefusalClass {
             | Refusal::DiskFailed { .. }
             | Refusal::TooLarge { .. }
             | Refusal::Malformed { .. }
+            | Refusal::InvalidVoucher
             | Refusal::WrongKind { .. }
             | Refusal::NotListed
             | Refusal::TooManyStreams { .. }
             | Refusal::OtherStream { .. }
+            | Refusal::NotGranted { .. }
             | Refusal::TermJump { .. } => Self::Permanent,
         }
     }

@@ -1,16 +1,10 @@
 //! Requests that wait in a log unit: for the store, for a commit, or for a confirmation.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
-
+use milonga_host::Responder;
 use milonga_host::sync::{Mutex, Notify};
-use milonga_host::{Moment, Responder};
-use milonga_wire::{
-    Identity, Incarnation, Position, Refusal, ServerEntry, ServerName, Term, UnitRequest,
-};
+use milonga_wire::{Identity, Incarnation, Payload, Refusal, Term, UnitRequest};
 
-use crate::unit::{PreparedCommand, UnissuedReach, Unit};
+use crate::unit::{PreparedCommand, Unit, head_bytes};
 
 /// The server that a request is for.
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
@@ -57,8 +51,28 @@ pub(super) struct QueuedCommand {
     pub(super) recipient: RequestRecipient,
     pub(super) respond: Responder,
     pub(super) bytes: usize,
-    /// Name in the client's certificate.
-    pub(super) by: ServerName,
+}
+
+impl QueuedCommand {
+    pub(super) fn new(
+        term: Term,
+        command: UnitRequest,
+        payload: Payload,
+        recipient: RequestRecipient,
+        respond: Responder,
+    ) -> Self {
+        Self {
+            bytes: payload.len() + head_bytes(&command),
+            asked: PreparedCommand {
+                term,
+                command,
+                payload,
+                confirmed: false,
+            },
+            recipient,
+            respond,
+        }
+    }
 }
 
 /// Seals and resets that may wait for a confirmation.
@@ -95,78 +109,5 @@ impl PendingConfirmations {
         drop(list);
         self.work.notify_one();
         Ok(())
-    }
-}
-
-/// Shortest interval between background queries to the sequencer.
-const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Clients checked per query, and distrusted clients remembered.
-pub(super) const CLIENTS_MAX: usize = 64;
-
-/// Requests to check against the sequencer.
-#[derive(Default)]
-pub(super) struct IssueChecks {
-    /// Requests that wait for the answer, each with its end; and their bytes.
-    pub(super) waiting: Mutex<(Vec<(QueuedCommand, Position)>, usize)>,
-    pub(super) near: Mutex<UncheckedWrites>,
-    pub(super) work: Notify,
-    /// The sequencer of that term.
-    pub(super) sequencer: Mutex<Option<(Term, ServerEntry)>>,
-    /// Clients that wrote to positions not issued to them.
-    pub(super) distrusted: Mutex<Arc<BTreeSet<ServerName>>>,
-}
-
-/// Writes accepted without a check since the last query.
-#[derive(Default)]
-pub(super) struct UncheckedWrites {
-    /// Highest end of each client, and true if that write decided.
-    pub(super) furthest: BTreeMap<ServerName, (Term, Position, bool)>,
-    pub(super) asked: Option<Moment>,
-}
-
-impl IssueChecks {
-    pub(super) fn push(&self, reaching: QueuedCommand, to: Position, bytes_max: usize) {
-        let mut waiting = self.waiting.lock();
-        if waiting.1 + reaching.bytes > bytes_max {
-            drop(waiting);
-            return reaching
-                .respond
-                .send(Err(Refusal::busy("bytes that wait for the sequencer")));
-        }
-        waiting.1 += reaching.bytes;
-        waiting.0.push((reaching, to));
-        drop(waiting);
-        self.work.notify_one();
-    }
-
-    /// Records a write that was accepted without a check.
-    pub(super) fn note(&self, writing: &QueuedCommand, reach: UnissuedReach, now: Moment) {
-        let term = writing.asked.term;
-        let to = reach.to;
-        let decides = matches!(
-            &writing.asked.command,
-            UnitRequest::Write { kind, .. } if kind.is_deciding()
-        );
-        let mut near = self.near.lock();
-        if let Some(furthest) = near.furthest.get_mut(&writing.by) {
-            *furthest = (*furthest).max((term, to, decides));
-        } else if near.furthest.len() < CLIENTS_MAX {
-            let by = writing.by.clone();
-            near.furthest.insert(by, (term, to, decides));
-        }
-        if reach.is_urgent
-            || near
-                .asked
-                .is_none_or(|asked| now.since(asked) >= CHECK_EVERY)
-        {
-            near.asked = Some(now);
-            drop(near);
-            self.work.notify_one();
-        }
-    }
-
-    /// Clients whose writes are refused.
-    pub(super) fn distrusted(&self) -> Arc<BTreeSet<ServerName>> {
-        Arc::clone(&self.distrusted.lock())
     }
 }

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use milonga_host::{Moment, Responder};
-use milonga_wire::{BatchSlice, Payload, Refusal, ServerName, Stamp, Term, UnitRequest, WriteKind};
+use milonga_wire::{
+    BatchSlice, ContentDigest, Payload, Refusal, ServerName, Stamp, Term, UnitRequest, WriteKind,
+};
 
 use super::pending::{QueuedCommand, RequestRecipient};
-use crate::unit::{PreparedCommand, head_bytes};
 
 /// Time for which one half waits for the other. A client retries much sooner.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +34,7 @@ pub(super) struct PostedRecords {
 /// Records of a batch, or its positions.
 enum BatchHalf {
     Records(PostedRecords),
-    Positions(Term, BatchSlice),
+    Positions(Term, BatchSlice, Option<ContentDigest>),
 }
 
 /// Batches of which one half is missing, by client and stamp: positions go to records of their own
@@ -56,9 +57,9 @@ impl PostedBatches {
         self.expire(now);
         let batch = (records.by.clone(), records.stamp);
         match self.waiting.remove(&batch) {
-            Some(BatchHalf::Positions(term, slice)) => {
+            Some(BatchHalf::Positions(term, slice, content)) => {
                 self.bytes -= size_of_slice(&slice);
-                return Some(write(records, term, slice));
+                return write(records, term, slice, content);
             }
             Some(BatchHalf::Records(earlier)) => self.refuse(earlier),
             None => {}
@@ -79,6 +80,7 @@ impl PostedBatches {
         by: ServerName,
         term: Term,
         slice: BatchSlice,
+        content: Option<ContentDigest>,
         bytes_max: usize,
     ) -> Option<QueuedCommand> {
         self.expire(now);
@@ -86,15 +88,15 @@ impl PostedBatches {
         match self.waiting.remove(&batch) {
             Some(BatchHalf::Records(records)) => {
                 self.bytes -= records.payload.len();
-                return Some(write(records, term, slice));
+                return write(records, term, slice, content);
             }
-            Some(BatchHalf::Positions(_, earlier)) => self.bytes -= size_of_slice(&earlier),
+            Some(BatchHalf::Positions(_, earlier, _)) => self.bytes -= size_of_slice(&earlier),
             None => {}
         }
         let bytes = size_of_slice(&slice);
         if self.bytes + bytes <= bytes_max && self.waiting.len() < WAITING_MAX {
             self.bytes += bytes;
-            self.keep(now, batch, BatchHalf::Positions(term, slice));
+            self.keep(now, batch, BatchHalf::Positions(term, slice, content));
         }
         None
     }
@@ -112,7 +114,7 @@ impl PostedBatches {
         {
             match self.waiting.remove(&batch) {
                 Some(BatchHalf::Records(records)) => self.refuse(records),
-                Some(BatchHalf::Positions(_, slice)) => self.bytes -= size_of_slice(&slice),
+                Some(BatchHalf::Positions(_, slice, _)) => self.bytes -= size_of_slice(&slice),
                 None => {}
             }
         }
@@ -131,30 +133,29 @@ fn size_of_slice(slice: &BatchSlice) -> usize {
 }
 
 /// The write that a client would have sent itself. The sequencer has issued its positions.
-fn write(records: PostedRecords, term: Term, slice: BatchSlice) -> QueuedCommand {
-    let command = UnitRequest::Write {
-        kind: WriteKind::Decide,
-        slices: vec![slice],
-    };
+fn write(
+    records: PostedRecords,
+    term: Term,
+    slice: BatchSlice,
+    content: Option<ContentDigest>,
+) -> Option<QueuedCommand> {
     let PostedRecords {
-        by,
         payload,
         recipient,
         respond,
         ..
     } = records;
-    QueuedCommand {
-        bytes: payload.len() + head_bytes(&command),
-        asked: PreparedCommand {
-            term,
-            command,
-            payload,
-            confirmed: true,
-        },
-        recipient,
-        respond,
-        by,
+    if content.is_some_and(|it| it != ContentDigest::of_payload(&slice.lengths, &payload)) {
+        respond.send(Err(Refusal::InvalidVoucher));
+        return None;
     }
+    let command = UnitRequest::Write {
+        kind: WriteKind::Decide,
+        slices: vec![slice],
+    };
+    Some(QueuedCommand::new(
+        term, command, payload, recipient, respond,
+    ))
 }
 
 #[cfg(test)]
@@ -208,12 +209,12 @@ mod tests {
         let refused = Arc::default();
         let mut batches = PostedBatches::default();
         let place = |batches: &mut PostedBatches, by: &str| {
-            batches.place(now, by.parse().unwrap(), Term(1), positions(), 1_000)
+            batches.place(now, by.parse().unwrap(), Term(1), positions(), None, 1_000)
         };
         assert!(batches.post(now, records("a", &refused), 1_000).is_none());
         assert!(place(&mut batches, "b").is_none());
         let write = place(&mut batches, "a").unwrap();
-        assert_eq!((write.by.as_str(), write.asked.payload.len()), ("a", 3));
+        assert_eq!(write.asked.payload.len(), 3);
         assert!(place(&mut batches, "a").is_none());
         assert!(batches.post(now, records("a", &refused), 1_000).is_some());
         batches.expire(now.plus(TIMEOUT));

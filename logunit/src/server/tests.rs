@@ -42,40 +42,6 @@ impl Network for Layouts {
         within: Duration,
     ) -> BoxFuture<'a, Result<NetworkResponse, CallError>> {
         Box::pin(async move {
-            if peer.kind == Some(ServerKind::Sequencer) {
-                // The sequencer has issued the positions below 20, all to one client.
-                let sequencer = server_of(2);
-                if let WireRequest::Sequencer(_) = request.head.request {
-                    let issued = milonga_wire::TokenHolder {
-                        term: request.head.term,
-                        to: Role::Writer.to_string().parse().unwrap(),
-                        after_ms: None,
-                        before_ms: None,
-                    };
-                    let issued = milonga_wire::SequencerReply::Issued(Some(issued));
-                    return Ok(NetworkResponse {
-                        reply: Ok(Reply::Sequencer(issued)),
-                        payload: Payload::new(),
-                    });
-                }
-                let described = ServerDescription {
-                    term: request.head.term,
-                    blank: false,
-                    end: Position(20),
-                    state: ServerState::Serving,
-                    ..ServerDescription::new(
-                        ServerKind::Sequencer,
-                        sequencer.name,
-                        sequencer.identity,
-                        sequencer.incarnation,
-                        0,
-                    )
-                };
-                return Ok(NetworkResponse {
-                    reply: Ok(Reply::Described(described.into())),
-                    payload: Payload::new(),
-                });
-            }
             let asked = match request.head.request {
                 WireRequest::Layout(asked) => asked,
                 // Another server than the listed one.
@@ -258,15 +224,6 @@ impl Node {
     }
 
     fn write(&self, term: u64, position: u64) -> oneshot::Receiver<(Answered, Payload)> {
-        self.write_as(Role::Writer, term, position)
-    }
-
-    fn write_as(
-        &self,
-        role: Role,
-        term: u64,
-        position: u64,
-    ) -> oneshot::Receiver<(Answered, Payload)> {
         let slice = BatchSlice {
             first: Position(position),
             term: Term(term),
@@ -285,7 +242,7 @@ impl Node {
             slices: vec![slice],
         };
         let head = self.head(term, WireRequest::Unit(request));
-        self.send_as(role, head, Payload::from(vec![position as u8; 3]))
+        self.send_as(Role::Trusted, head, Payload::from(vec![position as u8; 3]))
     }
 
     /// Makes it a member of term 0, from position 0.
@@ -361,7 +318,6 @@ fn a_queue_is_idle_only_once_its_last_batch_is_answered() {
             },
             respond: Responder::new(0, |_, _| {}),
             bytes: COMMIT_BYTES_MAX,
-            by: "someone".parse().unwrap(),
         });
     }
     assert_eq!(
@@ -639,7 +595,7 @@ async fn a_misdirected_or_unauthorized_request_is_refused() {
         Refusal::WrongIncarnation { .. }
     ));
     assert!(matches!(
-        refused(Role::Writer, seal),
+        refused(Role::Trusted, seal),
         Refusal::WrongRole { .. }
     ));
     let layout = node.head(0, WireRequest::Layout(LayoutRequest::Newest));

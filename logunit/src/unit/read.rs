@@ -90,6 +90,10 @@ impl Unit {
                 self.state.check_term(term)?;
                 outline_page(storage, span, count_max)
             }
+            UnitRequest::Unused { spans } => {
+                self.state.check_term(term)?;
+                UnitReply::Unused(unused_parts(storage, &spans))
+            }
             UnitRequest::Missing { spans } => self.missing(storage, term, &spans)?,
             UnitRequest::Write { .. }
             | UnitRequest::Fill(_)
@@ -105,6 +109,7 @@ impl Unit {
             | UnitRequest::CopyTombstones { .. }
             | UnitRequest::ForgetStreams { .. }
             | UnitRequest::LearnStreams { .. }
+            | UnitRequest::WriteVouched(_)
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => {
                 return Err(Refusal::malformed("not a query"));
@@ -320,6 +325,21 @@ impl Unit {
     }
 }
 
+/// The parts of `spans` that are empty, or hold junk.
+fn unused_parts(storage: &dyn Storage, spans: &[Span]) -> Vec<Span> {
+    let mut unused = vec![];
+    for mut rest in spans.iter().copied() {
+        while !rest.is_empty() {
+            let (content, run) = storage.run(rest);
+            if matches!(content, SlotContent::Absent | SlotContent::Junk(_)) {
+                run.add_to(&mut unused);
+            }
+            rest.start = run.end;
+        }
+    }
+    unused
+}
+
 /// The first ranges of `rest` in which the unit holds entries.
 fn outline_page(storage: &dyn Storage, mut rest: Span, count_max: u32) -> UnitReply {
     let count_max = (count_max as usize).clamp(1, SPANS_MAX);
@@ -395,7 +415,7 @@ impl ReadReply<'_> {
     /// True if a request of this term may get `answer` (U10).
     fn may_include(&self, answer: &ReadAnswer) -> bool {
         self.up_to.is_none_or(|up_to| match answer {
-            ReadAnswer::Data(head) => head.term <= up_to,
+            ReadAnswer::Data(head) | ReadAnswer::Withheld(head) => head.term <= up_to,
             ReadAnswer::Junk { term, .. } => *term <= up_to,
             ReadAnswer::Trimmed(_) | ReadAnswer::Collected(_) => true,
             ReadAnswer::Unwritten(_) | ReadAnswer::Unknown(_) | ReadAnswer::Damaged(_) => false,
@@ -460,7 +480,7 @@ fn join(first: &ReadAnswer, second: &ReadAnswer) -> Option<ReadAnswer> {
 /// The same answer for other positions; `None` for a record.
 fn with_span(answer: &ReadAnswer, span: Span) -> Option<ReadAnswer> {
     Some(match answer {
-        ReadAnswer::Data(_) => return None,
+        ReadAnswer::Data(_) | ReadAnswer::Withheld(_) => return None,
         ReadAnswer::Junk { term, .. } => ReadAnswer::Junk { span, term: *term },
         ReadAnswer::Collected(_) => ReadAnswer::Collected(span),
         ReadAnswer::Trimmed(_) => ReadAnswer::Trimmed(span),

@@ -1489,7 +1489,9 @@ fn spread((answers, payload): (Vec<ReadAnswer>, Payload)) -> Vec<(ReadAnswer, Ve
     for answer in answers {
         for one in answer.span().positions().map(Span::one) {
             let (answer, len) = match &answer {
-                ReadAnswer::Data(head) => (answer.clone(), head.len as usize),
+                ReadAnswer::Data(head) | ReadAnswer::Withheld(head) => {
+                    (answer.clone(), head.len as usize)
+                }
                 ReadAnswer::Junk { term, .. } => (
                     ReadAnswer::Junk {
                         span: one,

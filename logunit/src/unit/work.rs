@@ -30,6 +30,8 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::Reset { .. }
         | UnitRequest::Rewind { .. }
         | UnitRequest::LearnStreams { .. }
+        | UnitRequest::WriteVouched(_)
+        | UnitRequest::Unused { .. }
         | UnitRequest::Post { .. }
         | UnitRequest::Place { .. } => false,
     }

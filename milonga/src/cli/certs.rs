@@ -41,7 +41,8 @@ pub(super) enum CertsCommand {
         /// Directory of the authority, and of the new certificate.
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
-        /// Role: reader, writer, control, admin, machine, server (or logunit, sequencer, layout).
+        /// Role: user (has the grants of the user of that name), reader, writer, trusted (for front
+        /// ends), control, admin, machine, server (or logunit, sequencer, layout).
         #[arg(long)]
         role: Role,
         /// Name of the server or client.
@@ -50,8 +51,8 @@ pub(super) enum CertsCommand {
         /// Host name or IP address that clients of etcd, Kafka or HTTP connect to; may be repeated.
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
-        /// Limits a writer to this stream; may be repeated. Each map has a stream: `milonga object
-        /// list`.
+        /// Limits a reader or writer to this stream; may be repeated. Each map has a stream:
+        /// `milonga object list`.
         #[arg(long = "stream", value_name = "NAME")]
         streams: Vec<String>,
         /// Validity in days.

@@ -177,6 +177,10 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
             explained.add("stamp", stamp.to_string());
             Some(*term)
         }
+        EntryKind::Withheld { term, .. } => {
+            explained.add("holds", "a record that this certificate may not read");
+            Some(*term)
+        }
         EntryKind::Junk { term } => {
             explained.add(
                 "holds",

@@ -17,9 +17,10 @@ const DAYS: u32 = 3_650;
 /// Maximum size of a log unit's files: a dev cluster has many units on one disk.
 const FILE_BYTES: i64 = 32 << 20;
 /// Client certificates; commands use the first by default.
-const CLIENTS: [(&str, Certified); 4] = [
+const CLIENTS: [(&str, Certified); 5] = [
     ("admin", Certified::Admin),
     ("control", Certified::Control),
+    ("trusted", Certified::Trusted),
     ("writer", Certified::Writer),
     ("reader", Certified::Reader),
 ];

@@ -10,7 +10,7 @@ use crate::{Keys, Lock, Map, Queue};
 const SECOND: Duration = Duration::from_secs(1);
 
 async fn many_maps(cluster: &Cluster, prefix: &str) -> Vec<Map> {
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let host = |number| objects.host(StreamId::of_name(&format!("{prefix}{number}")));
     let maps = (0..100).map(host).collect();
     objects.sync().await.unwrap();
@@ -65,7 +65,7 @@ async fn a_sync_of_many_objects_reads_only_their_new_records() {
 async fn all_waits_of_a_process_share_one_request_a_second_and_end_promptly() {
     let cluster = Cluster::new(1, 1, 1);
     let open = || -> (Map, Queue, Lock) {
-        let objects = Objects::new(&cluster.client(Role::Writer));
+        let objects = Objects::new(&cluster.client(Role::Trusted));
         let [map, queue, lock] = ["m", "q", "l"].map(StreamId::of_name);
         (objects.host(map), objects.host(queue), objects.host(lock))
     };
@@ -104,7 +104,7 @@ async fn all_waits_of_a_process_share_one_request_a_second_and_end_promptly() {
 #[tokio::test(start_paused = true)]
 async fn a_wait_reports_an_outage_and_misses_no_change() {
     let cluster = Cluster::new(1, 1, 1);
-    let open = || -> Map { Objects::new(&cluster.client(Role::Writer)).host(StreamId([1; 16])) };
+    let open = || -> Map { Objects::new(&cluster.client(Role::Trusted)).host(StreamId([1; 16])) };
     let map = open();
     map.sync().await.unwrap();
     let mut changes = map.changes();

@@ -46,7 +46,7 @@ async fn an_operation_that_pauses_at_any_step_blocks_no_other() {
     for (name, operation) in OPERATIONS {
         for polls in 1.. {
             let cluster = Cluster::new(1, 1, 1);
-            let open = async || Map::open(&Objects::new(&cluster.client(Role::Writer)), "m").await;
+            let open = async || Map::open(&Objects::new(&cluster.client(Role::Trusted)), "m").await;
             let map = open().await.unwrap();
             let elsewhere = open().await.unwrap();
             map.sync().await.unwrap();

@@ -341,6 +341,11 @@ impl Player {
                     self.playback.stop();
                     return Err(PlayError::Lost(position));
                 }
+                EntryKind::Withheld { .. } => {
+                    drop(state);
+                    self.playback.stop();
+                    return Err(PlayError::Withheld(position));
+                }
                 EntryKind::Junk { .. } => {}
             }
             self.playback.advance();

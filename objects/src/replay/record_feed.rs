@@ -231,7 +231,7 @@ impl Playback {
                 // Records of a later term may lie at positions that this term issued but never
                 // wrote. Not all streams were queried for those, so they are read after a `begin`
                 // for that term.
-                let later = |found: &MergedEntry| matches!(found.entry.kind, EntryKind::Data { term: written, .. } if written > term);
+                let later = |found: &MergedEntry| matches!(found.entry.kind, EntryKind::Data { term: written, .. } | EntryKind::Withheld { term: written, .. } if written > term);
                 if let Some(first) = found.iter().position(later) {
                     let end = found[first].entry.position;
                     found.truncate(first);
@@ -370,7 +370,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn records_of_a_later_term_in_an_unread_stream_are_not_skipped() {
         let cluster = Cluster::new(2, 2, 2);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let one = StreamId([1; 16]);
         let other = StreamId([2; 16]);
         for stream in [one, other] {
@@ -385,7 +385,7 @@ mod tests {
 
         cluster.restart_sequencer("q-0");
         cluster.next_term().await;
-        let writer = cluster.client(Role::Writer);
+        let writer = cluster.client(Role::Trusted);
         for stream in [other, one, other] {
             writer.append_to("b", &[stream]).await.unwrap();
         }
@@ -400,7 +400,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn records_consumed_by_a_failed_read_stay_consumed() {
         let cluster = Cluster::new(1, 2, 4);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let stream = StreamId([1; 16]);
         for _ in 0..3 {
             log.append_to("a", &[stream]).await.unwrap();

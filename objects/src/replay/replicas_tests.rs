@@ -29,7 +29,7 @@ struct Process {
 
 impl Process {
     fn new(cluster: &Cluster) -> Self {
-        Self::with(&Objects::new(&cluster.client(Role::Writer)), 4)
+        Self::with(&Objects::new(&cluster.client(Role::Trusted)), 4)
     }
 
     fn with(objects: &Objects, maps: usize) -> Self {
@@ -131,7 +131,7 @@ async fn replicas_agree_whichever_way_they_came() {
             one.set.snapshot().await.unwrap();
         }
     }
-    let clock = cluster.client(Role::Writer).host().clock.clone();
+    let clock = cluster.client(Role::Trusted).host().clock.clone();
     clock.sleep(Duration::from_secs(60)).await;
 
     // The writers have replayed everything from the start.
@@ -142,7 +142,7 @@ async fn replicas_agree_whichever_way_they_came() {
     assert_eq!(paused.digests().await, expected);
     let from_snapshot = Process::new(&cluster);
     assert_eq!(from_snapshot.digests().await, expected);
-    let half = Process::with(&Objects::new(&cluster.client(Role::Writer)), 2);
+    let half = Process::with(&Objects::new(&cluster.client(Role::Trusted)), 2);
     let halves = half.digests().await;
     assert_eq!(halves[..2], expected[..2]);
     assert_eq!(halves[2..], expected[4..]);

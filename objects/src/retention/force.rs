@@ -206,7 +206,7 @@ mod tests {
     }
 
     async fn counter(cluster: &Cluster, name: &str) -> Counter {
-        let objects = Objects::new(&cluster.client(Role::Writer));
+        let objects = Objects::new(&cluster.client(Role::Trusted));
         Counter::open(&objects, name).await.unwrap()
     }
 
@@ -252,7 +252,7 @@ mod tests {
         let cluster = Cluster::new(1, 1, 1);
         let to = two_counters(&cluster).await;
 
-        let writer = policy(&cluster, Role::Writer);
+        let writer = policy(&cluster, Role::Trusted);
         writer.trim_by_force(to).await.unwrap_err();
 
         assert_eq!(values(&cluster).await, [1, 1]);
@@ -262,7 +262,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_forced_trim_above_a_damaged_record_fails_first_and_names_it() {
         let cluster = Cluster::new(1, 1, 1);
-        let damaged = cluster.client(Role::Writer).append("x").await.unwrap();
+        let damaged = cluster.client(Role::Trusted).append("x").await.unwrap();
         let to = two_counters(&cluster).await;
         cluster.damage("u-00", damaged.0);
 

@@ -203,7 +203,7 @@ impl LeaseWatch {
             while let Some(entries) = reader.next().await? {
                 for entry in entries {
                     match entry.kind {
-                        EntryKind::Data { streams, .. } => {
+                        EntryKind::Data { streams, .. } | EntryKind::Withheld { streams, .. } => {
                             leased.extend(streams.iter().map(|link| link.stream));
                         }
                         EntryKind::Trimmed | EntryKind::Collected => is_any_trimmed = true,
@@ -293,7 +293,7 @@ mod tests {
 
     /// Opens a lock, a map and a queue, and leaves a lease in each.
     async fn abandon_leases(cluster: &Cluster, number: u8) {
-        let objects = Objects::new(&cluster.client(Role::Writer));
+        let objects = Objects::new(&cluster.client(Role::Trusted));
         let name = |kind| format!("{kind} {number}");
         let lock = Lock::open(&objects, &name("lock")).await.unwrap();
         lock.try_acquire("a", LEASE).await.unwrap().unwrap();
@@ -339,7 +339,7 @@ mod tests {
     async fn the_search_for_leases_outlasts_an_outage() {
         let cluster = Cluster::new(1, 1, 1);
         abandon_leases(&cluster, 0).await;
-        let objects = Objects::new(&cluster.client(Role::Writer));
+        let objects = Objects::new(&cluster.client(Role::Trusted));
         let clock = objects.log().host().clock.clone();
         let mut search = LeaseSearch::start(&objects, objects.all().await.unwrap());
         cluster.rule(|_, _| Some(Fault::Down));

@@ -37,7 +37,7 @@ impl Site {
         let cluster = Cluster::new(1, 2, 4);
         let log = cluster.client(Role::Control);
         let policy = RetentionPolicy::of(&Objects::new(&log));
-        let cursors = Cursors::of(&Objects::new(&cluster.client(Role::Writer)));
+        let cursors = Cursors::of(&Objects::new(&cluster.client(Role::Trusted)));
         let task = RetentionTask::new(&Objects::new(&cluster.client(Role::Control)));
         Self {
             cluster,
@@ -50,7 +50,7 @@ impl Site {
 
     /// Opens a map in a new process.
     async fn map(&self, name: &str) -> Map {
-        let objects = Objects::new(&self.cluster.client(Role::Writer));
+        let objects = Objects::new(&self.cluster.client(Role::Trusted));
         Map::open(&objects, name).await.unwrap()
     }
 
@@ -438,7 +438,7 @@ async fn a_full_disk_is_freed_at_once() {
 #[tokio::test(start_paused = true)]
 async fn a_removed_object_is_freed_with_its_parts_and_never_reads_as_empty() {
     let mut site = Site::new();
-    let objects = Objects::new(&site.cluster.client(Role::Writer));
+    let objects = Objects::new(&site.cluster.client(Role::Trusted));
     let topic = objects.open::<Folder>("topic").await.unwrap().stream();
     let part = objects.open_under::<MapState>(topic, "part").await.unwrap();
     let written = part.put("k", vec![0; LARGE]).await.unwrap();

@@ -110,7 +110,7 @@ async fn needed_records_are_not_trimmed() {
     assert_eq!(trimmed(&kept), (end.0, String::new()));
     assert!(end <= snapshot.needs);
 
-    let late = Objects::new(&cluster.client(Role::Writer));
+    let late = Objects::new(&cluster.client(Role::Trusted));
     let again = Map::open(&late, "m").await.unwrap();
     assert_eq!(again.get(b"k").await.unwrap().unwrap().value, "9");
 
@@ -309,7 +309,7 @@ async fn old_records_are_trimmed_automatically() {
     let kept = task.work().await.unwrap().unwrap();
     assert_eq!(kept.trimmed, end);
     assert_eq!(kept.held_by.unwrap().what.to_string(), "cursor c");
-    let late = Objects::new(&cluster.client(Role::Writer));
+    let late = Objects::new(&cluster.client(Role::Trusted));
     let again = Map::open(&late, "m").await.unwrap();
     assert_eq!(again.get(b"k").await.unwrap().unwrap().value, "39");
 }
@@ -561,7 +561,7 @@ async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
 /// Regression: a sample ended at the first large record, so those counted for a sixteenth.
 #[tokio::test(start_paused = true)]
 async fn the_size_of_mixed_records_is_estimated_without_bias() {
-    let log = Cluster::new(1, 1, 1).client(Role::Writer);
+    let log = Cluster::new(1, 1, 1).client(Role::Trusted);
     let mut bytes = 0;
     for number in 0..320 {
         let size = if number % 10 == 9 { 50_000 } else { 10 };
@@ -586,7 +586,7 @@ async fn the_size_of_mixed_records_is_estimated_without_bias() {
 #[tokio::test(start_paused = true)]
 async fn snapshots_are_written_once_when_they_are_due() {
     let cluster = Cluster::new(2, 2, 3);
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let map = Map::open(&objects, "m").await.unwrap();
     let every = SnapshotInterval {
         updates: 50,
@@ -756,7 +756,7 @@ async fn a_task_that_ran_on_a_mirror_works_after_the_promotion() {
     let (host, caller) = source.connect(Role::Control);
     let source = Log::new(host, caller, vec![source.address()], Options::default());
     MirrorCopier::begin(&source, &log, false).await.unwrap();
-    let idle = Objects::new(&cluster.client(Role::Writer));
+    let idle = Objects::new(&cluster.client(Role::Trusted));
     let running = tokio::spawn(RetentionTask::new(&idle).run());
     log.host().clock.sleep(minute).await;
 
@@ -864,7 +864,7 @@ async fn a_snapshot_with_junk_for_a_part_is_replaced_before_a_trim() {
 #[tokio::test(start_paused = true)]
 async fn a_large_snapshot_is_pinned_while_it_is_read() {
     let cluster = Cluster::new(2, 2, 3);
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let map = Map::open(&objects, "m").await.unwrap();
     for number in 0..18 {
         map.put(number.to_string(), vec![0; 1_000 << 10])
@@ -874,7 +874,7 @@ async fn a_large_snapshot_is_pinned_while_it_is_read() {
     let snapshot = map.snapshot().await.unwrap();
     let policy = RetentionPolicy::of(&objects);
     let mut follower = objects.log().follow(snapshot.manifest.next());
-    let late = Objects::new(&cluster.client(Role::Writer));
+    let late = Objects::new(&cluster.client(Role::Trusted));
     let again = Map::open(&late, "m").await.unwrap();
     assert_eq!(again.read(MapState::len).await.unwrap(), 18);
     let updates = [
@@ -952,7 +952,7 @@ async fn unrenewed_leases_expire_though_no_client_has_the_object_open() {
             watch.observe_leases().await.unwrap();
         }
     };
-    let one = Objects::new(&cluster.client(Role::Writer));
+    let one = Objects::new(&cluster.client(Role::Trusted));
     let lock = Lock::open(&one, "job").await.unwrap();
     let map = Map::open(&one, "workers").await.unwrap();
     let held = lock.try_acquire("a", lease).await.unwrap().unwrap();
@@ -966,7 +966,7 @@ async fn unrenewed_leases_expire_though_no_client_has_the_object_open() {
     drop((held, granted, claimed, lock, map, jobs, one));
 
     watch_for(6).await;
-    let another = Objects::new(&cluster.client(Role::Writer));
+    let another = Objects::new(&cluster.client(Role::Trusted));
     let lock = Lock::open(&another, "job").await.unwrap();
     assert_eq!(lock.holder().await.unwrap(), None);
     let map = Map::open(&another, "workers").await.unwrap();
@@ -1016,7 +1016,7 @@ async fn refused_updates_of_the_runtimes_objects_do_not_make_a_trim_destroy_them
         };
 
         assert_eq!(trimmed, to);
-        let late = Objects::new(&cluster.client(Role::Writer));
+        let late = Objects::new(&cluster.client(Role::Trusted));
         let needs = RetentionPolicy::of(&late).needs().await;
         assert!(needs.is_ok(), "{is_forced} {is_written_later}: {needs:?}");
     }

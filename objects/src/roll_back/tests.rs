@@ -14,7 +14,7 @@ use crate::{Counter, Map, Object, retention};
 #[tokio::test(start_paused = true)]
 async fn objects_roll_back_to_any_position_and_forward_again() {
     let cluster = Cluster::new(2, 2, 3);
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let [one, other] = [
         Map::open(&objects, "one").await.unwrap(),
         Map::open(&objects, "other").await.unwrap(),
@@ -39,7 +39,7 @@ async fn objects_roll_back_to_any_position_and_forward_again() {
     let pins = RetentionPolicy::of(&objects);
     let pins = pins.read(|state| state.pins().count());
     assert_eq!(pins.await.unwrap(), 0);
-    let late = Objects::new(&cluster.client(Role::Writer));
+    let late = Objects::new(&cluster.client(Role::Trusted));
     for objects in [&objects, &late] {
         let [one, other] = [
             Map::open(objects, "one").await.unwrap(),
@@ -76,7 +76,7 @@ async fn snapshots_of_a_roll_back_are_kept_while_a_replica_may_need_them() {
     let map = Map::open(&objects, "m").await.unwrap();
     let before = map.put("k", "1").await.unwrap();
     map.put("k", "2").await.unwrap();
-    let slow = Objects::new(&cluster.client(Role::Writer));
+    let slow = Objects::new(&cluster.client(Role::Trusted));
     let behind = Map::open(&slow, "m").await.unwrap();
     assert_eq!(value(&behind, "k").await, 2);
 
@@ -113,7 +113,7 @@ async fn snapshots_of_a_roll_back_are_kept_while_a_replica_may_need_them() {
 #[tokio::test(start_paused = true)]
 async fn a_late_roll_back_does_nothing() {
     let cluster = Cluster::new(2, 2, 3);
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let map = Map::open(&objects, "m").await.unwrap();
     map.put("k", "1").await.unwrap();
     let snapshot = map.snapshot().await.unwrap();
@@ -137,7 +137,7 @@ async fn a_roll_back_that_stalled_for_too_long_changes_nothing() {
         deadline: PIN_LEASE,
         ..Options::default()
     };
-    let objects = Objects::new(&cluster.client_with(Role::Writer, options));
+    let objects = Objects::new(&cluster.client_with(Role::Trusted, options));
     let map = Map::open(&objects, "m").await.unwrap();
     let before = map.put("k", "1").await.unwrap();
     map.put("k", "2").await.unwrap();

@@ -140,7 +140,7 @@ async fn a_writer_whose_reused_parts_are_released_writes_again() {
     let object = map.named().clone();
     let image = (map.objects().replay_state().object(&object).unwrap()).snapshot();
     let changed = map.put("10a", "new").await.unwrap();
-    let other = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
 

@@ -267,7 +267,7 @@ async fn a_copy_loaded_from_a_snapshot_is_at_its_position() {
     let counter = objects.host::<CounterState>(stream);
     let again = counter.snapshot().await.unwrap();
     assert!(again.as_of >= earlier.as_of, "{again:?} {earlier:?}");
-    let late = Objects::new(&cluster.client(Role::Writer));
+    let late = Objects::new(&cluster.client(Role::Trusted));
     let counter = late.host::<CounterState>(stream);
     assert_eq!(counter.read(|state| state.value()).await.unwrap(), 5);
 

@@ -521,7 +521,9 @@ impl TransactionBuilder {
 
 async fn stamp_at(log: &Log, position: Position) -> Option<(Position, Stamp)> {
     match log.read(position).await.ok()?.kind {
-        EntryKind::Data { stamp, .. } => Some((position, stamp)),
+        EntryKind::Data { stamp, .. } | EntryKind::Withheld { stamp, .. } => {
+            Some((position, stamp))
+        }
         EntryKind::Junk { .. }
         | EntryKind::Trimmed
         | EntryKind::Collected

@@ -175,6 +175,8 @@ impl TransactionRecord {
         let may_write = |streams: &[StreamId]| streams.iter().all(|it| caller.may_write_to(*it));
         self.streams.len() > STREAMS_PER_ENTRY_MAX
             || !may_write(&self.streams) && may_write(&self.written)
+// Only the servers know whether a user may write to the objects that it has read.
+|| caller.role == milonga_wire::Role::User && self.streams.len() > self.written.len()
     }
 }
 

@@ -122,7 +122,7 @@ async fn a_decision_counts_only_if_published_in_all_its_streams() {
 async fn a_checked_object_is_removed_after_its_transactions_are_decided() {
     let cluster = Cluster::new(1, 2, 3);
     let open = async |name| {
-        let objects = Objects::new(&cluster.client(Role::Writer));
+        let objects = Objects::new(&cluster.client(Role::Trusted));
         Map::open(&objects, name).await.unwrap()
     };
     let checked = open("a").await;

@@ -18,7 +18,7 @@ use crate::{
 };
 
 fn objects(cluster: &Cluster) -> Objects {
-    Objects::new(&cluster.client(Role::Writer))
+    Objects::new(&cluster.client(Role::Trusted))
 }
 
 #[tokio::test(start_paused = true)]

@@ -360,7 +360,7 @@ mod tests {
     async fn the_first_of_a_group_to_move_a_cursor_wins() {
         let cluster = Cluster::new(1, 2, 1);
         let [one, other] =
-            [0, 1].map(|_| Cursors::of(&Objects::new(&cluster.client(Role::Writer))));
+            [0, 1].map(|_| Cursors::of(&Objects::new(&cluster.client(Role::Trusted))));
         let moved = one
             .move_to("c", Position(7), CursorCondition::Absent)
             .await
@@ -385,7 +385,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_cursor_moves_where_it_is_told_and_is_removed() {
         let cluster = Cluster::new(1, 2, 1);
-        let cursors = Cursors::of(&Objects::new(&cluster.client(Role::Writer)));
+        let cursors = Cursors::of(&Objects::new(&cluster.client(Role::Trusted)));
         for to in [9, 3] {
             cursors
                 .move_to("c", Position(to), CursorCondition::Always)

@@ -15,6 +15,7 @@ mod policy;
 mod sessions;
 #[cfg(test)]
 mod stored_tests;
+mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub use self::grants::{Effect, Grant, GrantSet, NamePattern, Operation, Resource
 pub use self::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
 use self::sessions::SessionTable;
 pub use self::sessions::{LoginSession, TokenDigest};
+pub use self::streams::{StreamOwners, is_reserved_stream_name};
 use crate::{ImageError, ImageReader, ImageWriter, Object, Objects, View};
 
 /// The users of a cluster.
@@ -100,7 +102,7 @@ impl UsersState {
 
 impl Object for UsersState {
     /// Also the name of its stream. Applications are likely to have a stream `users`.
-    const KIND: &'static str = "users-and-grants";
+    const KIND: &'static str = milonga_wire::USERS_STREAM;
     type Update = UsersUpdate;
     type Outcome = Result<(), UsersError>;
 

@@ -109,6 +109,7 @@ impl Lookahead {
                     self.from = entry.position.next();
                     return Ok(StreamRecord::of(&entry));
                 }
+                EntryKind::Withheld { .. } => return Err(PlayError::Withheld(entry.position)),
                 EntryKind::Junk { .. } => {}
                 EntryKind::Trimmed | EntryKind::Collected => {
                     return Err(PlayError::Trimmed(entry.position));

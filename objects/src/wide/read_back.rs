@@ -27,6 +27,7 @@ pub(crate) async fn whole_record(
                 found => found,
             }
         }
+        EntryKind::Withheld { .. } => Err(PlayError::Withheld(entry.position)),
         EntryKind::Junk { .. } | EntryKind::Trimmed => Ok(None),
         EntryKind::Unknown | EntryKind::Unwritten => Err(PlayError::Lost(entry.position)),
     }

@@ -55,7 +55,7 @@ fn process(cluster: &Cluster) -> Objects {
         deadline: Duration::from_secs(600),
         ..Options::default()
     };
-    Objects::new(&cluster.client_with(Role::Writer, options))
+    Objects::new(&cluster.client_with(Role::Trusted, options))
 }
 
 /// A new process with one object.
@@ -177,7 +177,7 @@ async fn parts_that_come_too_late_have_no_effect() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_between_two_parts_holds_the_whole_update() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let parts = parts::split([7; 16], &codec::update(&large(2)).unwrap());
     let both = [stream(1), stream(2)];
     let position = log.append_to(parts[0].clone(), &both).await.unwrap();

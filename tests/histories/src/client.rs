@@ -314,6 +314,7 @@ impl Client {
             }
             PlayError::Trimmed(_)
             | PlayError::Operation { .. }
+            | PlayError::Withheld(_)
             | PlayError::Removed
             | PlayError::Unopened(_)
             | PlayError::ValueTrimmed(_)

@@ -109,6 +109,16 @@ impl Cluster {
             .map_or_else(|| state.genesis.clone().unwrap(), |it| it.layout.clone())
     }
 
+    /// The lists through which the layout servers reach their caretakers.
+    pub fn report_lists(&self) -> Vec<std::sync::Arc<milonga_layout::ReportList>> {
+        let state = self.state();
+        state
+            .servers
+            .values()
+            .filter_map(|server| Some(server.layout_service()?.reports()))
+            .collect()
+    }
+
     /// Reports that the layout servers have kept for caretakers, repeated ones included.
     pub fn reports(&self) -> Vec<HealthReport> {
         self.state().reports.clone()

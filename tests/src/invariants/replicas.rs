@@ -8,10 +8,6 @@ use std::collections::BTreeMap;
 
 use milonga_wire::{EntryHead, Payload, Position, ReadAnswer, ServerName, Term};
 
-/// The time of the records that a hostile writer makes up. They had no token, so I15 does not
-/// apply.
-pub const FORGED_TIME_MS: u64 = 1;
-
 /// The entry of one unit at one position.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Held {
@@ -42,6 +38,7 @@ pub fn add(
             | ReadAnswer::Collected(_)
             | ReadAnswer::Unwritten(_)
             | ReadAnswer::Unknown(_)
+            | ReadAnswer::Withheld(_)
             | ReadAnswer::Damaged(_) => {
                 continue;
             }
@@ -64,7 +61,7 @@ pub fn check(replicas: &Replicas) -> Vec<String> {
             Held::Data(head, _) => Some(head.time_ms),
             Held::Junk(_) => None,
         });
-        let Some(time_ms) = time_ms.max().filter(|time| *time != FORGED_TIME_MS) else {
+        let Some(time_ms) = time_ms.max() else {
             continue;
         };
         if time_ms < latest.1 {

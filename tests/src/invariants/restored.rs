@@ -35,7 +35,7 @@ pub fn check(history: &[Operation], original: &LogContents, restored: &LogConten
             .get(&position)
             .and_then(|(value, _)| streams.get(value));
         let is_right = match (&theirs.kind, &ours.kind) {
-            (_, EntryKind::Unwritten | EntryKind::Unknown) => false,
+            (_, EntryKind::Unwritten | EntryKind::Unknown | EntryKind::Withheld { .. }) => false,
             (theirs, EntryKind::Trimmed) => *theirs == EntryKind::Trimmed,
             (EntryKind::Data { stamp, .. }, EntryKind::Data { stamp: copied, .. }) => {
                 stamp == copied && theirs.payload() == ours.payload()

@@ -80,7 +80,8 @@ pub fn play_on(
             let role = match number {
                 1 => Role::Control,
                 _ if random.below(2) == 0 => Role::Control,
-                _ => Role::Writer,
+                _ if number % 2 == 0 => Role::Writer,
+                _ => Role::Trusted,
             };
             let machine = ClientMachine {
                 workload: workload.clone(),

@@ -53,7 +53,7 @@ fn open_ends(history: &[Operation], auditors: u64) -> Vec<String> {
 /// Recovers the cluster with a new control client, appends, and reads everything; then reads
 /// everything again with a new writer.
 async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) {
-    for (name, role) in [("auditor-1", Role::Control), ("auditor-2", Role::Writer)] {
+    for (name, role) in [("auditor-1", Role::Control), ("auditor-2", Role::Trusted)] {
         let process = workload.processes.fetch_add(1, Ordering::Relaxed);
         let node = world.add_client(&format!("{}{name}", cluster.prefix), role, 0);
         // Without a background supervisor: a term begun during the inspection would look like an

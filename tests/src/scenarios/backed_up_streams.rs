@@ -65,7 +65,7 @@ async fn run(world: &World, profile: &Profile) -> Result<(), String> {
     let nemesis = Nemesis::start(world, profile, &targets);
     let mut backups = BackupOperator::new(&workload, || ());
     // The checkers would not know the records of a pin.
-    backups.repeat_for(profile.busy, &[Role::Reader]).await;
+    backups.repeat_for(profile.busy, &[Role::Trusted]).await;
     workload.stop.store(true, Ordering::Relaxed);
     nemesis.stop().await;
     world.clock().sleep(QUIET).await;

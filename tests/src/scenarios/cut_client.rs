@@ -63,7 +63,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             lanes: profile.network.lanes,
             ..NetworkFaults::none()
         });
-        let appending = appender(&world, &workload, "writer", Role::Writer);
+        let appending = appender(&world, &workload, "writer", Role::Trusted);
         let cut = world.add_client("cut", Role::Control, 0);
         let dies = world.random("dies").below(3) == 0;
         let options = options(&random);
@@ -238,13 +238,13 @@ async fn kill(
     world.bury(*node.expect("a layout lists servers of the cluster"));
     // The control client may have learnt of it only a moment ago.
     world.clock().sleep(Duration::from_secs(1)).await;
-    let witness = world.add_client("witness", Role::Writer, 0);
+    let witness = world.add_client("witness", Role::Trusted, 0);
     let options = Options {
         deadline: Duration::from_secs(18),
         ..Options::default()
     };
     let process = workload.processes.fetch_add(1, Ordering::Relaxed);
-    let witness = log(world, witness, Role::Writer, &cluster.layout, options);
+    let witness = log(world, witness, Role::Trusted, &cluster.layout, options);
     let witness = Client::new(workload.clone(), process, witness);
     // On every chain.
     witness.append(20, &[]).await;

@@ -54,9 +54,9 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             Err(why) => return world.violation(format!("the cluster does not start: {why}")),
         };
         let workload = Workload::new(&world, &cluster.layout, false);
-        let writer = world.add_client("writer", Role::Writer, 0);
+        let writer = world.add_client("writer", Role::Trusted, 0);
         let options = Options::default();
-        let writer = log(&world, writer, Role::Writer, &cluster.layout, options);
+        let writer = log(&world, writer, Role::Trusted, &cluster.layout, options);
         let process = workload.processes.fetch_add(1, Ordering::Relaxed);
         let appending = Client::new(workload.clone(), process, writer.clone());
         for _ in 0..5 + random.below(10) {

@@ -53,7 +53,7 @@ impl OldRecords {
             client.append_large(BATCH_RECORDS).await;
         }
         let end = client.end().await.unwrap_or(Position::FIRST);
-        let writer = new_client("mixer", Role::Writer);
+        let writer = new_client("mixer", Role::Trusted);
         let workload = workload.clone();
         world.watch(async move {
             loop {

@@ -60,7 +60,7 @@ pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
     let world = &workload.world;
     let began = world.clock().now();
     let waited = || world.clock().now().since(began);
-    let (process, log) = connect(workload, cluster, Role::Writer);
+    let (process, log) = connect(workload, cluster, Role::Trusted);
     let count = log.layout().await.map_or(1, |decided| {
         let open = decided.layout.open_segment();
         1 + u64::from(open.stripe_width) * (open.chains.len() as u64 - 1)
@@ -95,7 +95,7 @@ pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
 pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster, within: Duration) {
     let world = &workload.world;
     let began = world.clock().now();
-    let (_, log) = connect(workload, cluster, Role::Writer);
+    let (_, log) = connect(workload, cluster, Role::Trusted);
     loop {
         let lacking = match log.newest_layout().await {
             Ok(newest) => match missing_replicas(world, &log, &newest.layout).await {

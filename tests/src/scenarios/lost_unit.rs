@@ -191,7 +191,7 @@ fn add_writers(
     let mut clients = vec![];
     for number in 1..=profile.clients.min(3) {
         let name = format!("c-{number}");
-        let role = *pick(random, &[Role::Writer, Role::Control]);
+        let role = *pick(random, &[Role::Trusted, Role::Control]);
         let machine = ClientMachine {
             workload: workload.clone(),
             name: name.parse().expect("a server name"),

@@ -251,6 +251,7 @@ impl MapClient {
             PlayError::Undecided { .. } => self.count("play: undecided"),
             PlayError::Trimmed(_)
             | PlayError::Operation { .. }
+            | PlayError::Withheld(_)
             | PlayError::Removed
             | PlayError::Unopened(_)
             | PlayError::ValueTrimmed(_)

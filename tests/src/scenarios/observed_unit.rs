@@ -34,6 +34,7 @@ impl ObservedUnit {
             request.head.request,
             Request::Unit(
                 UnitRequest::Write { .. }
+                    | UnitRequest::WriteVouched(_)
                     | UnitRequest::Fill(_)
                     | UnitRequest::Seal
                     | UnitRequest::Probe
@@ -59,6 +60,7 @@ impl ObservedUnit {
         let cluster = request.head.cluster;
         let slices = match &request.head.request {
             Request::Unit(UnitRequest::Write { slices, .. }) => slices.as_slice(),
+            Request::Unit(UnitRequest::WriteVouched(write)) => std::slice::from_ref(&write.slice),
             Request::Unit(UnitRequest::Place { slice, .. }) => std::slice::from_ref(slice),
             Request::Unit(UnitRequest::CopyTombstones { spans }) => {
                 for span in spans {

@@ -144,7 +144,7 @@ impl OutageRun {
     }
 
     fn start_writer(&self) {
-        let (process, log) = connect(&self.workload, &self.cluster, Role::Writer);
+        let (process, log) = connect(&self.workload, &self.cluster, Role::Trusted);
         let workload = self.workload.clone();
         self.world.watch(async move {
             let writer = Client::new(workload.clone(), process, log);
@@ -162,7 +162,7 @@ impl OutageRun {
     /// The first resume is interrupted in the same way, with the next head.
     async fn partial_batch(&self) {
         const RECORDS: u64 = 6;
-        let node = self.world.add_client("appender", Role::Writer, 0);
+        let node = self.world.add_client("appender", Role::Trusted, 0);
         let options = Options {
             deadline: Duration::from_millis(700),
             ..Options::default()
@@ -170,7 +170,7 @@ impl OutageRun {
         let log = log(
             &self.world,
             node,
-            Role::Writer,
+            Role::Trusted,
             &self.cluster.layout,
             options,
         );
@@ -181,7 +181,7 @@ impl OutageRun {
             let Ok(end) = self.operator.end().await else {
                 return self.world.violation("no end after a batch".to_owned());
             };
-            let (process, log) = connect(&self.workload, &self.cluster, Role::Writer);
+            let (process, log) = connect(&self.workload, &self.cluster, Role::Trusted);
             let reader = Client::new(self.workload.clone(), process, log);
             reader
                 .read(Position(end.counter.0 - 1 - self.random.below(4)))

@@ -115,7 +115,7 @@ fn appenders(
     for number in 1..=2 + random.below(3) {
         // Clients with the control role recover the cluster at the same time, so proposers compete
         // (H19, H21).
-        let role = *pick(random, &[Role::Writer, Role::Control]);
+        let role = *pick(random, &[Role::Trusted, Role::Control]);
         let node = world.add_client(&format!("writer-{number}"), role, 0);
         let options = Options {
             deadline: Duration::from_millis(*pick(random, &[300, 2_000, 8_000])),

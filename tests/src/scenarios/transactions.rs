@@ -100,7 +100,7 @@ async fn clients(shared: &Shared, count: u64) -> Vec<NodeId> {
         // At least one client can recover the cluster.
         let role = match number {
             1 => Role::Control,
-            _ => *pick(&random, &[Role::Control, Role::Writer]),
+            _ => *pick(&random, &[Role::Control, Role::Trusted]),
         };
         let machine = MapMachine {
             shared: shared.clone(),

@@ -128,7 +128,7 @@ fn play_on(world: World, profile: Profile, variant: LedgerVariant) -> BoxFuture<
         match &mut backups {
             Some(backups) => {
                 backups
-                    .repeat_for(profile.busy, &[Role::Reader, Role::Control])
+                    .repeat_for(profile.busy, &[Role::Trusted, Role::Control])
                     .await;
             }
             None => world.clock().sleep(profile.busy).await,
@@ -171,7 +171,7 @@ async fn add_clients(
     variant: LedgerVariant,
 ) -> Vec<NodeId> {
     let mut clients = vec![];
-    for (number, role) in (1..).zip([Role::Control, Role::Control, Role::Writer, Role::Writer]) {
+    for (number, role) in (1..).zip([Role::Control, Role::Control, Role::Trusted, Role::Trusted]) {
         let name = format!("c-{number}");
         let machine = LedgerMachine {
             workload: workload.clone(),

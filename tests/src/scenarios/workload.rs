@@ -545,7 +545,7 @@ impl Client {
                 Observation::Collected
             }
             EntryKind::Unwritten => Observation::Unwritten,
-            EntryKind::Unknown => Observation::Unknown,
+            EntryKind::Unknown | EntryKind::Withheld { .. } => Observation::Unknown,
         };
         (entry.position, what)
     }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::refusal::truncate;
 use crate::{
     DecidedLayout, Identity, Layout, Position, Rank, Role, ServerEntry, ServerKind, ServerName,
-    Span, Term,
+    Span, StreamAccess, StreamId, Term,
 };
 
 /// Progress of a log unit's store. A directory that comes back with less is an older state of the
@@ -144,6 +144,16 @@ pub enum LayoutRequest {
         /// Duration, at most [`END_LEASE_MS_MAX`](crate::limits::END_LEASE_MS_MAX).
         ms: u32,
     },
+    /// Sent by a log unit or a sequencer: asks the caretaker which streams a user may use, by the
+    /// grants of a moment after the request arrived.
+    Grants {
+        /// Name in the certificate of the client.
+        user: ServerName,
+        /// The use.
+        access: StreamAccess,
+        /// The streams, at most [`crate::limits::GRANTED_STREAMS_MAX`].
+        streams: Vec<StreamId>,
+    },
 }
 
 impl LayoutRequest {
@@ -175,6 +185,7 @@ impl LayoutRequest {
             Self::Progress { .. } => "ask how far a unit got",
             Self::NameStreams { .. } => "name streams",
             Self::StreamNames { .. } => "read names of streams",
+            Self::Grants { .. } => "ask for grants",
             Self::Lease { .. } => "lease the end",
         }
     }
@@ -252,6 +263,8 @@ pub enum LayoutReply {
         /// The confirmed term.
         term: Term,
     },
+    /// Reply to [`LayoutRequest::Grants`]: true for each stream that the user may use, in order.
+    Grants(Vec<bool>),
 }
 
 impl LayoutReply {

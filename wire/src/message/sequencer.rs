@@ -1,10 +1,12 @@
 //! Requests to a sequencer, and its replies. The rules are in `milonga-sequencer`, `counter.rs`.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AnswerTiming, Backpointers, DecidedLayout, MovesRequest, Position, ServerName, Stamp, StreamId,
-    StreamLink, StreamMoves, Term,
+    AnswerTiming, Backpointers, BatchSlice, ContentDigest, DecidedLayout, MovesRequest, Position,
+    ServerName, Span, Stamp, StreamId, StreamLink, StreamMoves, Term, Voucher, VoucherKey,
 };
 
 /// Last positions of a stream, at bootstrap.
@@ -105,13 +107,32 @@ pub enum SequencerRequest {
         /// The position.
         position: Position,
     },
+    /// Like [`SequencerRequest::Tokens`], for a client that is not trusted: the token has vouchers
+    /// for exactly these records.
+    VouchedTokens {
+        /// Stamp of the first record.
+        stamp: Stamp,
+        /// Streams of every record in the batch.
+        streams: Vec<StreamId>,
+        /// Bytes of each record.
+        lengths: Vec<u32>,
+        /// Digest of each record.
+        digests: Vec<ContentDigest>,
+        /// For posted records, as in [`SequencerRequest::PlacedTokens`].
+        above: Option<Position>,
+    },
+    /// Sent by a log unit: asks for the key of this incarnation's vouchers.
+    VoucherKey,
 }
 
 impl SequencerRequest {
     /// Verb for messages and metrics.
     pub fn verb(&self) -> &'static str {
         match self {
-            Self::Tokens { .. } | Self::PlacedTokens { .. } => "take tokens",
+            Self::Tokens { .. } | Self::PlacedTokens { .. } | Self::VouchedTokens { .. } => {
+                "take tokens"
+            }
+            Self::VoucherKey => "fetch the key of vouchers",
             Self::End { .. } => "end",
             Self::Tail { .. } => "tail",
             Self::Moves(request) => match request.timing {
@@ -143,6 +164,33 @@ pub struct Token {
     pub time_ms: u64,
     /// Per requested stream, in order, its last positions before `first`.
     pub streams: Vec<StreamLink>,
+    /// One voucher for each slice, in order, if the request asked for them.
+    pub vouchers: Vec<Voucher>,
+}
+
+impl Token {
+    /// Its positions.
+    pub fn span(&self) -> Span {
+        Span::new(self.first, self.first.plus(u64::from(self.count)))
+    }
+
+    /// The indexes in the batch of the records at `span`, which is a part of the token.
+    pub fn records_at(&self, span: Span) -> Range<usize> {
+        span.start.since(self.first) as usize..span.end.since(self.first) as usize
+    }
+
+    /// The slice at `span`, whose records have `lengths`. `stamp` is the first of the whole batch.
+    pub fn slice(&self, span: Span, stamp: Stamp, lengths: Vec<u32>) -> BatchSlice {
+        BatchSlice {
+            first: span.start,
+            term: self.term,
+            stamp: stamp.plus(span.start.since(self.first) as u32),
+            time_ms: self.time_ms,
+            run: self.first,
+            streams: self.streams.clone(),
+            lengths,
+        }
+    }
 }
 
 /// Client that a position was issued to.
@@ -206,4 +254,6 @@ pub enum SequencerReply {
     /// Reply to [`SequencerRequest::Moves`]: the sequencer does not have the subscription. Register
     /// its streams again, under another id.
     SubscriptionDropped,
+    /// Reply to [`SequencerRequest::VoucherKey`].
+    VoucherKey(VoucherKey),
 }

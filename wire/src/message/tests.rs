@@ -121,17 +121,40 @@ fn to_a_unit() -> Vec<UnitRequest> {
         UnitRequest::Post { stamp: STAMP },
         UnitRequest::Place {
             by: "c".parse().unwrap(),
-            slice: BatchSlice {
-                first: POSITION,
-                term: Term(1),
-                stamp: STAMP,
-                time_ms: 0,
-                run: POSITION,
-                streams: vec![],
-                lengths: vec![1],
-            },
+            slice: slice(),
+            content: None,
         },
+        UnitRequest::WriteVouched(Box::new(crate::VouchedWrite {
+            slice: slice(),
+            chain: layout().segments[0].chains[0].clone(),
+            space: crate::SpaceClass::Bulk,
+            voucher: crate::Voucher([0; 32]),
+        })),
+        UnitRequest::Unused { spans: vec![SPAN] },
     ]
+}
+
+fn slice() -> BatchSlice {
+    BatchSlice {
+        first: POSITION,
+        term: Term(1),
+        stamp: STAMP,
+        time_ms: 0,
+        run: POSITION,
+        streams: vec![],
+        lengths: vec![1],
+    }
+}
+
+/// The request of an untrusted client for one position in `streams`.
+pub(crate) fn vouched_tokens(streams: Vec<StreamId>) -> SequencerRequest {
+    SequencerRequest::VouchedTokens {
+        stamp: STAMP,
+        streams,
+        lengths: vec![1],
+        digests: vec![crate::ContentDigest([0; 32])],
+        above: None,
+    }
 }
 
 fn about_streams() -> [UnitRequest; 7] {
@@ -195,16 +218,22 @@ fn to_a_sequencer() -> Vec<SequencerRequest> {
             streams: vec![],
             bytes: 0,
         },
-        SequencerRequest::End { streams: vec![] },
-        SequencerRequest::Tail { streams: vec![] },
+        SequencerRequest::End {
+            streams: vec![StreamId::of_name("s")],
+        },
+        SequencerRequest::Tail {
+            streams: vec![StreamId::of_name("s")],
+        },
         SequencerRequest::Moves(crate::MovesRequest {
             id: crate::SubscriptionId([1; 16]),
             changes_before: 0,
-            changes: vec![crate::SubscriptionChange::Add(crate::StreamId([2; 16]))],
+            changes: vec![crate::SubscriptionChange::Add(StreamId::of_name("s"))],
             since: POSITION,
             timing: crate::AnswerTiming::OnMove,
         }),
         SequencerRequest::WaitFor { position: POSITION },
+        vouched_tokens(vec![StreamId::of_name("s")]),
+        SequencerRequest::VoucherKey,
         SequencerRequest::Seal,
         SequencerRequest::Bootstrap(Box::new(page)),
         SequencerRequest::Probe,
@@ -253,11 +282,18 @@ fn to_a_layout_server() -> Vec<LayoutRequest> {
         LayoutRequest::Progress {
             unit: Identity([1; 16]),
         },
-        LayoutRequest::NameStreams { names: vec![] },
+        LayoutRequest::NameStreams {
+            names: vec!["s".to_owned()],
+        },
         LayoutRequest::StreamNames {
             after: String::new(),
         },
         LayoutRequest::Lease { ms: 1 },
+        LayoutRequest::Grants {
+            user: "c".parse().unwrap(),
+            access: crate::StreamAccess::Read,
+            streams: vec![],
+        },
     ]
 }
 

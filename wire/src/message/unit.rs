@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Backpointers, BatchSlice, EntryHead, Identity, Incarnation, Position, PositionHolder,
-    ServerName, SpaceClass, Span, Stamp, StreamId, StreamTrim, StreamUsage, Stripes, Term,
-    WriteMode,
+    Backpointers, BatchSlice, ContentDigest, EntryHead, Identity, Incarnation, Position,
+    PositionHolder, ServerName, SpaceClass, Span, Stamp, StreamId, StreamTrim, StreamUsage,
+    Stripes, Term, VouchedWrite, Voucher, WriteMode,
 };
 
 /// Role of a write in its chain.
@@ -188,6 +188,8 @@ pub enum UnitRequest {
         by: ServerName,
         /// The whole batch.
         slice: BatchSlice,
+        /// The digest that the records must have, unless their writer is trusted.
+        content: Option<ContentDigest>,
     },
     /// Raises the trim points of streams (GC-2). Answered once durable. Idempotent. Control only.
     TrimStreams {
@@ -257,6 +259,13 @@ pub enum UnitRequest {
         /// The first position whose record or junk is deleted.
         to: Position,
     },
+    /// Like [`UnitRequest::Write`], for one slice of a client that is not trusted.
+    WriteVouched(Box<VouchedWrite>),
+    /// Sent by the sequencer: asks which of these positions are empty or hold junk (VOUCH-6).
+    Unused {
+        /// The positions.
+        spans: Vec<Span>,
+    },
 }
 
 impl UnitRequest {
@@ -268,6 +277,8 @@ impl UnitRequest {
                 ..
             } => "copy",
             Self::Write { .. } => "write",
+            Self::WriteVouched(_) => "write-vouched",
+            Self::Unused { .. } => "unused",
             Self::Fill(_) => "fill",
             Self::Read { .. } => "read",
             Self::Seal => "seal",
@@ -346,13 +357,15 @@ pub enum ReadAnswer {
     /// Tombstones: junk, or records whose streams are all trimmed past them. Lower positions may
     /// still hold records. The unit has the trim points that explain them (GC-3).
     Collected(Span),
+    /// A record with a stream that the client may not read. Its bytes are left out.
+    Withheld(EntryHead),
 }
 
 impl ReadAnswer {
     /// Positions it covers.
     pub fn span(&self) -> Span {
         match self {
-            Self::Data(head) => Span::one(head.position),
+            Self::Data(head) | Self::Withheld(head) => Span::one(head.position),
             Self::Junk { span, .. }
             | Self::Trimmed(span)
             | Self::Collected(span)
@@ -494,4 +507,14 @@ pub enum UnitReply {
         /// Start of the next page: the end of the span after the last one.
         next: Position,
     },
+    /// Reply to [`UnitRequest::WriteVouched`] if the slice is stored. Otherwise the reply is
+    /// [`UnitReply::Written`].
+    Vouched {
+        /// The outcome.
+        outcome: WriteOutcome,
+        /// The voucher for the next unit of the chain.
+        next: Voucher,
+    },
+    /// Reply to [`UnitRequest::Unused`].
+    Unused(Vec<Span>),
 }

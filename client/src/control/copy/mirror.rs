@@ -199,6 +199,7 @@ impl MirrorCopier {
             if source.caller().cluster == mirror.caller().cluster {
                 return Err(MirrorError::SameCluster);
             }
+            SourceReader::check_role(source).map_err(MirrorError::Source)?;
             let source = &source.with_outdated_reads();
             // The records that let both clusters free space come behind those that filled them.
             let mirror = &mirror.with_outdated_reads().with_space(SpaceClass::Reserve);
@@ -1050,7 +1051,7 @@ async fn compare_with_trims(
 
 /// Terms differ: each cluster has its own.
 fn compare_entries(theirs: &Entry, ours: &Entry) -> Comparison {
-    use EntryKind::{Collected, Data, Junk, Trimmed, Unknown, Unwritten};
+    use EntryKind::{Collected, Data, Junk, Trimmed, Unknown, Unwritten, Withheld};
     match (&theirs.kind, &ours.kind) {
         (Data { .. }, Collected) | (Collected, Data { .. }) => Comparison::Collected,
         (Data { .. }, Data { .. })
@@ -1062,7 +1063,9 @@ fn compare_entries(theirs: &Entry, ours: &Entry) -> Comparison {
         | (Junk { .. } | Collected | Trimmed | Unknown | Unwritten, Junk { .. }) => {
             Comparison::NoRecord
         }
-        (Trimmed | Unknown | Unwritten, _) => Comparison::Incomparable,
+        (Trimmed | Unknown | Unwritten | Withheld { .. }, _) | (_, Withheld { .. }) => {
+            Comparison::Incomparable
+        }
         (Data { .. }, Data { .. } | Junk { .. } | Unwritten)
         | (Junk { .. }, Data { .. } | Unwritten)
         | (Collected, Unwritten) => Comparison::Different,

@@ -398,7 +398,7 @@ async fn a_cluster_that_got_a_record_in_the_meantime_takes_appends_again() {
         copier.err()
     });
     gate.arrived().await;
-    let writer = pair.mirrored.client(Role::Writer);
+    let writer = pair.mirrored.client(Role::Trusted);
     writer.append("its own").await.unwrap();
     gate.open();
     let refused = beginning.await.unwrap();

@@ -164,6 +164,7 @@ fn part_in(step: &[UnitContent], stripes: Stripes) -> Vec<UnitContent> {
                 UnitContent::Junk(_, term) => UnitContent::Junk(span, *term),
                 UnitContent::Collected(_) => UnitContent::Collected(span),
                 UnitContent::Data(..)
+                | UnitContent::Withheld(_)
                 | UnitContent::Trimmed(_)
                 | UnitContent::Unwritten(_)
                 | UnitContent::Unknown(_)

@@ -399,7 +399,7 @@ mod tests {
             for is_reset in [false, true] {
                 let cluster = Cluster::new(1, 3, 1);
                 let log = cluster.client(Role::Control);
-                let stale = cluster.client(Role::Writer);
+                let stale = cluster.client(Role::Trusted);
                 for number in 0..4_u8 {
                     log.append(vec![number]).await.unwrap();
                 }

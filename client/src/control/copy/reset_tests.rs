@@ -174,7 +174,7 @@ async fn a_loss_before_the_removal_of_a_unit_does_not_keep_it_from_a_reset() {
     let lost = Span::new(Position(3), Position(4));
     done(&log, ChangeRequest::DeclareLost(lost)).await;
     dead(&cluster, "u-01");
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let hurried = writer.with_deadline(Duration::from_millis(100));
     hurried.append("on the head only").await.unwrap_err();
     cluster.heal();

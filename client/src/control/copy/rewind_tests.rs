@@ -63,7 +63,7 @@ async fn is_back_and_agrees(cluster: &Cluster, log: &Log) {
 async fn write_half(cluster: &Cluster) {
     let gate = Gate::new();
     cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let half = tokio::spawn(async move { writer.append_to("half", &[SHORT]).await });
     gate.arrived().await;
     half.abort();
@@ -196,7 +196,7 @@ async fn a_late_write_does_not_slip_in_between_the_comparison_and_the_rewind() {
         deadline: Duration::from_secs(600),
         ..Options::default()
     };
-    let writer = cluster.client_with(Role::Writer, patient);
+    let writer = cluster.client_with(Role::Trusted, patient);
     let writer = tokio::spawn(async move { writer.append_to("late", &[SHORT]).await });
     late.arrived().await;
     append(&log, "k").await;

@@ -305,9 +305,10 @@ impl SoleCopies {
                             EntryKind::Junk { term } => removal
                                 .zip(records.get(&entry.position))
                                 .is_some_and(|(removal, own)| removal.saw_fill(own.term, *term)),
-                            EntryKind::Collected | EntryKind::Unwritten | EntryKind::Unknown => {
-                                false
-                            }
+                            EntryKind::Collected
+                            | EntryKind::Unwritten
+                            | EntryKind::Unknown
+                            | EntryKind::Withheld { .. } => false,
                         };
                         if is_accounted_for {
                             records.remove(&entry.position);

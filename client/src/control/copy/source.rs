@@ -160,6 +160,20 @@ impl SourceReader {
         }
     }
 
+    /// Checks that the units withhold no record from `source`.
+    ///
+    /// # Errors
+    /// [`Unavailable::Protocol`], with the role that is needed.
+    pub fn check_role(source: &Log) -> Result<(), Unavailable> {
+        if source.caller().is_trusted() {
+            return Ok(());
+        }
+        let role = source.caller().role;
+        Err(Unavailable::Protocol(format!(
+            "a {role} certificate may not read the users, so its copy would be incomplete; use one of role trusted"
+        )))
+    }
+
     /// The first position of the next batch.
     pub fn position(&self) -> Position {
         self.follower.position()
@@ -178,6 +192,7 @@ impl SourceReader {
     /// [`Unavailable`]. The reader keeps its position: call again.
     pub fn next_batch(&mut self) -> BoxFuture<'_, Result<SourceBatch, Unavailable>> {
         Box::pin(async move {
+            Self::check_role(&self.source)?;
             let from = self.position();
             let mut backoff = None;
             loop {

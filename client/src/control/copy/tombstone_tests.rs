@@ -162,7 +162,7 @@ async fn trim_points_of_more_than_a_page_arrive_whole() {
 async fn a_repeated_write_that_meets_a_tombstone_stays_unknown() {
     for cluster in [Cluster::new(1, 2, 1), Cluster::parallel(2)] {
         let log = cluster.client(Role::Control);
-        let writer = cluster.client(Role::Writer);
+        let writer = cluster.client(Role::Trusted);
         let gate = Gate::new();
         cluster.rule(once("u-01", "write", Fault::HoldReply(gate.clone())));
         let appended = tokio::spawn(async move { writer.append_to("s", &[SHORT]).await });

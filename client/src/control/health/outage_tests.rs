@@ -170,7 +170,7 @@ async fn a_removed_unit_returns_though_its_witnesses_have_restarted_since() {
         fill_up(&log, 0, 3).await;
         dead(&cluster, "u-01");
         cluster
-            .client(Role::Writer)
+            .client(Role::Trusted)
             .append("lonely")
             .await
             .unwrap_err();

@@ -23,7 +23,7 @@ fn term(cluster: &Cluster) -> Term {
 
 /// Checks that a writer appends without delay, and reads `before` records and its own.
 async fn goes_on(cluster: &Cluster, before: u8) {
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let clock = &writer.host().clock;
     let began = clock.now();
     fill_up(&writer, before, before + 3).await;

@@ -137,7 +137,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_listed_unit_is_not_ready_while_it_lacks_what_a_peer_holds() {
         let cluster = Cluster::parallel(2);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         log.append("x").await.unwrap();
         cluster.next_term().await;
         let layout = cluster.layout();

@@ -235,7 +235,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_reports_reach_every_layout_server() {
         let cluster = Cluster::with_layout_servers(1, 3, 1, 3);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let layout = &log.layout().await.unwrap().layout;
 
         for _ in &layout.layout_servers {

@@ -25,7 +25,7 @@ struct Writer {
 impl Writer {
     fn start(cluster: &Cluster) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut written = vec![];
@@ -321,7 +321,7 @@ async fn a_drained_unit_leaves_only_when_another_holds_all_that_it_holds() {
         },
     )
     .await;
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
 
     // The proposer dies during the copy: the spare has joined, and no unit has left.
     cluster.rule(|server, request| {
@@ -594,7 +594,7 @@ async fn a_joining_server_must_be_new_and_named_by_its_address() {
 #[tokio::test(start_paused = true)]
 async fn lesser_certificates_are_refused_by_role() {
     let cluster = Cluster::new(1, 2, 4);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let error = refused(&writer, ChangeRequest::Heal).await;
     assert!(
         error.to_string().contains("a writer certificate"),

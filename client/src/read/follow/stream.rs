@@ -61,8 +61,7 @@ impl FollowedStream {
             };
             if let Some(found) = reader.next().await? {
                 let entries: VecDeque<_> = found.into_iter().map(|it| it.entry).collect();
-                let is_later =
-                    |it: &Entry| matches!(it.kind, EntryKind::Data { term, .. } if term > end.term);
+                let is_later = |it: &Entry| matches!(it.kind, EntryKind::Data { term, .. } | EntryKind::Withheld { term, .. } if term > end.term);
                 if !entries.iter().any(is_later) {
                     return Ok(entries);
                 }

@@ -11,8 +11,8 @@ use crate::testing::{Cluster, Fault, Gate, once};
 #[tokio::test(start_paused = true)]
 async fn a_follower_brings_every_position_once_in_order() {
     let cluster = Cluster::new(2, 2, 2);
-    let log = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     let mut follower = log.follow(Position::FIRST);
     let appending = async {
         for round in 0..12 {
@@ -46,8 +46,8 @@ async fn a_follower_brings_every_position_once_in_order() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_resolves_no_holes_waits_for_appends_in_flight() {
     let cluster = Cluster::new(1, 2, 1);
-    let log = cluster.client(Role::Writer);
-    let writer = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
+    let writer = cluster.client(Role::Trusted);
     let gate = Gate::new();
     cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -74,8 +74,8 @@ async fn a_waiting_follower_asks_for_the_end_with_pauses() {
     const TIME: Duration = Duration::from_secs(10);
     for (resolve, waits_at) in [(false, Position(1)), (true, Position(2))] {
         let cluster = Cluster::new(1, 2, 1);
-        let log = cluster.client(Role::Writer);
-        let writer = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
+        let writer = cluster.client(Role::Trusted);
         writer.append("a").await.unwrap();
         cluster.burn(1, &[]);
         let mut follower = log
@@ -108,7 +108,7 @@ async fn a_waiting_follower_asks_for_the_end_with_pauses() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_was_left_alone_sees_what_came_meanwhile() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let rounds = 3 * 8_192;
     for _ in 0..rounds / 512 {
         let records = vec![bytes::Bytes::from_static(b"a"); 512];
@@ -136,7 +136,7 @@ async fn a_follower_that_was_left_alone_sees_what_came_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_whose_calls_are_dropped_passes_a_hole() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     cluster.burn(1, &[]);
     log.append("a").await.unwrap();
     let mut follower = log.follow(Position::FIRST);
@@ -158,7 +158,7 @@ async fn a_follower_whose_calls_are_dropped_passes_a_hole() {
 async fn a_follower_that_pauses_during_a_failure_blocks_no_other_operation() {
     for polls in 1..60 {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         log.append("a").await.unwrap();
         cluster.rule(|server, _| server.starts_with('u').then_some(Fault::Down));
         let mut followers = [(); 4].map(|()| log.follow(Position::FIRST));
@@ -186,7 +186,7 @@ async fn a_follower_that_pauses_during_a_failure_blocks_no_other_operation() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_whose_calls_are_dropped_reports_an_outage_only_while_it_lasts() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let clock = &log.host().clock;
     let deadline = log.options().deadline;
     log.append("a").await.unwrap();

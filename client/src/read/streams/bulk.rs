@@ -309,7 +309,9 @@ impl StreamProof {
     fn add(&mut self, entry: Entry) {
         let position = entry.position;
         match &entry.kind {
-            EntryKind::Data { .. } if entry.link_to(self.stream).is_some() => {
+            EntryKind::Data { .. } | EntryKind::Withheld { .. }
+                if entry.link_to(self.stream).is_some() =>
+            {
                 self.found.insert(position, entry);
             }
             EntryKind::Junk { .. } => {
@@ -318,7 +320,10 @@ impl StreamProof {
             EntryKind::Trimmed | EntryKind::Collected => {
                 self.trimmed = self.trimmed.max(Some(position.next()));
             }
-            EntryKind::Data { .. } | EntryKind::Unwritten | EntryKind::Unknown => {
+            EntryKind::Data { .. }
+            | EntryKind::Withheld { .. }
+            | EntryKind::Unwritten
+            | EntryKind::Unknown => {
                 self.foreign.insert(position);
             }
         }

@@ -64,7 +64,7 @@ impl ListedReader {
         entries.retain(|entry| {
             let from = entry.position;
             match &entry.kind {
-                EntryKind::Data { streams, .. } => {
+                EntryKind::Data { streams, .. } | EntryKind::Withheld { streams, .. } => {
                     let mut parts = streams.iter().filter_map(|it| self.parts.get(&it.stream));
                     parts.any(|part| part.from <= from)
                 }

@@ -201,7 +201,7 @@ impl MergeLane {
     /// of its streams may have kept.
     fn next_rank(&self) -> Option<(Position, bool)> {
         let entry = self.ready.front()?;
-        Some((entry.position, entry.payload().is_some()))
+        Some((entry.position, entry.time_ms().is_some()))
     }
 }
 
@@ -268,7 +268,7 @@ mod tests {
     async fn several_streams_come_as_one_sequence_and_nothing_twice() {
         for gap in [0, 9_000] {
             let cluster = Cluster::new(2, 2, 4);
-            let log = cluster.client(Role::Writer);
+            let log = cluster.client(Role::Trusted);
             let mut expected = vec![];
             for number in 0..24_u8 {
                 let streams: Vec<_> = (1..4).filter(|s| number % 4 >= s - 1).map(stream).collect();
@@ -290,7 +290,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn where_entries_are_large_each_stream_is_read_by_itself() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         for number in 0..100 {
             let stream = stream(if number % 10 < 2 { number % 10 } else { 9 });
             log.append_to(vec![0; 8 << 10], &[stream]).await.unwrap();
@@ -312,7 +312,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_streams_read_large_entries_of_others_at_most_once() {
         let cluster = Cluster::new(1, 1, 1);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         for number in [0; 30].into_iter().chain([7]) {
             log.append_to(vec![0; 100 << 10], &[stream(number)])
                 .await

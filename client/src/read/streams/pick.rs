@@ -36,7 +36,7 @@ impl Picker {
                     picked.push(entry);
                 }
                 EntryKind::Junk { .. } => {}
-                EntryKind::Data { .. } => {
+                EntryKind::Data { .. } | EntryKind::Withheld { .. } => {
                     if let Some(link) = entry.link_to(self.stream) {
                         picked.extend(self.gap(&link.backpointers));
                         picked.push(entry);

@@ -28,7 +28,7 @@ async fn read(log: &Log, from: u64) -> Vec<Entry> {
 #[tokio::test(start_paused = true)]
 async fn a_sparse_stream_is_walked_and_not_scanned() {
     let cluster = Cluster::new(2, 2, 4);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let mut expected = vec![];
     for _ in 0..10 {
         expected.push(log.append_to("a", &[STREAM]).await.unwrap().0);
@@ -76,7 +76,7 @@ async fn a_scan_that_meets_large_entries_goes_on_through_the_indexes() {
 async fn a_stream_is_read_while_any_unit_is_down() {
     for down in ["u-00", "u-01", "u-02"] {
         let cluster = Cluster::parallel(3);
-        let log = cluster.client(Role::Writer);
+        let log = cluster.client(Role::Trusted);
         for _ in 0..30 {
             log.append_to("a", &[STREAM]).await.unwrap();
         }
@@ -98,7 +98,7 @@ async fn a_stream_is_read_while_any_unit_is_down() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_whose_way_back_is_hidden_by_junk_is_scanned() {
     let cluster = Cluster::new(2, 2, 4);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let first = log.append_to("a", &[STREAM]).await.unwrap().0;
     cluster.burn(6_000, &[]);
     let second = log.append_to("a", &[STREAM]).await.unwrap().0;
@@ -113,7 +113,7 @@ async fn a_stream_whose_way_back_is_hidden_by_junk_is_scanned() {
 #[tokio::test(start_paused = true)]
 async fn a_walk_steps_over_a_burnt_position() {
     let cluster = Cluster::new(2, 2, 4);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let mut expected = vec![];
     for _ in 0..6 {
         expected.push(log.append_to("a", &[STREAM]).await.unwrap().0);
@@ -132,7 +132,7 @@ async fn a_walk_steps_over_a_burnt_position() {
 #[tokio::test(start_paused = true)]
 async fn a_walk_from_positions_that_were_issued_again_misses_nothing() {
     let cluster = Cluster::new(1, 2, 4);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     for _ in 0..2 {
         log.append_to("a", &[STREAM]).await.unwrap();
     }
@@ -213,7 +213,7 @@ async fn trimmed_positions_of_others_are_not_reported_in_the_middle_of_a_stream(
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_resolves_no_holes_returns_them() {
     let cluster = Cluster::new(1, 2, 4);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     log.append_to("a", &[STREAM]).await.unwrap();
     cluster.burn(1, &[STREAM]);
     let careful = log.with_options(Options {
@@ -509,7 +509,7 @@ async fn a_record_that_another_stream_keeps_does_not_hide_a_trim() {
 #[tokio::test(start_paused = true)]
 async fn a_tombstone_behind_a_record_does_not_hide_a_restarted_unit() {
     let cluster = Cluster::parallel(2);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     writer.append_to("kept", &[STREAM]).await.unwrap();
     let to = writer.append_to("dead", &[OTHER]).await.unwrap().next();
     // Unlike a trim, this gives the unit no watermark.

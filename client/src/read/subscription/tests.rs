@@ -92,7 +92,7 @@ async fn a_subscriber_sends_one_request_a_second_and_learns_of_a_move_at_once() 
 #[tokio::test(start_paused = true)]
 async fn no_move_is_hidden_by_a_lost_reply_an_expiry_or_a_new_sequencer() {
     let cluster = Cluster::new(1, 1, 1);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let subscription = subscribed(&cluster).await;
     for position in 0..3 {
         writer.append_to("a", &[A]).await.unwrap();
@@ -159,8 +159,8 @@ async fn a_subscriber_whose_waits_are_refused_asks_with_pauses() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_of_many_streams_requests_only_their_records_from_other_clients() {
     let cluster = Cluster::new(2, 2, 4);
-    let log = cluster.client(Role::Writer);
-    let other = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
+    let other = cluster.client(Role::Trusted);
     let subscription = log.subscribe_as_writer();
     subscription.set_streams((0..200).map(|it| StreamId([it; 16])));
     subscription.end().await.unwrap();
@@ -190,7 +190,7 @@ async fn a_reader_of_many_streams_requests_only_their_records_from_other_clients
 #[tokio::test(start_paused = true)]
 async fn an_own_record_is_returned_only_where_it_was_written() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let subscription = log.subscribe_as_writer();
     subscription.add(A);
     subscription.end().await.unwrap();
@@ -211,7 +211,7 @@ async fn an_own_record_is_returned_only_where_it_was_written() {
 #[tokio::test(start_paused = true)]
 async fn records_below_the_listed_positions_are_read_through_the_index() {
     let cluster = Cluster::new(1, 1, 1);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let subscription = subscribed(&cluster).await;
     let mut all = vec![];
     for _ in 0..=milonga_wire::limits::RECENT_SPANS_MAX {
@@ -270,7 +270,7 @@ fn outdated_replies_change_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_stream_misses_no_position_that_is_issued_again() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let mut follower = log.follow_stream(A, Position::FIRST);
     cluster.burn(1, &[B]);
     assert_eq!(follower.next_ready().await.unwrap(), None);
@@ -293,7 +293,7 @@ async fn a_follower_of_a_stream_misses_no_position_that_is_issued_again() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_quiet_stream_passes_written_positions_without_reading_them() {
     let cluster = Cluster::new(1, 1, 1);
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let mut follower = log.follow_stream(A, Position::FIRST);
     assert_eq!(follower.next_ready().await.unwrap(), None);
     log.append_batch(&vec!["b".into(); 1_000], &[B])

@@ -8,7 +8,7 @@ use futures_util::stream::{iter, pending};
 use milonga_client::{Log, Options};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Map, Objects};
-use milonga_wire::{Position, Role, Span, StreamId, StreamTrim};
+use milonga_wire::{Position, Role, Span, StreamTrim};
 use miniature::{Cluster, Fault, Gate, once};
 
 use super::access::Access::Full;
@@ -95,7 +95,7 @@ async fn a_compaction_gives_space_back_after_one_snapshot() {
         let revision = delete_and_compact(&fronts[0]).await;
 
         let updates = fronts[0].replica.view().stream();
-        let manifests = StreamId::of_name(&format!("snapshots/etcd/{updates}"));
+        let manifests = updates.companion("snapshots/etcd");
         for _ in 0..2 {
             wait(&log, 20).await;
             let all = Span::new(Position::FIRST, log.end().await.unwrap().counter);

@@ -20,7 +20,7 @@ pub(super) fn info() -> FrontendInfo {
 }
 
 pub(super) async fn frontend(cluster: &Cluster) -> Frontend {
-    let (host, caller) = cluster.connect(Role::Writer);
+    let (host, caller) = cluster.connect(Role::Trusted);
     let log = Log::new(host, caller, vec![cluster.address()], Options::default());
     Frontend::open(&log, "etcd", info()).await.unwrap()
 }

@@ -115,7 +115,7 @@ impl Harness {
             .expect("a runtime");
         let _entered = runtime.enter();
         let cluster = Cluster::new(1, 1, 8, 1);
-        let (host, caller) = cluster.connect(Role::Writer);
+        let (host, caller) = cluster.connect(Role::Trusted);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
         let info = FrontendInfo {
             name: "test".to_owned(),

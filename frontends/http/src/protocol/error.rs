@@ -172,6 +172,7 @@ fn status_of_replay(error: &PlayError) -> StatusCode {
         PlayError::Lost { .. } | PlayError::Snapshot { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         PlayError::Trimmed { .. }
         | PlayError::Operation { .. }
+        | PlayError::Withheld(_)
         | PlayError::Removed
         | PlayError::Unopened { .. }
         | PlayError::ValueTrimmed { .. }

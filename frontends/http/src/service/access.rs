@@ -12,13 +12,12 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use milonga_client::Entry;
-use milonga_frontend_server::entries::{is_secret_stream, streams_of};
+use milonga_frontend_server::entries::streams_of;
 use milonga_frontend_server::login::{Principal, Rights};
-use milonga_objects::users::{Operation, ROOT, Resource, ResourceKind};
+use milonga_objects::users::{Operation, ROOT, Resource, ResourceKind, is_reserved_stream_name};
 use milonga_wire::StreamId;
 
 use super::context::LogApi;
-use super::object_streams::is_reserved_name;
 use crate::protocol::error::ApiError;
 
 /// Records and cursors without a stream need a right to all.
@@ -263,7 +262,7 @@ impl ClientAccess {
     fn allows(&self, rights: &Rights, operation: Operation, stream: StreamId) -> bool {
         let allows_text =
             |text: &str| rights.allows(operation, Resource::named(ResourceKind::Stream, text));
-        if is_secret_stream(stream) {
+        if stream.is_secret() {
             return false;
         }
         if !is_bound_by_grants(rights) {
@@ -274,7 +273,7 @@ impl ClientAccess {
         self.reserved
             .as_ref()
             .is_some_and(|it| !it.contains(&stream))
-            && name.is_some_and(|it| !is_reserved_name(it) && allows_text(it))
+            && name.is_some_and(|it| !is_reserved_stream_name(it) && allows_text(it))
     }
 
     fn refusal(&self) -> ApiError {

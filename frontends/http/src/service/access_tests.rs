@@ -10,11 +10,11 @@ use axum::http::{Request, header};
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use milonga_client::{Log, Options, control};
-use milonga_frontend_server::entries::streams_of_object;
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::strangers::StrangerCalls;
+use milonga_objects::streams_of_object;
 use milonga_objects::users::Operation::{All, Read};
 use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PasswordHash, PolicyChange, ROOT, ResourceKind,
@@ -305,9 +305,6 @@ async fn no_grant_reaches_an_object_by_name_or_by_id() {
     let mut refused = vec![];
     for stream in streams_of_object("map", map.stream()) {
         refused.push(("wide", stream.to_string()));
-    }
-    for prefix in ["snapshots", "snapshot-parts"] {
-        refused.push(("wide", format!("{prefix}/map/{}", map.stream())));
     }
     refused.extend(["directory", "cursors", "map/removed/7"].map(|it| ("wide", it.to_owned())));
     refused.extend(

@@ -72,7 +72,7 @@ pub(super) async fn follow(
                     let why = ApiError::Unreadable(position).body().to_string();
                     return Some((Event::default().event("unreadable").data(why), None));
                 }
-                Some(EntryKind::Data { .. }) => {
+                Some(EntryKind::Data { .. } | EntryKind::Withheld { .. }) => {
                     let mut shown = Vec::from_iter(entry);
                     access.retain_readable(&mut shown, stream).await.ok()?;
                     if let Some(printed) = access.api.names.printed(&shown).await.pop() {

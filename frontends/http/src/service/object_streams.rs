@@ -4,18 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use milonga_frontend_server::entries::{INTERNAL_STREAMS, streams_of_object};
+use milonga_frontend_server::entries::INTERNAL_STREAMS;
 use milonga_host::sync::Mutex;
 use milonga_objects::directory::DirectoryState;
-use milonga_objects::{Object, Objects, PlayError, View};
+use milonga_objects::{Object, Objects, PlayError, View, streams_of_object};
 use milonga_wire::{Position, StreamId};
 
 /// The same as for the users, so the directory needs no requests of its own.
 const AGE_MAX: Duration = Duration::from_secs(4);
-/// Milonga's kinds of named objects, besides those that begin with `kafka-`.
-const KINDS: [&str; 9] = [
-    "counter", "etcd", "folder", "kafka", "lock", "map", "queue", "register", "set",
-];
 
 type StreamSet = Arc<BTreeSet<StreamId>>;
 
@@ -70,21 +66,5 @@ impl ObjectStreams {
         }
         streams.insert(StreamId::NONE);
         Ok(known.insert((applied, Arc::new(streams))).1.clone())
-    }
-}
-
-/// True for the names that the streams of removed and future objects have: `KIND/NAME/POSITION`,
-/// and those of snapshots. The directory lists neither.
-pub(super) fn is_reserved_name(name: &str) -> bool {
-    let Some((first, rest)) = name.split_once('/') else {
-        return false;
-    };
-    let last = rest.rsplit_once('/').map_or("", |(_, last)| last);
-    match first {
-        "milonga" => true,
-        "snapshots" | "snapshot-parts" => last.parse::<StreamId>().is_ok(),
-        kind => {
-            (KINDS.contains(&kind) || kind.starts_with("kafka-")) && last.parse::<u64>().is_ok()
-        }
     }
 }

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     fn client(cluster: &Cluster) -> Log {
-        let (host, caller) = cluster.connect(Role::Writer);
+        let (host, caller) = cluster.connect(Role::Trusted);
         Log::new(host, caller, vec![cluster.address()], Options::default())
     }
 

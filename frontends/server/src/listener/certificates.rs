@@ -213,7 +213,10 @@ impl PortCertificates {
         verify(&current.members).map_err(|why| why.to_string())?;
         verified_member(chain)
             .filter(|it| it.cluster == self.credentials.identity().cluster)
-            .map(|it| CertifiedName::Member(Arc::new(it)))
+            .map(|it| match it.role {
+                milonga_wire::Role::User => CertifiedName::User(it.name.as_str().into()),
+                _ => CertifiedName::Member(Arc::new(it)),
+            })
             .ok_or_else(|| "the certificate names no member of this cluster".to_owned())
     }
 

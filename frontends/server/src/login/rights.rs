@@ -187,7 +187,7 @@ impl Rights {
             {
                 caller.may(Role::Control)
             }
-            All | Alter | AlterConfigs | ClusterAction | Create | Delete => caller.may_resolve(),
+            All | Alter | AlterConfigs | ClusterAction | Create | Delete => caller.may_write_all(),
         }
     }
 

@@ -22,7 +22,7 @@ async fn a_reset_unit_refuses_requests_for_its_old_identity() {
         matches!(another, Err(Refusal::WrongServer { .. })),
         "{another:?}"
     );
-    for role in [Role::Writer, Role::LogUnit] {
+    for role in [Role::Trusted, Role::LogUnit] {
         let refused = node
             .send_as(role, node.head(1, reset(old)), Payload::new())
             .await
@@ -202,56 +202,4 @@ async fn unknown_positions_are_listed_in_pages() {
     }
     let unknown = |start, end| ReadAnswer::Unknown(Span::new(Position(start), Position(end)));
     assert_eq!(found, [unknown(4, 8), unknown(12, 16)]);
-}
-
-/// U7: found red. A fill with an invented end used up 60,000 positions, and a write far ahead made
-/// the log longer by millions.
-#[tokio::test(start_paused = true)]
-async fn what_reaches_beyond_what_was_issued_is_refused_and_the_rest_goes_on() {
-    let node = Node::with(&[Some(0)], 1 << 20).announced().await;
-    let fill = |span: Span, end: u64| {
-        let fill = UnitRequest::Fill(milonga_wire::FillRequest {
-            kind: WriteKind::Decide,
-            decided: Term(0),
-            spans: vec![span],
-            end: milonga_wire::ConfirmedEnd {
-                end: Position(end),
-                term: Term(0),
-            },
-        });
-        node.head(0, WireRequest::Unit(fill))
-    };
-    let ask = |role, head| node.send_as(role, head, Payload::new());
-    let made_up = fill(Span::new(Position(0), Position(60_000)), 60_000);
-    let (made_up, _) = ask(Role::Control, made_up).await.unwrap();
-    assert!(matches!(made_up, Err(Refusal::BeyondEnd { .. })));
-    let far = node.write(0, 1 << 23).await.unwrap().0;
-    assert!(matches!(far, Err(Refusal::BeyondEnd { .. })), "{far:?}");
-    assert_eq!(node.server.describe().end, Position(0));
-
-    let issued = fill(Span::new(Position(0), Position(20)), 20);
-    let (issued, _) = ask(Role::Admin, issued).await.unwrap();
-    assert!(matches!(issued, Ok(Reply::Unit(UnitReply::Filled(_)))));
-}
-
-/// U7, H57: found red. A client that kept writing beyond the issued positions used up those of all
-/// others. It can do so once, not far, and cannot write positions issued to others.
-#[tokio::test(start_paused = true)]
-async fn a_client_that_writes_to_unissued_positions_is_refused_from_then_on() {
-    for made_up in [3_000, 10] {
-        let node = Node::with(&[Some(0)], 1 << 20).announced().await;
-        let write = |role, position| node.write_as(role, 0, position);
-        write(Role::Control, made_up).await.unwrap().0.unwrap();
-        node.host.clock.sleep(Duration::from_secs(1)).await;
-        let refused = write(Role::Control, 19).await.unwrap().0;
-        assert!(
-            matches!(refused, Err(Refusal::Malformed { .. })),
-            "{refused:?}"
-        );
-        assert_eq!(
-            node.server.describe().unissued_writers,
-            ["control".parse().unwrap()]
-        );
-        write(Role::Writer, 19).await.unwrap().0.unwrap();
-    }
 }

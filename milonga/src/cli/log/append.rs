@@ -213,8 +213,7 @@ impl InputAppend<'_> {
     /// Refuses to continue if the certificate does not permit the stream of resumed records.
     fn check_may_resume(&self) -> Outcome {
         if let LineWriter::Resumed(input) = &self.writer
-            && let Some(stamp) = &self.arguments.resume
-            && !self.log.caller().may_write_to(stamp.resume_stream())
+            && !self.log.caller().may_write_all()
         {
             let records = input.positions().map(|(record, _)| record);
             return Err(Failure::failed(format!(

@@ -566,7 +566,7 @@ impl EntryPrinter {
 
     /// Prints the only requested entry; raw output requires a record.
     fn one(&mut self, entry: Entry) -> Outcome {
-        if entry.payload().is_some() && !belongs_to(&entry, self.stream) {
+        if entry.time_ms().is_some() && !belongs_to(&entry, self.stream) {
             let text = format!("the record at {} is not in this stream", entry.position);
             return Err(Failure::not_found(text));
         }
@@ -601,6 +601,12 @@ impl EntryPrinter {
             }
             if !entry.is_trimmed() {
                 self.print_trimmed_rest()?;
+            }
+            if is_raw && stream.is_some() && matches!(entry.kind, EntryKind::Withheld { .. }) {
+                notice(format_args!(
+                    "note: the record at {} is left out, since it has a stream that this certificate may not read",
+                    entry.position
+                ));
             }
             let out = &mut self.out;
             let written = match self.form {

@@ -13,7 +13,7 @@ use crate::{Counter, Keys, Map, OperationError, TransactionOutcome, View};
 
 /// Opens maps of these names in a new process.
 pub(crate) fn process<const N: usize>(cluster: &Cluster, names: [&str; N]) -> (Objects, [Map; N]) {
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let maps = names.map(|name| -> Map { objects.host(StreamId::of_name(name)) });
     (objects, maps)
 }
@@ -751,7 +751,7 @@ async fn transactions_over_a_limit_are_refused_and_large_ones_are_not() {
 #[tokio::test(start_paused = true)]
 async fn objects_are_opened_by_name_and_only_as_what_they_are() {
     let cluster = Cluster::new(1, 2, 3);
-    let objects = [0, 1].map(|_| Objects::new(&cluster.client(Role::Writer)));
+    let objects = [0, 1].map(|_| Objects::new(&cluster.client(Role::Trusted)));
     let maps = join_all(objects.iter().map(|objects| Map::open(objects, "users"))).await;
     let [one, other] = [0, 1].map(|number| maps[number].as_ref().unwrap());
     one.put("k", "v").await.unwrap();
@@ -773,7 +773,7 @@ async fn objects_are_opened_by_name_and_only_as_what_they_are() {
 
     // A name that is reused after a removal belongs to a new object.
     objects[0].remove("users").await.unwrap();
-    let again = Counter::open(&Objects::new(&cluster.client(Role::Writer)), "users")
+    let again = Counter::open(&Objects::new(&cluster.client(Role::Trusted)), "users")
         .await
         .unwrap();
     assert_eq!(again.add_and_get(2).await.unwrap(), 2);
@@ -788,7 +788,7 @@ async fn objects_are_opened_by_name_and_only_as_what_they_are() {
 #[tokio::test(start_paused = true)]
 async fn a_body_may_fail_with_any_error() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = Cluster::new(1, 1, 1);
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     let body =
         |_: &mut Transaction<'_>| -> Result<u8, Box<dyn std::error::Error>> { Ok("7".parse()?) };
     assert_eq!(objects.transact(body).await?.value, 7);

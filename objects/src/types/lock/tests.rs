@@ -12,7 +12,7 @@ use crate::{Map, Objects, TransactError, Transaction};
 const LEASE: Duration = Duration::from_secs(3);
 
 async fn lock(cluster: &Cluster) -> Lock {
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     Lock::open(&objects, "l").await.unwrap()
 }
 

@@ -12,7 +12,7 @@ use crate::transaction::commit::tests::process;
 use crate::{Object, Objects, OperationError};
 
 fn writer(cluster: &Cluster) -> (Log, Map) {
-    let log = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Trusted);
     let map = map_of(&log, "m");
     (log, map)
 }
@@ -371,7 +371,7 @@ async fn positions_that_are_issued_again_are_played_though_the_view_had_passed_t
     cluster.restart_sequencer("q-0");
     let layout = cluster.next_term().await;
     assert_eq!(layout.open_segment().start, Position(1));
-    let other = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Trusted);
     for _ in 0..11 {
         other.append("unrelated").await.unwrap();
     }
@@ -569,7 +569,7 @@ async fn a_watch_that_missed_trimmed_records_does_not_wait_forever() {
 async fn a_watch_that_begins_in_the_middle_returns_no_repeated_update() {
     let cluster = Cluster::new(1, 2, 3);
     let map: Map =
-        Objects::new(&cluster.client(Role::Writer)).host(milonga_wire::StreamId::of_name("a"));
+        Objects::new(&cluster.client(Role::Trusted)).host(milonga_wire::StreamId::of_name("a"));
     let once = crate::IdempotencyKey {
         key: Bytes::from("o"),
         lifetime: 1_000,
@@ -649,7 +649,7 @@ async fn a_put_of_unknown_outcome_can_be_resumed() {
         call: Duration::from_millis(100),
         ..Options::default()
     };
-    let map = map_of(&cluster.client_with(Role::Writer, options), "m");
+    let map = map_of(&cluster.client_with(Role::Trusted, options), "m");
     // The write reaches the head, and then the whole chain stops answering.
     let mut writes = 0;
     cluster.rule(move |to, request| {

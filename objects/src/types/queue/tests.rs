@@ -10,7 +10,7 @@ use crate::{Objects, Set, set};
 const LEASE: Duration = Duration::from_secs(2);
 
 async fn queue(cluster: &Cluster) -> Queue {
-    let objects = Objects::new(&cluster.client(Role::Writer));
+    let objects = Objects::new(&cluster.client(Role::Trusted));
     Queue::open(&objects, "jobs").await.unwrap()
 }
 

@@ -31,7 +31,7 @@ struct InMemory {
 
 impl InMemory {
     async fn start(&self, front_end: usize) {
-        let (host, caller) = self.cluster.connect(Role::Writer);
+        let (host, caller) = self.cluster.connect(Role::Trusted);
         let log = Log::new(
             host,
             caller,
@@ -80,7 +80,7 @@ impl FrontEnds for InMemory {
 async fn history(seed: u64, time: Duration) -> History {
     let random = Random::seeded(seed);
     let cluster = Cluster::with_writes(2, 2, 8, 1, seed.is_multiple_of(2));
-    let clock = cluster.connect(Role::Writer).0.clock;
+    let clock = cluster.connect(Role::Trusted).0.clock;
     let front_ends = Arc::new(InMemory {
         cluster,
         front_ends: Mutex::new(vec![None; 3]),

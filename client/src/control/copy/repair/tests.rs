@@ -232,9 +232,12 @@ async fn a_reader_that_meets_damage_gets_its_answer_and_reports_it() {
 #[tokio::test(start_paused = true)]
 async fn a_repair_is_refused_for_a_wrong_role_or_an_unlisted_unit() {
     let cluster = Cluster::new(1, 2, 1);
-    let writer = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Trusted);
     let refused = repair(&writer, &unit("u-00")).await;
-    assert!(matches!(refused, Err(RepairError::WrongRole(Role::Writer))));
+    assert!(matches!(
+        refused,
+        Err(RepairError::WrongRole(Role::Trusted))
+    ));
     let control = cluster.client(Role::Control);
     let unknown = repair(&control, &unit("u-77")).await;
     assert!(matches!(unknown, Err(RepairError::NotListed(_))));

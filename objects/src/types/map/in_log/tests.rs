@@ -295,7 +295,7 @@ async fn a_value_that_is_brought_forward_while_it_is_looked_for_is_found() {
         let map = Map::open(&objects, "m").await.unwrap();
         map.keep_in_log(Some(1_000)).await.unwrap();
         let first = map.put("k", long("1")).await.unwrap();
-        let reader = Objects::new(&cluster.client(Role::Writer));
+        let reader = Objects::new(&cluster.client(Role::Trusted));
         let slow = Map::open(&reader, "m").await.unwrap();
         reader.sync().await.unwrap();
         let gate = Gate::new();
@@ -421,7 +421,7 @@ async fn values_are_brought_forward_before_what_lies_around_them_is_trimmed() {
     map.keep_in_log(Some(1_000)).await.unwrap();
     let first = map.put("k", long("1")).await.unwrap();
     map.put("gone", long("2")).await.unwrap();
-    let slow = Objects::new(&cluster.client(Role::Writer));
+    let slow = Objects::new(&cluster.client(Role::Trusted));
     let behind = Map::open(&slow, "m").await.unwrap();
     assert!(behind.get_stale(b"k").is_none());
     behind.sync().await.unwrap();

@@ -42,7 +42,7 @@ async fn keys(map: &Map) -> Vec<String> {
 /// Regression: a service went on to believe that it was registered.
 #[tokio::test(start_paused = true)]
 async fn leases_and_claims_end_with_their_object() {
-    let objects = Objects::new(&Cluster::new(1, 1, 1).client(Role::Writer));
+    let objects = Objects::new(&Cluster::new(1, 1, 1).client(Role::Trusted));
     let map = Map::open(&objects, "m").await.unwrap();
     let queue = crate::Queue::open(&objects, "q").await.unwrap();
     queue.push("job").await.unwrap();
@@ -373,7 +373,7 @@ async fn a_log_that_was_out_of_reach_ends_no_lease() {
         deadline: Duration::from_millis(500),
         ..Options::default()
     };
-    let log = cluster.client_with(Role::Writer, options);
+    let log = cluster.client_with(Role::Trusted, options);
     let map: Map = Objects::new(&log).host(milonga_wire::StreamId::of_name("m"));
     let lease = grant(&map).await;
     map.put_leased("k", "v", lease).await.unwrap();

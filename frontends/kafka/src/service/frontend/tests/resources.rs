@@ -45,7 +45,7 @@ impl Network for MeteredNetwork {
 }
 
 async fn metered(cluster: &Cluster, port: u16) -> (Frontend, Arc<MeteredNetwork>) {
-    let (mut host, caller) = cluster.connect(Role::Writer);
+    let (mut host, caller) = cluster.connect(Role::Trusted);
     let meter = Arc::new(MeteredNetwork {
         inner: host.net,
         read: 0.into(),

@@ -49,7 +49,7 @@ impl World {
     pub(super) async fn new(seed: u64, time: Duration) -> Self {
         println!("seed {seed}");
         let cluster = Cluster::with_writes(2, 2, 8, 1, seed.is_multiple_of(2));
-        let clock = cluster.connect(Role::Writer).0.clock;
+        let clock = cluster.connect(Role::Trusted).0.clock;
         let world = Self {
             until: clock.now().plus(time),
             clock,
@@ -199,7 +199,7 @@ impl World {
 
     async fn start(&self, port: u16) {
         loop {
-            let (mut host, caller) = self.cluster.connect(Role::Writer);
+            let (mut host, caller) = self.cluster.connect(Role::Trusted);
             let network = Arc::new(PausableNetwork {
                 inner: host.net,
                 is_running: watch::Sender::new(true),
