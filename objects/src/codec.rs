@@ -375,6 +375,14 @@ impl CommitRecord {
         written.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    /// True if it checks and writes only objects of `streams`. A transaction that goes beyond the
+    /// streams of its record has no effect and no outcome (AUTH-42).
+    pub(crate) fn is_within(&self, streams: &[StreamId]) -> bool {
+        let checked = self.checks.iter().map(|check| check.object);
+        let mut all = checked.chain(self.writes.iter().map(|write| write.object));
+        all.all(|number| streams.contains(&self.object(number).stream))
+    }
+
     /// True if other objects need the history of `stream` until the outcome is published.
     pub(crate) fn depends_on(&self, stream: StreamId) -> bool {
         !self.needs_no_decision() && self.decided_by().iter().any(|it| it.stream == stream)

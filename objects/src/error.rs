@@ -29,7 +29,8 @@ pub enum PlayError {
     )]
     Lost(Position),
     /// The record at this position is also in a stream that this client may not read, as after a
-    /// transaction with another object, or the client has lost its grant.
+    /// transaction with another object, or the client has lost its grant. Other objects go on, and
+    /// this one starts again from its next snapshot.
     #[error(
         "the record at position {0} is in a stream that this client may not read; it needs the right to read all objects of that transaction"
     )]
@@ -100,7 +101,11 @@ impl PlayError {
     pub(crate) fn may_catch_up(&self) -> bool {
         matches!(
             self,
-            Self::Trimmed(_) | Self::Lost(_) | Self::Undecided { .. } | Self::Snapshot { .. }
+            Self::Trimmed(_)
+                | Self::Lost(_)
+                | Self::Withheld(_)
+                | Self::Undecided { .. }
+                | Self::Snapshot { .. }
         )
     }
 }

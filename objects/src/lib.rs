@@ -44,12 +44,17 @@
 //!   applied update.
 //! - O6 The log alone decides: a conditional update succeeds or fails when it is replayed, with the
 //!   same result on all replicas.
+//! - AUTH-42 A record has effect only on, and reveals only, streams that its writer could write.
+//!   The servers vouch for its links and its session. Streams and positions in its bytes are
+//!   checked against those, since a replica may have more rights than the writer.
 //!
 //! Source: Balakrishnan et al., *Tango* (SOSP '13), "Tango Objects".
 
 mod codec;
 mod error;
 mod follow;
+#[cfg(test)]
+mod hostile_tests;
 mod idempotency;
 mod image;
 mod metrics;

@@ -7,7 +7,8 @@
 //!  manifests              (a b c)  (a b' c)
 //! ```
 //! A snapshot exists once its manifest is in the log. A replica that starts from it replays the
-//! updates from its `as_of` on. This file finds and reads snapshots.
+//! updates from its `as_of` on. This file finds and reads snapshots. Manifests and parts count
+//! only in the streams of their own object (AUTH-42).
 
 mod manifests;
 mod parts;
@@ -27,7 +28,7 @@ use crate::codec::{ObjectId, ObjectRecord, SnapshotManifest};
 use crate::error::PlayError;
 use crate::image::ImageReader;
 use crate::replay::any_object::{AnyObject, ObjectKind};
-use crate::replay::record_feed::read_stream;
+use crate::replay::record_feed::{is_in_stream, read_stream};
 use crate::retention::ReadPin;
 
 /// Parts read with one request.
@@ -125,7 +126,9 @@ pub(crate) async fn newest(
                     return restored.map(Some).map_err(wrong);
                 }
                 Ok(None) => tracing::debug!(%position, "skipped a trimmed or damaged snapshot"),
-                Err(PlayError::Lost(part)) => unreadable = unreadable.or(Some(part)),
+                Err(PlayError::Lost(part) | PlayError::Withheld(part)) => {
+                    unreadable = unreadable.or(Some(part))
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -227,15 +230,16 @@ async fn list_from(
     let mut is_trimmed = false;
     while let Some(entries) = reader.next().await? {
         for entry in entries {
-            if entry.kind == EntryKind::Unknown && unreadable.is_none() {
+            if matches!(entry.kind, EntryKind::Unknown | EntryKind::Withheld { .. })
+                && unreadable.is_none()
+            {
                 unreadable = Some(entry.position);
             }
             if entry.kind == EntryKind::Trimmed {
                 is_trimmed = true;
                 all.clear();
             }
-            if let Some(Ok(ObjectRecord::Manifest(manifest))) =
-                entry.payload().map(|bytes| ObjectRecord::parse(bytes))
+            if let Some(manifest) = manifest_in(&entry)
                 && manifest.object == *object
             {
                 all.insert(entry.position, manifest);
@@ -250,12 +254,33 @@ async fn list_from(
     Ok((listed, is_trimmed))
 }
 
-/// Reads the snapshot whose manifest is at `position`; `None` if any part of it is trimmed.
-pub(crate) async fn image(log: &Log, position: Position) -> Result<Option<ImageReader>, PlayError> {
+/// The manifest that an entry holds, if it is in its object's stream and describes the past.
+fn manifest_in(entry: &Entry) -> Option<SnapshotManifest> {
+    let Ok(ObjectRecord::Manifest(manifest)) = ObjectRecord::parse(entry.payload()?) else {
+        return None;
+    };
+    // A roll-back may name a position that a later term issues again. No replay starts from there.
+    let is_valid = (manifest.is_past || manifest.as_of <= entry.position)
+        && manifest.chunks.iter().all(|part| *part < entry.position)
+        && is_in_stream(entry, stream_of(&manifest.object));
+    is_valid.then_some(manifest)
+}
+
+/// Reads the snapshot at `position` for the reset of `stream` at `reset`; `None` if any part of it
+/// is trimmed. Anything but an earlier snapshot of that stream gives `None`, too: replicas must
+/// agree before and after its trim.
+pub(crate) async fn image(
+    log: &Log,
+    stream: StreamId,
+    position: Position,
+    reset: Position,
+) -> Result<Option<ImageReader>, PlayError> {
+    if position >= reset {
+        return Ok(None);
+    }
     let entry = readable(log.read(position).await?)?;
-    let record = entry.payload().map(|bytes| ObjectRecord::parse(bytes));
-    match record {
-        Some(Ok(ObjectRecord::Manifest(manifest))) => read(log, &manifest, None).await,
+    match manifest_in(&entry) {
+        Some(manifest) if manifest.object.stream == stream => read(log, &manifest, None).await,
         Some(_) | None => Ok(None),
     }
 }
@@ -332,6 +357,7 @@ async fn visit_parts(
     if manifest.chunks.iter().collect::<BTreeSet<_>>().len() < manifest.chunks.len() {
         return Ok(false);
     }
+    let stream = parts_stream_of(&manifest.object);
     let mut crc = crc32fast::Hasher::new();
     crc.update(&manifest.inline);
     visit(manifest.inline.clone());
@@ -348,7 +374,9 @@ async fn visit_parts(
         let mut parts = BTreeMap::new();
         for entries in join_all(reads).await {
             for entry in entries? {
-                parts.insert(entry.position, part_in(&readable(entry)?));
+                if entry.kind == EntryKind::Unknown || is_in_stream(&entry, stream) {
+                    parts.insert(entry.position, part_in(&readable(entry)?));
+                }
             }
         }
         for position in group {

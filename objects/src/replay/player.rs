@@ -21,7 +21,7 @@ use crate::replay::record_feed::Playback;
 use crate::replay::state::{MissingInput, ReplayState};
 use crate::snapshot;
 use crate::wide::groups::GroupHold;
-use crate::wide::lookahead::{StreamRecord, WriterSilence, find_decision};
+use crate::wide::lookahead::{StreamRecord, WriterSilence, find_decision, streams_of};
 use crate::wide::parts;
 
 /// Records applied before the replay state is unlocked for readers.
@@ -341,6 +341,10 @@ impl Player {
                     self.playback.stop();
                     return Err(PlayError::Lost(position));
                 }
+                EntryKind::Withheld { streams, .. } if self.isolates_failures => {
+                    let why = PlayError::Withheld(position);
+                    state.stop_affected(&streams_of(streams), position, &why);
+                }
                 EntryKind::Withheld { .. } => {
                     drop(state);
                     self.playback.stop();
@@ -362,12 +366,15 @@ impl Player {
                     at,
                     stream,
                 } => {
-                    let Some(image) = snapshot::image(&self.log, manifest).await? else {
+                    match snapshot::image(&self.log, stream, manifest, at).await {
+                        Ok(Some(image)) => {
+                            self.replay_state.lock().add_image(stream, manifest, image);
+                            Ok(())
+                        }
                         // Later snapshots contain the effect of this roll-back.
-                        return self.stop_or_fail(&[stream], at, PlayError::Trimmed(at));
-                    };
-                    self.replay_state.lock().add_image(manifest, image);
-                    Ok(())
+                        Ok(None) => self.stop_or_fail(&[stream], at, PlayError::Trimmed(at)),
+                        Err(why) => self.stop_or_fail(&[stream], at, why),
+                    }
                 }
                 MissingInput::Decision(of, streams, commit) => {
                     self.await_decision(of, &streams, &commit).await
@@ -395,7 +402,8 @@ impl Player {
         why: PlayError,
     ) -> Result<(), PlayError> {
         let stops = matches!(why, PlayError::Trimmed(_))
-            || self.isolates_failures && matches!(why, PlayError::Undecided { .. });
+            || self.isolates_failures
+                && matches!(why, PlayError::Undecided { .. } | PlayError::Withheld(_));
         if !stops {
             return Err(why);
         }
@@ -444,6 +452,7 @@ impl Player {
         let mut state = self.replay_state.lock();
         state.wide.note_read(share.position);
         if let Some(passed) = state.wide.holds.get_mut(&hold.position) {
+            let writes = writes.filter(|it| it.is_within(&hold.streams));
             passed.writes = Some(writes.unwrap_or_default());
         }
         Ok(())

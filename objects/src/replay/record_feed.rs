@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metrics::Gauge;
 use milonga_client::{
-    End, EntryKind, Log, MergedEntry, MergedReader, Options, StreamReader, StreamsBefore,
+    End, Entry, EntryKind, Log, MergedEntry, MergedReader, Options, StreamReader, StreamsBefore,
     Subscription, Unavailable,
 };
 use milonga_host::Host;
@@ -300,6 +300,15 @@ impl Playback {
             behind
         }
     }
+}
+
+/// True if `entry` is a record of `stream`, withheld or not.
+pub(crate) fn is_in_stream(entry: &Entry, stream: StreamId) -> bool {
+    let (EntryKind::Data { streams, .. } | EntryKind::Withheld { streams, .. }) = &entry.kind
+    else {
+        return false;
+    };
+    streams.iter().any(|link| link.stream == stream)
 }
 
 /// Reads a stream from `from` up to its end.

@@ -32,7 +32,7 @@ pub(crate) struct ReplayState {
     objects: BTreeMap<StreamId, Vec<Box<dyn AnyObject>>>,
     /// Streams whose objects may have changed since the last [`ReplayState::take_changed`].
     changed: BTreeSet<StreamId>,
-    /// Objects that a trim has stopped since the last [`ReplayState::take_overtaken`].
+    /// Objects stopped by a trim or a withheld record, for [`ReplayState::take_overtaken`].
     overtaken: Vec<ObjectId>,
     /// Published outcomes of transactions further on, with the streams that each was published in.
     /// Only one that was published in all streams of its transaction counts, since a client without
@@ -44,8 +44,8 @@ pub(crate) struct ReplayState {
     /// published nor known here. Each has the streams of its record.
     open: BTreeMap<(Position, StreamId), Vec<StreamId>>,
     pub(crate) wide: WideInputs,
-    /// Snapshots for roll-backs further on, by the position of their manifests.
-    images: BTreeMap<Position, ImageReader>,
+    /// Snapshots for roll-backs further on, by their streams and the positions of their manifests.
+    images: BTreeMap<(StreamId, Position), ImageReader>,
     /// Outcomes of this client's transactions.
     pub(crate) verdicts: PendingOutcomes<TransactionOutcome>,
     /// Position of the last applied record.
@@ -409,7 +409,7 @@ impl ReplayState {
                 if !is_due(&passed) {
                     self.wide.holds.insert(at, passed);
                 } else if let Some(writes) = &passed.writes {
-                    self.apply_writes(position, &passed.links, writes);
+                    self.apply_writes(position, writes);
                     self.note_changed(position, &passed.links);
                 }
             }
@@ -513,7 +513,7 @@ impl ReplayState {
             let objects = self.objects.get_mut(stream).into_iter().flatten();
             for object in objects.filter(|object| must_apply(&***object, position)) {
                 object.stop(why.clone());
-                if matches!(why, PlayError::Trimmed(_)) {
+                if matches!(why, PlayError::Trimmed(_) | PlayError::Withheld(_)) {
                     let kind = object.kind().to_owned();
                     self.overtaken.push(ObjectId {
                         stream: *stream,
@@ -588,8 +588,8 @@ impl ReplayState {
             .map(|(_, verdict)| verdict)
     }
 
-    pub(crate) fn add_image(&mut self, manifest: Position, image: ImageReader) {
-        self.images.insert(manifest, image);
+    pub(crate) fn add_image(&mut self, stream: StreamId, manifest: Position, image: ImageReader) {
+        self.images.insert((stream, manifest), image);
     }
 
     /// The first stream of `links` with a loaded object that this position concerns.
@@ -639,6 +639,9 @@ impl ReplayState {
         commit: &CommitRecord,
     ) -> Result<(), MissingInput> {
         let mut streams: Vec<StreamId> = links.iter().map(|link| link.stream).collect();
+        if !commit.is_within(&streams) {
+            return Ok(());
+        }
         let published = self.decision(position, &streams).cloned();
         let verdict = match self.decide(position, commit) {
             Some(verdict) => {
@@ -671,7 +674,7 @@ impl ReplayState {
         };
         if verdict == TransactionOutcome::Committed {
             self.check_images(position, commit)?;
-            self.apply_writes(position, links, commit);
+            self.apply_writes(position, commit);
         }
         if mine {
             self.verdicts.add(position, verdict);
@@ -733,7 +736,7 @@ impl ReplayState {
                 && self
                     .object(object)
                     .is_some_and(|object| must_apply(object, position))
-                && !self.images.contains_key(manifest)
+                && !self.images.contains_key(&(object.stream, *manifest))
             {
                 return Err(MissingInput::Image {
                     manifest: *manifest,
@@ -745,15 +748,14 @@ impl ReplayState {
         Ok(())
     }
 
-    fn apply_writes(&mut self, position: Position, links: &[StreamLink], commit: &CommitRecord) {
-        let named = |stream: StreamId| links.iter().any(|link| link.stream == stream);
+    /// `commit` must be within the streams of its record (AUTH-42).
+    fn apply_writes(&mut self, position: Position, commit: &CommitRecord) {
         for (number, write) in commit.writes.iter().enumerate() {
             let named_object = commit.object(write.object);
-            if !named(named_object.stream) {
-                continue;
-            }
             let mut image = match &write.change {
-                EncodedChange::Reset(manifest) => self.images.remove(manifest),
+                EncodedChange::Reset(manifest) => {
+                    self.images.remove(&(named_object.stream, *manifest))
+                }
                 EncodedChange::Update(_) => None,
             };
             let objects = self.objects.get_mut(&named_object.stream);

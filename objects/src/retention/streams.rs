@@ -233,7 +233,12 @@ impl RetentionPolicy {
         {
             return Err(StreamTrimError::Overtaken);
         }
-        let to = trim.to.max(survey.policy.trim_point(stream));
+        // AUTH-42: any writer may have decided the higher point.
+        let to = if stream.is_secret() {
+            trim.to
+        } else {
+            trim.to.max(survey.policy.trim_point(stream))
+        };
         let trims = [StreamTrim { stream, to }];
         self.log()
             .trim_streams(&trims)

@@ -14,7 +14,8 @@ use super::{RetentionError, RetentionPolicy, RetentionUpdate};
 use crate::codec::ObjectId;
 use crate::cursors::CursorsState;
 use crate::snapshot::{self, ManifestList};
-use crate::{Cursors, PlayError, Transaction};
+use crate::users::UsersState;
+use crate::{Cursors, Object, PlayError, Transaction};
 
 /// Proposals that one record decides.
 const PROPOSALS_MAX: usize = 512;
@@ -118,7 +119,48 @@ impl UsableSnapshots {
                 .kept(trim.stream)
                 .is_some_and(|kept| kept.start < trim.to)
         });
-        let position = allowed.manifest;
+        self.check_intact(log, allowed.manifest, trims).await
+    }
+
+    /// Lowers trims of the users' streams to what their own snapshots allow. Any writer may have
+    /// decided them (AUTH-42).
+    pub(super) async fn limit_for_users(
+        log: &Log,
+        decided: &[StreamTrim],
+    ) -> Result<Vec<StreamTrim>, PlayError> {
+        let users = ObjectId {
+            stream: UsersState::stream(),
+            kind: UsersState::KIND.to_owned(),
+        };
+        let usable = Self::below(log, &users, Position(u64::MAX)).await?;
+        let Some(allowed) = usable.list.trims(Position(u64::MAX)) else {
+            return Ok(vec![]);
+        };
+        let lower = |StreamTrim { stream, to }| {
+            let mut to = decided.iter().find(|it| it.stream == stream)?.to.min(to);
+            if stream == allowed.manifests.stream {
+                // SNAP-2.
+                to = usable
+                    .list
+                    .valid()
+                    .take_while(|(at, _)| *at <= to)
+                    .last()?
+                    .0;
+            }
+            Some(StreamTrim { stream, to })
+        };
+        let limits = [allowed.updates, allowed.manifests, allowed.parts];
+        let trims = limits.into_iter().filter_map(lower).collect();
+        usable.check_intact(log, allowed.manifest, trims).await
+    }
+
+    /// Returns `trims` if the snapshot at `position`, which allows them, can be read.
+    async fn check_intact(
+        &self,
+        log: &Log,
+        position: Position,
+        trims: Vec<StreamTrim>,
+    ) -> Result<Vec<StreamTrim>, PlayError> {
         if trims.is_empty() || snapshot::is_intact(log, &self.list.all[&position]).await? {
             return Ok(trims);
         }

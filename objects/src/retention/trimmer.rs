@@ -4,6 +4,7 @@
 //! survey ─▶ propose ─▶ decide in the log ─▶ tell the units ─▶ a day later, forget deleted streams
 //! ```
 //! Everything in memory here only saves work: a new trimmer continues from the log.
+//! The users' streams are trimmed only as their snapshots allow, and never forgotten (AUTH-42).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -274,13 +275,22 @@ impl StreamTrimmer {
         if std::mem::replace(&mut self.term, term) != term {
             self.confirmed.clear();
         }
-        let decided = self.policy.read_local(|it| it.trim_points().clone())?;
+        let mut decided = self.policy.read_local(|it| it.trim_points().clone())?;
         let news = decided
             .iter()
             .filter(|(stream, to)| self.confirmed.get(stream) != Some(to));
-        let news: Vec<_> = news
+        let (secret, mut news): (Vec<_>, Vec<_>) = news
             .map(|(&stream, &to)| StreamTrim { stream, to })
-            .collect();
+            .partition(|trim| trim.stream.is_secret());
+        if !secret.is_empty() {
+            match Box::pin(UsableSnapshots::limit_for_users(self.log(), &secret)).await {
+                Ok(allowed) => news.extend(allowed),
+                Err(error) => {
+                    tracing::warn!(%error, "the users cannot be trimmed");
+                    decided.retain(|stream, _| !stream.is_secret());
+                }
+            }
+        }
         if !news.is_empty() {
             self.log().trim_streams(&news).await?;
         }
@@ -337,7 +347,7 @@ impl StreamTrimmer {
                 .streams_of(stream)
                 .iter()
                 .all(|it| survey.kept(*it).is_none());
-            if is_empty && survey.holds.limit(&[stream], at) == at {
+            if is_empty && !stream.is_secret() && survey.holds.limit(&[stream], at) == at {
                 self.empty_since
                     .insert(stream, before.get(&stream).copied().unwrap_or(now));
             }

@@ -22,7 +22,7 @@ pub(crate) struct ManifestList {
     pub(crate) from: Position,
     /// All readable ones by position, also void ones and those of roll-backs.
     pub(crate) all: BTreeMap<Position, SnapshotManifest>,
-    /// The first position that may hold another one, but that no unit can read.
+    /// The first position that may hold another one, but that is withheld, or no unit can read.
     pub(crate) unreadable: Option<Position>,
 }
 

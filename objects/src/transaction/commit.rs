@@ -32,7 +32,7 @@ use crate::codec::{
 };
 use crate::error::{DecideError, PlayError, UpdateError};
 use crate::map::in_log;
-use crate::map::value::{ValueDigest, ValueRef};
+use crate::map::value::{ValueId, ValueRef};
 use crate::objects::Objects;
 use crate::replay::player::OwnRecords;
 use crate::transaction::read_write_set::{Isolation, Transaction, TransactionRecord, Writes};
@@ -555,7 +555,7 @@ struct LostAttempt {
 /// Values stored in the log: those fetched for a transaction, and those still requested.
 #[derive(Default)]
 struct FetchedValues {
-    fetched: BTreeMap<ValueDigest, Bytes>,
+    fetched: BTreeMap<ValueId, Bytes>,
     wanted: Vec<(StreamId, ValueRef)>,
     missing: Option<Position>,
 }
@@ -564,9 +564,9 @@ impl FetchedValues {
     async fn fetch(&mut self, objects: &Objects) -> Result<(), PlayError> {
         let wanted = std::mem::take(&mut self.wanted);
         let fetched = self.fetched.values().map(|value| value.len() as u64);
-        let more: BTreeMap<ValueDigest, u64> = wanted
+        let more: BTreeMap<ValueId, u64> = wanted
             .iter()
-            .map(|(_, (_, stored))| (stored.digest, u64::from(stored.bytes)))
+            .map(|(stream, (_, stored))| ((*stream, stored.digest), u64::from(stored.bytes)))
             .collect();
         let asked = fetched.chain(more.into_values()).sum();
         let limit = objects.cache().bytes_max();
@@ -575,8 +575,10 @@ impl FetchedValues {
         }
         for of_map in wanted.chunk_by(|one, other| one.0 == other.0) {
             let values: Vec<ValueRef> = of_map.iter().map(|(_, value)| value.clone()).collect();
-            match Box::pin(in_log::fetch(objects, of_map[0].0, &values)).await {
-                Ok(values) => self.fetched.extend(values),
+            let stream = of_map[0].0;
+            let with_id = |(digest, value)| ((stream, digest), value);
+            match Box::pin(in_log::fetch(objects, stream, &values)).await {
+                Ok(values) => self.fetched.extend(values.into_iter().map(with_id)),
                 // The value was copied forward. Replay brings its new position.
                 Err(PlayError::ValueTrimmed(position)) if self.missing != Some(position) => {
                     self.missing = Some(position);

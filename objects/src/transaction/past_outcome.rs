@@ -68,7 +68,8 @@ impl Objects {
                 .then_some(share.outcome.verdict));
         }
         let whole = parts::read(log, stream, record).await?;
-        let Some(commit) = whole.and_then(|whole| CommitRecord::parse(&whole)) else {
+        let commit = whole.and_then(|whole| CommitRecord::parse(&whole));
+        let Some(commit) = commit.filter(|it| it.is_within(&record.streams)) else {
             return Ok(None);
         };
         let player = Player::new(log, self.registry(), None);

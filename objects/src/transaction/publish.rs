@@ -113,8 +113,9 @@ impl Objects {
         open: BTreeSet<Position>,
     ) -> BoxFuture<'_, Result<(), SnapshotError>> {
         Box::pin(async move {
+            let mut silence = WriterSilence::default();
             for of in open {
-                match self.close(stream, of).await {
+                match self.close(stream, of, &mut silence).await {
                     // The writer of another snapshot has been here.
                     Ok(()) | Err(SnapshotError::Play(PlayError::Trimmed(_))) => {}
                     Err(error) => return Err(error),
@@ -126,9 +127,13 @@ impl Objects {
     }
 
     /// Makes the transaction that begins at `of` independent of the history of `stream`.
-    async fn close(&self, stream: StreamId, of: Position) -> Result<(), SnapshotError> {
+    async fn close(
+        &self,
+        stream: StreamId,
+        of: Position,
+        silence: &mut WriterSilence,
+    ) -> Result<(), SnapshotError> {
         let log = self.log();
-        let mut silence = WriterSilence::default();
         let mut ahead = Lookahead::new(log, stream, of);
         let Some(record) = ahead.next().await?.filter(|it| it.position == of) else {
             return Ok(());
@@ -138,13 +143,16 @@ impl Objects {
                 begin: of,
                 home: stream,
             };
-            return Ok(self.close_wide(id, ahead).await?);
+            return Ok(self.close_wide(id, ahead, silence).await?);
         }
-        let (whole, _) = parts::resolve(log, stream, &record, &mut silence).await?;
+        let (whole, _) = parts::resolve(log, stream, &record, silence).await?;
         let commit = whole.and_then(|whole| CommitRecord::parse(&whole));
-        let Some(commit) = commit.filter(|commit| commit.depends_on(stream)) else {
+        let Some(commit) =
+            commit.filter(|it| it.is_within(&record.streams) && it.depends_on(stream))
+        else {
             return Ok(());
         };
+        let mut silence = WriterSilence::default();
         while find_decision(log, stream, of, &record.streams)
             .await?
             .is_none()
@@ -170,8 +178,12 @@ impl Objects {
     }
 
     /// Waits for the writer of a wide transaction to finish it, or else does that.
-    async fn close_wide(&self, id: WideId, mut home: Lookahead) -> Result<(), PlayError> {
-        let mut silence = WriterSilence::default();
+    async fn close_wide(
+        &self,
+        id: WideId,
+        mut home: Lookahead,
+        silence: &mut WriterSilence,
+    ) -> Result<(), PlayError> {
         while silence.pause(self.log(), id.begin, PROGRESS_TIMEOUT).await {
             while let Some(record) = home.next().await? {
                 if WideRecord::peek(&record.payload) == Some(WideRecord::Finished(id.begin)) {

@@ -11,7 +11,7 @@ use crate::codec::{
     bytes_of,
 };
 use crate::error::{PlayError, UpdateError};
-use crate::map::value::{ValueDigest, ValueRef};
+use crate::map::value::{ValueId, ValueRef};
 use crate::replay::state::ReplayState;
 use crate::{Object, ObjectPart, PartVersion, View};
 
@@ -195,7 +195,7 @@ pub struct Transaction<'a> {
     /// Written keys of maps, for later reads in the same transaction.
     pub(crate) own: BTreeMap<StreamId, BTreeMap<Bytes, Option<Bytes>>>,
     /// Fetched values that are stored in the log, and those still to be fetched.
-    pub(crate) values: BTreeMap<ValueDigest, Bytes>,
+    pub(crate) values: BTreeMap<ValueId, Bytes>,
     pub(crate) wanted: Vec<(StreamId, ValueRef)>,
     /// False once something was read that no check protects.
     pub(crate) is_checked: bool,

@@ -254,10 +254,14 @@ impl Object for DirectoryState {
         let SnapshotHead::V1 { names } = from.read_required()?;
         let mut state = Self::default();
         for _ in 0..names {
-            let (name, listed) = from.read_required()?;
-            state.insert(name, listed);
+            let (name, listed): (_, DirectoryEntry) = from.read_required()?;
+            // AUTH-42: an entry decides where replay starts, and when a stream is freed.
+            if !listed.stream.is_secret() {
+                state.insert(name, listed);
+            }
         }
         state.removed = from.read_rest()?;
+        state.removed.retain(|_, it| !it.entry.stream.is_secret());
         Ok(state)
     }
 

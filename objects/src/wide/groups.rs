@@ -18,23 +18,28 @@
 //! - WIDE-4 An object gets no snapshot as of a position between its hold and the transaction.
 //! - WIDE-5 All shares are written before the home gets a snapshot above `begin`, or is freed. So a
 //!   hold without a share was aborted if `begin` is trimmed.
+//!
+//! A replica lends its rights to no writer (AUTH-42). It takes a vote from another session than
+//! that of `begin` for an abort, and writes a share only to a group that has the hold.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use milonga_client::{Log, SpaceClass};
+use milonga_client::{Log, SpaceClass, Unavailable};
 use milonga_host::BoxFuture;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, Refusal, StreamId};
 
-use super::lookahead::{Lookahead, PROGRESS_TIMEOUT, WriterSilence};
+use super::lookahead::{Lookahead, PROGRESS_TIMEOUT, StreamRecord, WriterSilence};
 use super::parts;
 use crate::codec::{
     self, CommitRecord, ObjectWrite, TransactionOutcome, TransactionPlace, WideId, WideOutcome,
     WideRecord, is_same_set,
 };
 use crate::error::PlayError;
+use crate::replay::record_feed::read_stream;
+use crate::snapshot::readable;
 
 /// The hold of a wide transaction, as a replica has met it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -76,13 +81,14 @@ pub(crate) fn split(commit: &CommitRecord) -> Vec<CommitRecord> {
 }
 
 /// The transaction and its first vote. Casts `vote` if there is none. `None` if `begin` is
-/// trimmed or incomplete.
+/// trimmed or incomplete, or if the hold that has led here is of none of its groups.
 pub(crate) async fn decide(
     log: &Log,
     id: WideId,
     vote: WideOutcome,
+    hold: Option<&GroupHold>,
 ) -> Result<Option<(CommitRecord, WideOutcome)>, PlayError> {
-    match Box::pin(read_or_vote(log, id, vote)).await {
+    match Box::pin(read_or_vote(log, id, vote, hold)).await {
         Err(PlayError::Trimmed(_)) => Ok(None),
         decided => decided,
     }
@@ -92,21 +98,41 @@ async fn read_or_vote(
     log: &Log,
     id: WideId,
     vote: WideOutcome,
+    hold: Option<&GroupHold>,
 ) -> Result<Option<(CommitRecord, WideOutcome)>, PlayError> {
     let mut home = Lookahead::new(log, id.home, id.begin);
     let Some(first) = home.next().await?.filter(|it| it.position == id.begin) else {
         return Ok(None);
     };
-    let (begin, _) = parts::resolve(log, id.home, &first, &mut WriterSilence::default()).await?;
+    if WideRecord::peek(&first.payload) != Some(WideRecord::Begin) {
+        return Ok(None);
+    }
+    let writer = first.session;
+    // Holds are written after all parts.
+    let begin = if hold.is_some() {
+        parts::read(log, id.home, &first).await?
+    } else {
+        parts::resolve(log, id.home, &first, &mut WriterSilence::default())
+            .await?
+            .0
+    };
     let commit = begin.and_then(|begin| CommitRecord::parse(WideRecord::parse(&begin)?.1));
     let Some(commit) = commit else {
         return Ok(None);
     };
+    if hold.is_some_and(|hold| !split(&commit).iter().any(|group| hold.is_of(group))) {
+        return Ok(None);
+    }
     loop {
         while let Some(record) = home.next().await? {
             if let Some((WideRecord::Vote(first), _)) = WideRecord::parse(&record.payload)
                 && first.begin == id.begin
             {
+                let first = if record.session == writer {
+                    first
+                } else {
+                    WideOutcome::late(id)
+                };
                 return Ok(Some((commit, first)));
             }
         }
@@ -114,14 +140,14 @@ async fn read_or_vote(
     }
 }
 
-/// Writes the shares of all groups. It may be repeated, by any process.
+/// Writes the shares of all groups that need one. It may be repeated, by any process.
 pub(crate) async fn write_shares(
     log: &Log,
     id: WideId,
-    commit: &CommitRecord,
+    groups: Vec<CommitRecord>,
     outcome: &WideOutcome,
 ) -> Result<(), PlayError> {
-    let shares = split(commit).into_iter().map(|group| async move {
+    let shares = groups.into_iter().map(|group| async move {
         let streams = group.written_streams();
         let writes = match outcome.verdict {
             TransactionOutcome::Committed => codec::share(group),
@@ -142,12 +168,53 @@ pub(crate) async fn write_shares(
 
 /// Finishes a transaction in its writer's place. That aborts it, unless it is decided.
 pub(crate) fn finish(log: &Log, id: WideId) -> BoxFuture<'_, Result<(), PlayError>> {
-    Box::pin(async move {
-        match decide(log, id, WideOutcome::late(id)).await? {
-            Some((commit, outcome)) => write_shares(log, id, &commit, &outcome).await,
-            None => Ok(()),
+    Box::pin(finish_from(log, id, None))
+}
+
+/// Like [`finish`], for a replica that may have met a `hold`. A hold that arrives after the search
+/// is of an aborted transaction, and its own replicas get here again.
+async fn finish_from(log: &Log, id: WideId, hold: Option<&GroupHold>) -> Result<(), PlayError> {
+    let Some((commit, outcome)) = decide(log, id, WideOutcome::late(id), hold).await? else {
+        return Ok(());
+    };
+    let verdict = &outcome.verdict;
+    let searches = split(&commit).into_iter().map(|group| async move {
+        let is_held = hold.is_some_and(|hold| hold.is_of(&group))
+            || has_hold(log, id, &group.written_streams(), verdict).await?;
+        Ok::<_, PlayError>(is_held.then_some(group))
+    });
+    let held = try_join_all(searches).await;
+    let held = held.map_err(|error| PlayError::unfinished(id.begin, error))?;
+    write_shares(log, id, held.into_iter().flatten().collect(), &outcome).await
+}
+
+/// True if the streams of `group` have a hold, which proves that the writer may write to them.
+async fn has_hold(
+    log: &Log,
+    id: WideId,
+    group: &[StreamId],
+    verdict: &TransactionOutcome,
+) -> Result<bool, PlayError> {
+    // WIDE-5: a commit must reach the others if some streams were freed. An abort need not.
+    let is_committed = *verdict == TransactionOutcome::Committed;
+    let searched = if is_committed { group } else { &group[..1] };
+    let is_hold = |record: StreamRecord| {
+        WideRecord::peek(&record.payload) == Some(WideRecord::Hold(id))
+            && is_same_set(&record.streams, group)
+    };
+    let mut unreadable = None;
+    for stream in searched {
+        let mut reader = read_stream(log, *stream, id.begin.next()).await?;
+        while let Some(entries) = reader.next().await? {
+            for entry in entries {
+                if StreamRecord::of(&entry).is_some_and(is_hold) {
+                    return Ok(true);
+                }
+                unreadable = unreadable.or(readable(entry).err());
+            }
         }
-    })
+    }
+    unreadable.filter(|_| is_committed).map_or(Ok(false), Err)
 }
 
 /// Appends a record that replicas wait for, also to a full disk.
@@ -187,6 +254,16 @@ pub(crate) async fn find_share(
         }
     }
     Ok(None)
+}
+
+fn is_denial(why: &Unavailable) -> bool {
+    matches!(
+        why,
+        Unavailable::Refused(
+            _,
+            Refusal::NotGranted { .. } | Refusal::OtherStream { .. } | Refusal::WrongRole { .. }
+        )
+    )
 }
 
 impl GroupHold {
@@ -241,6 +318,10 @@ impl GroupHold {
         find_share(log, stream, self.position, is_own).await
     }
 
+    fn is_of(&self, group: &CommitRecord) -> bool {
+        is_same_set(&group.written_streams(), &self.streams)
+    }
+
     fn is_for(&self, begin: Position, streams: &[StreamId]) -> bool {
         begin == self.id.begin && is_same_set(streams, &self.streams)
     }
@@ -256,8 +337,14 @@ impl GroupHold {
             // WIDE-5.
             let aborted = WideRecord::Share(WideOutcome::late(self.id));
             append(log, self.id, aborted, b"", &self.streams).await?;
-        } else if !silence.pause(log, self.id.begin, PROGRESS_TIMEOUT).await {
-            finish(log, self.id).await?;
+        } else if !silence.pause(log, self.position, PROGRESS_TIMEOUT).await {
+            match Box::pin(finish_from(log, self.id, Some(self))).await {
+                // A home that this client may not read must not halt its other objects.
+                Err(PlayError::Unavailable(why)) if is_denial(&why) => {
+                    return Err(PlayError::unfinished(self.position, why));
+                }
+                finished => finished?,
+            }
             *is_finished = true;
         }
         Ok(())

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use milonga_client::{End, Entry, EntryKind, Log, Options, StreamReader};
 use milonga_host::Moment;
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink};
+use milonga_wire::{Backpointers, Position, Session, Span, StreamId, StreamLink};
 
 use crate::codec::{ObjectRecord, TransactionOutcome, is_same_set};
 use crate::error::PlayError;
@@ -24,6 +24,7 @@ const WINDOW_GROWTH: u64 = 4;
 /// A record, with all of its streams.
 pub(crate) struct StreamRecord {
     pub(crate) position: Position,
+    pub(crate) session: Session,
     pub(crate) streams: Vec<StreamId>,
     pub(crate) payload: Bytes,
 }
@@ -31,13 +32,17 @@ pub(crate) struct StreamRecord {
 impl StreamRecord {
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let EntryKind::Data {
-            streams, payload, ..
+            stamp,
+            streams,
+            payload,
+            ..
         } = &entry.kind
         else {
             return None;
         };
         Some(Self {
             position: entry.position,
+            session: stamp.session,
             streams: streams_of(streams),
             payload: payload.clone(),
         })
@@ -155,22 +160,72 @@ impl Lookahead {
 
 /// Measures the silence of a writer. It outlasts callers that give up, or short deadlines would
 /// keep a replica waiting forever.
+///
+/// Records that were in the log halfway through a vain wait share it: each further vain wait for
+/// one of them is half as long. So any number of them take two timeouts. Their time is not zero at
+/// once, since a writer may itself have waited for the silent one.
 #[derive(Default)]
-pub(crate) struct WriterSilence(Option<(Position, Moment)>);
+pub(crate) struct WriterSilence {
+    wait: Option<SuccessorWait>,
+    /// The `end` of the last vain wait, and the divisor of the next timeout below it.
+    overdue: Option<(End, u32)>,
+}
+
+/// A wait for the record that follows the one at `last`.
+struct SuccessorWait {
+    last: Position,
+    since: Moment,
+    divisor: u32,
+    /// The records below it share this wait.
+    end: Option<End>,
+}
 
 impl WriterSilence {
     /// Pauses before the next search for the record that follows the one at `last`. Returns false
     /// once that has been missing for `timeout`.
     pub(crate) async fn pause(&mut self, log: &Log, last: Position, timeout: Duration) -> bool {
         let host = log.host();
-        let now = host.clock.now();
-        self.0.take_if(|(known, _)| *known != last);
-        let waited = now.since(self.0.get_or_insert((last, now)).1);
-        let pause = (waited / 2).clamp(PAUSES.0, PAUSES.1);
-        if waited < timeout {
-            host.clock.sleep(host.random.jittered(pause)).await;
+        let wait = match &mut self.wait {
+            Some(wait) if wait.last == last => wait,
+            other => {
+                other.insert(Box::pin(SuccessorWait::begin(log, last, self.overdue.as_ref())).await)
+            }
+        };
+        let waited = host.clock.now().since(wait.since);
+        if waited >= timeout / wait.divisor {
+            if let Some(end) = wait.end.take() {
+                self.overdue = Some((end, wait.divisor.saturating_mul(2)));
+            }
+            return false;
         }
-        waited < timeout
+        if wait.end.is_none() && waited >= timeout / 2 {
+            wait.end = Box::pin(log.end()).await.ok();
+        }
+        let pause = (waited / 2).clamp(PAUSES.0, PAUSES.1);
+        host.clock.sleep(host.random.jittered(pause)).await;
+        true
+    }
+}
+
+impl SuccessorWait {
+    async fn begin(log: &Log, last: Position, overdue: Option<&(End, u32)>) -> Self {
+        let mut wait = Self {
+            last,
+            since: log.host().clock.now(),
+            divisor: 1,
+            end: None,
+        };
+        // A later term issues unwritten positions again (O5).
+        if let Some((end, divisor)) = overdue
+            && last < end.counter
+            && log
+                .layout()
+                .await
+                .is_ok_and(|it| it.layout.term == end.term)
+        {
+            (wait.end, wait.divisor) = (Some(end.clone()), *divisor);
+        }
+        wait
     }
 }
 

@@ -8,6 +8,7 @@ use super::lookahead::StreamRecord;
 use super::{groups, parts};
 use crate::codec::{WideOutcome, WideRecord};
 use crate::error::PlayError;
+use crate::replay::record_feed::is_in_stream;
 
 /// The updates that `stream` got at the position of `entry`, encoded as one ordinary record; `None`
 /// if they were trimmed, or there are none. Sends no request for an ordinary record.
@@ -16,18 +17,20 @@ pub(crate) async fn whole_record(
     stream: StreamId,
     entry: &Entry,
 ) -> Result<Option<Bytes>, PlayError> {
+    // AUTH-42: the position may come from any writer of `stream`.
+    let is_own = is_in_stream(entry, stream);
     match &entry.kind {
         EntryKind::Data { payload, .. } if WideRecord::parse(payload).is_none() => {
-            Ok(Some(payload.clone()))
+            Ok(is_own.then(|| payload.clone()))
         }
-        // The position of a wide transaction may have a record of another group, which is trimmed.
-        EntryKind::Data { .. } | EntryKind::Collected => {
+        EntryKind::Withheld { .. } if is_own => Err(PlayError::Withheld(entry.position)),
+        // The position of a wide transaction may have a record of another group, in any form.
+        EntryKind::Data { .. } | EntryKind::Withheld { .. } | EntryKind::Collected => {
             match Box::pin(read_above(log, stream, entry)).await {
                 Err(PlayError::Trimmed(_)) => Ok(None),
                 found => found,
             }
         }
-        EntryKind::Withheld { .. } => Err(PlayError::Withheld(entry.position)),
         EntryKind::Junk { .. } | EntryKind::Trimmed => Ok(None),
         EntryKind::Unknown | EntryKind::Unwritten => Err(PlayError::Lost(entry.position)),
     }
@@ -40,6 +43,7 @@ async fn read_above(
     entry: &Entry,
 ) -> Result<Option<Bytes>, PlayError> {
     if let Some(record) = StreamRecord::of(entry)
+        && record.streams.contains(&stream)
         && !matches!(WideRecord::peek(&record.payload), Some(WideRecord::Hold(_)))
     {
         return parts::read(log, stream, &record).await;

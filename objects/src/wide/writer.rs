@@ -71,11 +71,12 @@ impl Objects {
                     return Err(error);
                 }
             };
-            let decided = groups::decide(&log, id, vote).await;
+            let decided = groups::decide(&log, id, vote, None).await;
             let (commit, first) = decided
                 .map_err(UpdateError::unresolved)?
                 .ok_or_else(|| UpdateError::unresolved("its records were trimmed meanwhile"))?;
-            if let Err(error) = groups::write_shares(&log, id, &commit, &first).await {
+            if let Err(error) = groups::write_shares(&log, id, groups::split(&commit), &first).await
+            {
                 tracing::debug!(%error, "replicas will finish a transaction");
             }
             let place = first.place.ok_or_else(parts::too_slow)?;

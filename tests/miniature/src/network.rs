@@ -106,9 +106,15 @@ impl Links {
 impl Cluster {
     /// Host and caller of a new client with a certificate of `role`.
     pub fn connect(&self, role: Role) -> (Host, Caller) {
+        self.connect_limited(role, vec![])
+    }
+
+    /// Like [`Cluster::connect`], with a certificate for only these `streams`, if there are any.
+    pub fn connect_limited(&self, role: Role, streams: Vec<String>) -> (Host, Caller) {
         let number = self.number();
         let name = format!("client-{number}").parse().unwrap();
-        let caller = Caller::new(self.0.id, role, name);
+        let mut caller = Caller::new(self.0.id, role, name);
+        caller.streams = streams;
         let network = ClientNetwork {
             cluster: self.clone(),
             caller: caller.clone(),

@@ -42,7 +42,7 @@ pub(crate) async fn fetch(
     {
         let mut cache = objects.cache();
         for (key, stored) in wanted {
-            match cache.get(&stored.digest) {
+            match cache.get(&(stream, stored.digest)) {
                 Some(value) => drop(found.insert(stored.digest, value)),
                 None => missing.push((key.clone(), *stored)),
             }
@@ -52,7 +52,7 @@ pub(crate) async fn fetch(
         let values = read_values(objects.log(), stream, &batch).await?;
         let mut cache = objects.cache();
         for ((_, stored), value) in batch.iter().zip(values) {
-            cache.put(stored.digest, value.clone());
+            cache.put((stream, stored.digest), value.clone());
             found.insert(stored.digest, value);
         }
     }
@@ -105,8 +105,8 @@ fn batches(all: Vec<ValueRef>) -> Vec<Vec<ValueRef>> {
 }
 
 impl StoredValue {
-    /// Extracts this value of `key` from the record at its position, if the record holds it.
-    pub(crate) fn find_in(&self, record: &[u8], key: &Bytes) -> Option<Bytes> {
+    /// Extracts this value of `key` in `stream` from the record at its position, if that holds it.
+    pub(crate) fn find_in(&self, record: &[u8], stream: StreamId, key: &Bytes) -> Option<Bytes> {
         let put = |update: &[u8]| {
             let update: MapUpdate = decode(update).ok()?;
             let (written, value) = update.written()?;
@@ -119,7 +119,11 @@ impl StoredValue {
                 put(update).filter(is_match)
             }
             ObjectRecord::Commit(commit) => {
-                commit.writes.iter().find_map(|write| match &write.change {
+                let mut own = commit
+                    .writes
+                    .iter()
+                    .filter(|it| commit.object(it.object).stream == stream);
+                own.find_map(|write| match &write.change {
                     EncodedChange::Update(update) => put(update).filter(is_match),
                     EncodedChange::Reset(_) => None,
                 })
@@ -147,7 +151,7 @@ async fn read_values(
         };
         for ((key, stored), value) in wanted.iter().zip(&mut values) {
             if stored.at == entry.position {
-                *value = stored.find_in(&record, key);
+                *value = stored.find_in(&record, stream, key);
             }
         }
     }
@@ -367,7 +371,8 @@ impl ValueCopies {
     fn follow(&self, wanted: &[ValueRef]) -> Vec<ValueRef> {
         let last = |(key, stored): &ValueRef| {
             let mut place = (key.clone(), stored.at);
-            while let Some(to) = self.0.get(&place) {
+            // Copies lie above their originals. Other moves could form a circle.
+            while let Some(to) = self.0.get(&place).filter(|to| **to > place.1) {
                 place.1 = *to;
             }
             let (key, at) = place;

@@ -62,7 +62,7 @@ impl Transaction<'_> {
         let value = match held.value {
             MapValue::Here(value) => value,
             MapValue::InLog(stored) => {
-                let Some(value) = self.values.get(&stored.digest) else {
+                let Some(value) = self.values.get(&(map.stream(), stored.digest)) else {
                     self.wanted
                         .push((map.stream(), (Bytes::copy_from_slice(key), *stored)));
                     return Err(PlayError::InLog(stored.at));

@@ -12,12 +12,15 @@
 //! - Z4 Reads return what was written: the map holds the SHA-256 of each stored value.
 
 use bytes::Bytes;
-use milonga_wire::Position;
+use milonga_wire::{Position, StreamId};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// SHA-256 of a value.
 pub(crate) type ValueDigest = [u8; 32];
+
+/// A value within its map's stream. The digest alone would reach values of other maps (AUTH-42).
+pub(crate) type ValueId = (StreamId, ValueDigest);
 
 /// Reference to a value stored in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]

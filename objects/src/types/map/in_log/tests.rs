@@ -101,10 +101,10 @@ proptest! {
         }
         let record = writes.encode(vec![], None).unwrap().record;
         let held = MapValue::put(Position(1), Bytes::from(wanted.clone()), Some(0));
-        let found = held.stored().unwrap().find_in(&record, &Bytes::from("k"));
+        let found = held.stored().unwrap().find_in(&record, map, &Bytes::from("k"));
         let expected = values.contains(&wanted).then(|| Bytes::from(wanted));
         prop_assert_eq!(found, expected);
-        prop_assert_eq!(held.stored().unwrap().find_in(&record, &Bytes::from("other")), None);
+        prop_assert_eq!(held.stored().unwrap().find_in(&record, map, &Bytes::from("other")), None);
     }
 }
 
