@@ -16,7 +16,7 @@ use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use milonga_host::sync::Mutex;
 use milonga_objects::cursors::CursorCondition;
-use milonga_objects::{Cursors, Writes};
+use milonga_objects::{Cursors, Objects, Writes};
 use milonga_wire::Position;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -47,6 +47,8 @@ pub(crate) struct Feeds {
     membership: Arc<Membership>,
     partitions: Arc<Partitions>,
     sources: Vec<(&'static str, OpenSource)>,
+    /// Apart from the users and the topics, since a writer of a map can delay its replay (AUTH-42).
+    maps: Objects,
     /// The feeds, by the name of their topic and the position that created it.
     running: Mutex<BTreeMap<(String, Position), DropGuard>>,
 }
@@ -57,12 +59,14 @@ impl Feeds {
         membership: Arc<Membership>,
         partitions: Arc<Partitions>,
         sources: Vec<(&'static str, OpenSource)>,
+        maps: Objects,
     ) -> Self {
         Self {
             namespace,
             membership,
             partitions,
             sources,
+            maps,
             running: Mutex::default(),
         }
     }
@@ -146,13 +150,12 @@ impl Feeds {
         let open = self.sources.iter().find(|(known, _)| *known == kind);
         let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
         let object = object_of(&self.namespace.name, name, 0, first.created);
-        open(
-            first.view.objects().clone(),
-            source.to_owned(),
-            object,
-            known,
-        )
-        .await
+        let objects = if kind == "map" {
+            &self.maps
+        } else {
+            first.view.objects()
+        };
+        open(objects.clone(), source.to_owned(), object, known).await
     }
 
     /// Removes cursors that keep the log for deleted topics.

@@ -68,7 +68,9 @@ impl Services {
         options.sources.push(("map", open_map));
         let objects = Objects::new(log);
         let value_bytes = options.cache_bytes / VALUE_CACHE_DIVISOR;
-        objects.hold(value_bytes);
+        let maps = Objects::new(log);
+        maps.hold(value_bytes);
+        namespace_admin::register(&maps);
         namespace_admin::register(&objects);
         let namespace = Arc::new(Namespace::open(&objects, options.name).await?);
         let logins = Logins::new(
@@ -98,6 +100,7 @@ impl Services {
             membership.clone(),
             partitions.clone(),
             options.sources,
+            maps,
         ));
         let shares = Arc::new(Shares::new(
             namespace.clone(),
