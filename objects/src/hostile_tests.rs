@@ -307,7 +307,7 @@ async fn a_group_gets_its_share_after_one_of_its_objects_was_freed() {
         control
             .trim_streams(&[StreamTrim { stream, to }])
             .await
-            .unwrap()
+            .unwrap();
     };
 
     trim(streams[64]).await;

@@ -127,7 +127,7 @@ pub(crate) async fn newest(
                 }
                 Ok(None) => tracing::debug!(%position, "skipped a trimmed or damaged snapshot"),
                 Err(PlayError::Lost(part) | PlayError::Withheld(part)) => {
-                    unreadable = unreadable.or(Some(part))
+                    unreadable = unreadable.or(Some(part));
                 }
                 Err(error) => return Err(error),
             }
