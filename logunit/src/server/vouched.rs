@@ -2,6 +2,7 @@
 //! fetched the key of that term's sequencer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use milonga_host::Responder;
 use milonga_host::net::{NetworkRequest, NetworkResponse, Peer};
@@ -12,12 +13,13 @@ use milonga_wire::{
 };
 
 use super::UnitService;
-use super::confirm::CALL_TIMEOUT;
 use super::pending::{QueuedCommand, RequestRecipient};
 use crate::unit::check_term;
 
 /// Writes that may wait for a key. The transport limits their bytes.
 const WAITING_MAX: usize = 4_096;
+/// Timeout for the sequencer. The writers that wait should get a refusal before they give up.
+const KEY_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A write whose voucher is not checked yet.
 pub(super) struct UncheckedWrite {
@@ -115,7 +117,7 @@ impl UnitService {
         let request = NetworkRequest::new(self.cluster, to, term, request);
         match self
             .net
-            .call(&peer, request, CALL_TIMEOUT)
+            .call(&peer, request, KEY_TIMEOUT)
             .await
             .ok()?
             .reply
