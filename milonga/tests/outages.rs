@@ -51,7 +51,7 @@ async fn a_resume_appends_exactly_the_lines_that_did_not_survive() {
         signal(Signal::STOP);
         let stamp = stamp_of_append(dev, &["--lines", &input]);
         signal(Signal::CONT);
-        dev.run_as("writer.toml", &["log", "read", "1"]).done();
+        dev.run_as("trusted.toml", &["log", "read", "1"]).done();
         field.kill("unit-1");
         dev.run(&["log", "append", "other"]).done();
 

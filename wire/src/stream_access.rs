@@ -45,9 +45,8 @@ impl Caller {
     /// still do so.
     pub fn may_write_to(&self, stream: StreamId) -> bool {
         let mut names = self.streams.iter();
-        self.is_trusted()
-            || !stream.is_secret()
-                && (self.streams.is_empty() || names.any(|name| StreamId::of_text(name) == stream))
+        (self.is_trusted() || !stream.is_secret())
+            && (self.streams.is_empty() || names.any(|name| StreamId::of_text(name) == stream))
     }
 
     /// A test for the streams that the certificate of an untrusted client lets it read.
@@ -59,7 +58,10 @@ impl Caller {
             .collect();
         move |stream| {
             !stream.is_secret()
-                && (own.is_empty() || stream.is_common() || own.contains(&stream.family()))
+                && (own.is_empty()
+                    || stream.is_common()
+                    || stream.is_for_resume()
+                    || own.contains(&stream.family()))
         }
     }
 

@@ -115,13 +115,7 @@ impl UnitService {
         let to = Some(RequestTarget::listed(&sequencer));
         let request = Request::Sequencer(SequencerRequest::VoucherKey);
         let request = NetworkRequest::new(self.cluster, to, term, request);
-        match self
-            .net
-            .call(&peer, request, KEY_TIMEOUT)
-            .await
-            .ok()?
-            .reply
-        {
+        match self.net.call(&peer, request, KEY_TIMEOUT).await.ok()?.reply {
             Ok(Reply::Sequencer(SequencerReply::VoucherKey(key))) => Some(key),
             Ok(_) | Err(_) => None,
         }

@@ -253,6 +253,10 @@ impl RetentionPolicy {
         }
         for kind in RUNTIME {
             let stream = StreamId::of_name(kind);
+            // Such a client cannot trim, so it only shows the result.
+            if stream.is_secret() && !self.log().caller().is_trusted() {
+                continue;
+            }
             let kind = kind.to_owned();
             all.push((kind.clone(), ObjectId { stream, kind }, None));
         }

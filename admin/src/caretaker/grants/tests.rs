@@ -11,7 +11,7 @@ use milonga_objects::users::{
 };
 use milonga_objects::{Map, streams_of_object};
 use milonga_wire::{Role, Span};
-use miniature::{Cluster, Fault};
+use miniature::Cluster;
 
 use super::*;
 
@@ -186,8 +186,11 @@ async fn without_caretakers_users_get_nothing_and_writers_go_on() {
     let position = append(&site.user, &["a"]).await.unwrap();
     assert!(can_read(&site.user, position).await);
 
-    site.cluster
-        .rule(|_, request| (request.verb() == "ask for grants").then_some(Fault::Down));
+    let layout = site.cluster.layout();
+    let caretaker = &layout.layout_servers[2].name;
+    for unit in &layout.units {
+        site.cluster.cut(unit.name.as_str(), caretaker.as_str());
+    }
     site.admin.host().clock.sleep(REVOKED_WITHIN).await;
 
     assert!(site.user.read(position).await.unwrap_err().is_retryable());

@@ -594,7 +594,7 @@ async fn a_joining_server_must_be_new_and_named_by_its_address() {
 #[tokio::test(start_paused = true)]
 async fn lesser_certificates_are_refused_by_role() {
     let cluster = Cluster::new(1, 2, 4);
-    let writer = cluster.client(Role::Trusted);
+    let writer = cluster.client(Role::Writer);
     let error = refused(&writer, ChangeRequest::Heal).await;
     assert!(
         error.to_string().contains("a writer certificate"),

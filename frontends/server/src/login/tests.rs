@@ -247,7 +247,7 @@ async fn without_users_an_outage_delays_one_request_in_a_few_seconds() {
 fn a_certificate_for_one_topic_reaches_nothing_else() {
     let mut caller = Caller::new(
         milonga_wire::ClusterId([1; 16]),
-        Role::Trusted,
+        Role::Writer,
         "shop".parse().unwrap(),
     );
     caller.streams.push("kafka/orders".to_owned());

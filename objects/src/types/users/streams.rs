@@ -96,7 +96,7 @@ impl StreamOwners {
         let allows = |resource| policy.allows((user, None), operation, resource);
         if account.roles.contains(ROOT) {
             true
-        } else if stream.is_common() {
+        } else if stream.is_common() || stream.is_for_resume() {
             access == StreamAccess::Read
         } else if stream == StreamId::NONE {
             allows(Resource::Range(ResourceKind::Stream, &[], None))

@@ -101,7 +101,7 @@ impl GuardedCluster {
         let certificate = Some(match sender {
             "anonymous" => return request,
             "reading member" => member(Role::Reader),
-            "writing member" => member(Role::Trusted),
+            "writing member" => member(Role::Writer),
             "certified reader" => CertifiedName::User("reader".to_owned()),
             user => return request.header("authorization", &self.tokens[user]),
         });

@@ -1177,11 +1177,11 @@ async fn a_certificate_decides_what_its_client_may_do() {
     for (role, streams, expected) in [
         (Role::LogUnit, vec![], None),
         (Role::Reader, vec![], forbidden),
-        (Role::Trusted, vec!["kafka/u"], forbidden),
-        (Role::Trusted, vec!["kafka/t"], written),
-        (Role::Trusted, vec![], written),
+        (Role::Writer, vec!["kafka/u"], forbidden),
+        (Role::Writer, vec!["kafka/t"], written),
+        (Role::Writer, vec![], written),
     ] {
-        let may_manage = role == Role::Trusted && streams.is_empty();
+        let may_manage = role == Role::Writer && streams.is_empty();
         let caller = Caller {
             streams: streams.into_iter().map(str::to_owned).collect(),
             ..cluster.connect(role).1
