@@ -419,9 +419,11 @@ impl Log {
                 // The server is in a term that is not decided yet, or whose decision has not
                 // arrived here.
                 self.handle_failure(backoff, term, &failure).await;
+                backoff.expect_layout();
             }
             RetryAction::Supervise => {
                 self.handle_failure(backoff, term, &failure).await;
+                backoff.expect_layout();
             }
             RetryAction::SlowDown => return backoff.pause(|| failure.to_string()).await,
             RetryAction::Retry => {

@@ -19,6 +19,7 @@ use milonga_wire::{
 };
 use tracing::Span;
 
+use crate::Moment;
 use crate::sync::Mutex;
 
 /// Boxed future, for traits used as objects.
@@ -108,6 +109,13 @@ pub enum CallError {
         /// The reason, with instructions.
         why: String,
     },
+    /// Definite: the request did not reach the server, whose machine has just said that no process
+    /// has its port (QUIC-5).
+    #[error("{peer} cannot be reached: no process listens at its port; check that the server runs")]
+    PortClosed {
+        /// The called server.
+        peer: String,
+    },
     /// The connection broke: the request may or may not have had its effect.
     #[error("the connection to {peer} broke: {why}")]
     Lost {
@@ -161,6 +169,11 @@ pub trait Network: Send + Sync + 'static {
 
     /// Round trip time to `peer`, if a connection or an attempt at one has measured it.
     fn round_trip(&self, _peer: &Peer) -> Option<Duration> {
+        None
+    }
+
+    /// The last time at which `peer` sent any packet while a call waited for it, if known.
+    fn heard_at(&self, _peer: &Peer) -> Option<Moment> {
         None
     }
 }

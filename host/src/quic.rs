@@ -24,6 +24,8 @@
 //! - QUIC-4 A connection with pending calls that receives nothing for a while is closed, and the
 //!   calls fail. A slow server is not silent, since it acknowledges what it receives; one whose
 //!   only thread is blocked, for example by its disk, is silent.
+//! - QUIC-5 A connection, or an attempt at one to a named server, ends sooner if the peer is quiet
+//!   and its kernel says that the port is closed. A stopped or starved process keeps its port.
 
 mod byte_streams;
 mod client;

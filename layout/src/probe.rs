@@ -2,6 +2,7 @@
 //! `probe_rounds.rs` decides.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ use milonga_wire::{
 };
 
 use crate::LayoutConfig;
-use crate::probe_rounds::{JoinOutcome, ProbeRounds, Suspect};
+use crate::probe_rounds::{JoinOutcome, ProbeRounds, Suspect, WRITE_FACTOR};
 
-/// A retry on a new connection waits for this fraction of the probe's timeout.
+/// A retry on a new connection waits for up to this fraction of the probe's timeout.
 const PAUSE_DIVISOR: u32 = 10;
 
 /// Upper bound for a durable write, even where `probe-timeout-ms` is long.
@@ -26,6 +27,12 @@ const WRITE_MAX: Duration = Duration::from_millis(1_600);
 /// Longest wait for a restarting unit: the four seconds that it has, and one more in which a call
 /// reaches it. Clients wait longer for a confirmation.
 const RESTART_MAX: Duration = Duration::from_secs(5);
+
+/// Time after this server's start in which the whole cluster may be starting.
+const START_MAX: Duration = Duration::from_secs(15);
+
+/// A probe looks at the clock this often. A delay of the same length counts as a stall.
+const STALL_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Answers requests for failure confirmation.
 pub(crate) struct SuspectProber {
@@ -39,6 +46,8 @@ pub(crate) struct SuspectProber {
     rounds: Mutex<ProbeRounds<Responder>>,
     /// Servers that announced a restart, with the deadline for their answer.
     expected: Mutex<BTreeMap<ServerName, Moment>>,
+    /// End of [`START_MAX`]; none once a layout has been decided since the start.
+    starting_until: Mutex<Option<Moment>>,
     metrics: ProbeMetrics,
 }
 
@@ -53,6 +62,7 @@ impl SuspectProber {
             within: config.probe_timeout,
             rounds: Mutex::default(),
             expected: Mutex::default(),
+            starting_until: Mutex::new(Some(host.clock.now().plus(START_MAX))),
             metrics: ProbeMetrics::new(&config.name),
         }
     }
@@ -79,8 +89,9 @@ impl SuspectProber {
         }
     }
 
-    /// Refuses all waiting requests: a new layout was decided, and they refer to the old one.
-    pub(crate) fn refuse_all(&self, newest: &DecidedLayout) {
+    /// Notes a new layout, and refuses all waiting requests, which refer to the old one.
+    pub(crate) fn note_decision(&self, newest: &DecidedLayout) {
+        *self.starting_until.lock() = None;
         let waiting = self.rounds.lock().take();
         for respond in waiting {
             let newest = Box::new(newest.clone());
@@ -139,7 +150,8 @@ impl SuspectProber {
 
     /// Retries until the timeout, since a broken connection may have led to the previous process of
     /// a restarted server, and a draining server may be about to restart. The timeout grows with
-    /// the measured round trip, so that distance does not count as failure.
+    /// the measured round trip, so that distance does not count as failure. A closed port ends
+    /// the wait, unless the suspect is expected to start.
     async fn ask(
         &self,
         suspect: &Suspect,
@@ -148,30 +160,61 @@ impl SuspectProber {
         within: Duration,
     ) -> Result<net::NetworkResponse, CallError> {
         let began = self.clock.now();
-        let pause = self.within / PAUSE_DIVISOR;
+        let pause_max = self.within / PAUSE_DIVISOR;
+        let mut pause = pause_max / 8;
         let peer = suspect.peer();
+        let mut within = within;
+        let mut stalled = Duration::ZERO;
+        let remaining = |within, stalled: Duration| {
+            let within = net::probe_timeout(&*self.net, &peer, within) + stalled;
+            within.saturating_sub(self.clock.now().since(began))
+        };
         loop {
-            let within = net::probe_timeout(&*self.net, &peer, within);
-            let left = within.saturating_sub(self.clock.now().since(began));
-            let answer = self.call(suspect, term, request.clone(), left).await;
-            let error = match &answer {
-                Ok(response) if response.reply == Err(Refusal::Draining) => None,
-                Ok(_) => return answer,
-                Err(error) => Some(error),
-            };
-            let within = net::probe_timeout(&*self.net, &peer, within);
-            let left = within.saturating_sub(self.clock.now().since(began));
-            match error {
-                None
-                | Some(
-                    CallError::NotSent { .. }
-                    | CallError::Untrusted { .. }
-                    | CallError::Lost { .. },
-                ) if left >= pause * 2 => {
-                    self.clock.sleep(pause).await;
+            let call = self.call(suspect, term, request.clone(), remaining(within, stalled));
+            let answer = self.count_stalls(&mut stalled, call).await;
+            let is_final = match &answer {
+                Ok(response) => response.reply != Err(Refusal::Draining),
+                Err(CallError::PortClosed { .. }) => !self.may_be_starting(suspect),
+                Err(CallError::Protocol { .. }) => true,
+                Err(CallError::Untrusted { .. }) => false,
+                Err(
+                    CallError::NotSent { .. } | CallError::Lost { .. } | CallError::Deadline { .. },
+                ) => {
+                    // A suspect that sends packets is slow, and gets as long as a slow disk.
+                    if self.net.heard_at(&peer) > Some(began) {
+                        within = within.max(timeout_for(self.within, WRITE_FACTOR));
+                    }
+                    false
                 }
-                Some(CallError::Deadline { .. }) if left >= pause * 2 => {}
-                _ => return answer,
+            };
+            if is_final || remaining(within, stalled) < pause_max * 2 {
+                return answer;
+            }
+            self.count_stalls(&mut stalled, self.clock.sleep(pause))
+                .await;
+            pause = pause_max.min(pause * 2);
+        }
+    }
+
+    /// True if `suspect` announced a restart, or the whole cluster may be starting.
+    fn may_be_starting(&self, suspect: &Suspect) -> bool {
+        let announced = self.expected.lock().get(&suspect.server.name).copied();
+        announced.max(*self.starting_until.lock()) > Some(self.clock.now())
+    }
+
+    /// Awaits `work`, and adds to `stalled` the time in which this process could not run: that is
+    /// no fault of the suspect.
+    async fn count_stalls<F: Future>(&self, stalled: &mut Duration, work: F) -> F::Output {
+        let mut work = pin!(work);
+        loop {
+            let due = self.clock.now().plus(STALL_CHECK_EVERY);
+            let outcome = self.clock.within(STALL_CHECK_EVERY, &mut work).await;
+            let late = self.clock.now().since(due);
+            if late >= STALL_CHECK_EVERY {
+                *stalled += late;
+            }
+            if let Ok(output) = outcome {
+                return output;
             }
         }
     }

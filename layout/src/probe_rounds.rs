@@ -36,7 +36,7 @@ const SUSPECTS_MAX: usize = 256;
 /// Probes of one suspect at a time.
 const PROBES_MAX: usize = 3;
 /// A durable write may take this many times longer than the probe timeout.
-const WRITE_FACTOR: u32 = 4;
+pub(crate) const WRITE_FACTOR: u32 = 4;
 /// Requests that may wait at a time.
 const WAITING_MAX: usize = 4_096;
 

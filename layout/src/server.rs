@@ -391,7 +391,7 @@ impl LayoutService {
                 let term = decided.layout.term;
                 let origin = &decided.layout.origin;
                 tracing::info!(name = %self.name, %term, by = origin.by, change = origin.change, "layout decided");
-                self.prober.refuse_all(decided);
+                self.prober.note_decision(decided);
             }
             state.acceptor.apply(change);
             *self.last_decided.lock() = state.acceptor.newest().cloned();

@@ -574,7 +574,7 @@ async fn a_probe_that_breaks_is_tried_again_while_there_is_time() {
         matches!(&reply, Ok(Reply::Layout(LayoutReply::SuspectProbed { trouble: Some(why) })) if why.contains("no such process")),
         "{reply:?}"
     );
-    assert!((5..=10).contains(&net.called()), "{}", net.called());
+    assert!((5..=13).contains(&net.called()), "{}", net.called());
 }
 
 /// A network with a distant peer.
@@ -631,6 +631,88 @@ async fn a_distant_suspect_gets_a_longer_timeout() {
         let reply = sent_by(Role::Control, &server, 0, question).await.unwrap();
         assert_eq!(reply == Ok(healthy()), is_healthy, "{reply:?}");
     }
+}
+
+/// The way in which the first call to a suspect fails.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum FirstCall {
+    PortClosed,
+    Silent,
+    Acknowledged,
+    ProberStalls,
+}
+
+/// A network whose peer answers all calls but the first.
+struct SecondChance(FirstCall, AtomicUsize);
+
+impl Network for SecondChance {
+    fn call<'a>(
+        &'a self,
+        peer: &'a Peer,
+        _: net::NetworkRequest,
+        waited: Duration,
+    ) -> BoxFuture<'a, Result<net::NetworkResponse, CallError>> {
+        Box::pin(async move {
+            if self.1.fetch_add(1, Ordering::Relaxed) > 0 {
+                let reply = Ok(Reply::Sequencer(SequencerReply::Probed { serving: true }));
+                let payload = Payload::new();
+                return Ok(net::NetworkResponse { reply, payload });
+            }
+            let peer = peer.to_string();
+            match self.0 {
+                FirstCall::PortClosed => return Err(CallError::PortClosed { peer }),
+                FirstCall::Silent | FirstCall::Acknowledged => Clock::real().sleep(waited).await,
+                FirstCall::ProberStalls => tokio::time::advance(waited).await,
+            }
+            Err(CallError::Deadline { peer, waited })
+        })
+    }
+
+    fn heard_at(&self, _: &Peer) -> Option<Moment> {
+        (self.0 == FirstCall::Acknowledged).then(|| Clock::real().now())
+    }
+}
+
+fn start_with(first: FirstCall, disk: Arc<Handle>) -> (Arc<LayoutService>, Tasks) {
+    start_on(Arc::new(SecondChance(first, AtomicUsize::new(0))), disk, 1)
+}
+
+async fn finds_sequencer_healthy(server: &LayoutService) -> bool {
+    let question = probe_request(&names(server, 0, "init").sequencer, ServerKind::Sequencer);
+    asked_by(Role::Control, server, 0, question).await.unwrap() == healthy()
+}
+
+/// 6.6: a lack of processor time, on either side, is no failure.
+#[tokio::test(start_paused = true)]
+async fn a_suspect_gets_more_time_only_if_it_acknowledges_or_the_prober_stalled() {
+    for (first, is_healthy) in [
+        (FirstCall::PortClosed, false),
+        (FirstCall::Silent, false),
+        (FirstCall::Acknowledged, true),
+        (FirstCall::ProberStalls, true),
+    ] {
+        let (server, _tasks) = start_with(first, Handle::new());
+        initialise(&server).await;
+        assert_eq!(
+            finds_sequencer_healthy(&server).await,
+            is_healthy,
+            "{first:?}"
+        );
+    }
+}
+
+/// 6.6: a port is closed during every restart.
+#[tokio::test(start_paused = true)]
+async fn a_closed_port_is_awaited_after_an_announcement_or_the_probers_own_start() {
+    let disk = Handle::new();
+    let (server, _tasks) = start_with(FirstCall::PortClosed, Arc::clone(&disk));
+    initialise(&server).await;
+    let name = names(&server, 0, "init").sequencer.name;
+    server.prober.expect_restart(name, Duration::MAX);
+    assert!(finds_sequencer_healthy(&server).await);
+
+    let (server, _tasks) = start_with(FirstCall::PortClosed, disk.0.crashed(false));
+    assert!(finds_sequencer_healthy(&server).await);
 }
 
 /// E3: the network of this test panics when it is used.

@@ -266,7 +266,7 @@ convert! {
     }
     CallError {
         Failed: Protocol | Untrusted,
-        Unavailable: NotSent | Lost | Deadline,
+        Unavailable: NotSent | PortClosed | Lost | Deadline,
     }
     ChangeRequestError wraps Unavailable | Change {
         Failed: Role,

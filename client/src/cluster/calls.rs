@@ -42,6 +42,7 @@ impl ServerFailure {
             Self::Call(
                 CallError::NotSent { peer, .. }
                 | CallError::Untrusted { peer, .. }
+                | CallError::PortClosed { peer }
                 | CallError::Lost { peer, .. }
                 | CallError::Deadline { peer, .. }
                 | CallError::Protocol { peer, .. },
@@ -58,7 +59,9 @@ impl ServerFailure {
             Self::Call(error) => {
                 matches!(
                     error,
-                    CallError::NotSent { .. } | CallError::Untrusted { .. }
+                    CallError::NotSent { .. }
+                        | CallError::Untrusted { .. }
+                        | CallError::PortClosed { .. }
                 )
             }
         }

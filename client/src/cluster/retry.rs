@@ -11,6 +11,9 @@ use milonga_wire::{ClusterId, Position, Refusal};
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::LayoutsError;
 
+/// Pause between two reads of the layout while another client is making the next.
+pub(crate) const LAYOUT_POLL: Duration = Duration::from_millis(15);
+
 /// The error of an operation that could not be carried out. The error that holds it says what is
 /// true of the log.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -71,6 +74,7 @@ impl RetryAction {
             ServerFailure::Call(
                 CallError::NotSent { .. }
                 | CallError::Untrusted { .. }
+                | CallError::PortClosed { .. }
                 | CallError::Lost { .. }
                 | CallError::Deadline { .. },
             ) => Self::Supervise,
@@ -173,6 +177,11 @@ impl Backoff {
     /// Checks whether the deadline has passed.
     pub(crate) fn is_over(&self) -> bool {
         self.waited() >= self.limit
+    }
+
+    /// Keeps the next pause a small part of the time spent, since a new layout may come any moment.
+    pub(crate) fn expect_layout(&mut self) {
+        self.pause = self.pause.min(LAYOUT_POLL.max(self.waited() / 8));
     }
 
     /// Pauses before the next attempt, longer each time.

@@ -4,3 +4,4 @@ pub(super) mod connection;
 pub(super) mod dial;
 mod pending;
 pub(super) mod pool;
+pub(super) mod port_check;

@@ -22,6 +22,11 @@ pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
 
     /// Address at which peers reach it.
     fn local_address(&self) -> SocketAddr;
+
+    /// True if the machine at `address` says that no process has the port (QUIC-5).
+    fn is_port_closed(&self, _address: SocketAddr) -> bool {
+        false
+    }
 }
 
 /// Adapter from [`DatagramSocket`] to quinn.

@@ -428,6 +428,57 @@ async fn a_silent_connection_is_closed_long_before_deadlines() {
     );
 }
 
+/// QUIC-5, N2: the call in flight may have arrived; the next cannot have.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_closed_port_ends_calls_without_any_timeout() {
+    let cluster = Cluster::new(1);
+    let options = TransportOptions {
+        pending_silence_max: LONG * 2,
+        ..TransportOptions::default()
+    };
+    let client = Node::new(options, cluster.credentials(Role::Reader, "r"));
+    let server = cluster.node(Role::Server, "s");
+    let handle = server.serve(Arc::new(Echo)).await;
+    let to = peer(&handle, Some("s"), None);
+    client.probe(&to, number(1)).await.unwrap();
+    server.tasks.abort_all();
+    drop((handle, server));
+
+    let sent = client.probe(&to, number(2)).await.unwrap_err();
+    let unsent = cluster
+        .node(Role::Reader, "r")
+        .probe(&to, number(3))
+        .await
+        .unwrap_err();
+
+    assert!(
+        matches!(&sent, CallError::Lost { why, .. } if why.contains("no process")),
+        "{sent}"
+    );
+    assert!(matches!(unsent, CallError::PortClosed { .. }), "{unsent}");
+}
+
+/// QUIC-5: a stopped process reads nothing, but has its port.
+#[tokio::test]
+async fn a_silent_port_is_not_closed() {
+    let stopped = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let to = Peer {
+        name: "s".parse().ok(),
+        ..Peer::at(
+            stopped.local_addr().unwrap().to_string().parse().unwrap(),
+            None,
+        )
+    };
+    let options = TransportOptions {
+        connect_within: Duration::from_millis(200),
+        ..TransportOptions::default()
+    };
+    let client = Node::new(options, Cluster::new(1).credentials(Role::Reader, "r"));
+
+    assert!(client.refused(&to).await.contains("no answer"));
+}
+
 /// QUIC-4: a slow server still acknowledges what it receives.
 #[tokio::test(start_paused = true)]
 async fn a_slow_server_is_not_silent() {

@@ -12,6 +12,7 @@ use quinn::Runtime;
 use super::byte_streams::{ByteReceiver, ByteSender, ByteService, halves};
 use super::client::dial::resolve;
 use super::client::pool::{ConnectionPool, call_result};
+use super::client::port_check::PortCheck;
 use super::close::{CLOSE_WITHIN, CloseReason};
 use super::options::TransportOptions;
 use super::quinn_runtime::{NodeRuntime, endpoint_config};
@@ -21,7 +22,9 @@ use super::sockets::{BindError, bind_udp, enlarge_buffers, listening_socket};
 use super::testing::{DatagramSocket, SimulatedSocket};
 use crate::net::{NetworkRequest, NetworkResponse};
 use crate::sync::Mutex;
-use crate::{BoxFuture, CallError, Clock, Credentials, Network, Peer, Random, Service, Tasks};
+use crate::{
+    BoxFuture, CallError, Clock, Credentials, Moment, Network, Peer, Random, Service, Tasks,
+};
 
 /// Transport of one node, for calls and for serving. Clones share it; dropping the last one closes
 /// its connections.
@@ -59,7 +62,15 @@ impl Transport {
         let socket = quinn::TokioRuntime
             .wrap_udp_socket(socket)
             .map_err(BindError::Network)?;
-        Self::over(socket, false, options, credentials, clock, random, tasks)
+        Self::over(
+            socket,
+            PortCheck::Icmp,
+            options,
+            credentials,
+            clock,
+            random,
+            tasks,
+        )
     }
 
     /// Calls and serves over `socket`, to run all of QUIC and TLS on a simulated network.
@@ -77,19 +88,21 @@ impl Transport {
         random: Random,
         tasks: &Tasks,
     ) -> Result<Self, BindError> {
+        let ports = PortCheck::Simulated(Arc::clone(&socket));
         let socket = Arc::new(SimulatedSocket(socket));
-        Self::over(socket, true, options, credentials, clock, random, tasks)
+        Self::over(socket, ports, options, credentials, clock, random, tasks)
     }
 
     fn over(
         socket: Arc<dyn quinn::AsyncUdpSocket>,
-        shared: bool,
+        ports: PortCheck,
         options: TransportOptions,
         credentials: Credentials,
         clock: Clock,
         random: Random,
         tasks: &Tasks,
     ) -> Result<Self, BindError> {
+        let shared = matches!(ports, PortCheck::Simulated(_));
         let tasks = tasks.downgrade();
         let config = endpoint_config(&credentials, &random);
         let runtime = Arc::new(NodeRuntime(tasks.clone()));
@@ -102,6 +115,7 @@ impl Transport {
                 random,
                 tasks,
                 endpoint: endpoint.map_err(BindError::Network)?,
+                ports,
                 peers: Mutex::default(),
             }),
             shared,
@@ -222,5 +236,9 @@ impl Network for Transport {
 
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {
         self.pool.round_trip(peer)
+    }
+
+    fn heard_at(&self, peer: &Peer) -> Option<Moment> {
+        self.pool.heard_at(peer)
     }
 }

@@ -338,7 +338,9 @@ async fn ask_any(
                 Err(ServerFailure::Refused(_, Refusal::Declined { why })) => {
                     return Err(Failure::conflict(why));
                 }
-                Err(ServerFailure::Call(CallError::NotSent { .. })) => {}
+                Err(ServerFailure::Call(
+                    CallError::NotSent { .. } | CallError::PortClosed { .. },
+                )) => {}
                 Err(failure) => last = Some(failure),
             }
         }

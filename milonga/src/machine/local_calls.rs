@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_host::net::{NetworkRequest, NetworkResponse};
-use milonga_host::{BoxFuture, CallError, Clock, Host, Network, Peer, Responder, Service};
+use milonga_host::{BoxFuture, CallError, Clock, Host, Moment, Network, Peer, Responder, Service};
 use milonga_wire::{Address, Caller, Request, ServerName};
 use tokio::sync::oneshot;
 
@@ -76,6 +76,10 @@ impl Network for LocalCalls {
                 }),
             }
         })
+    }
+
+    fn heard_at(&self, peer: &Peer) -> Option<Moment> {
+        self.net.heard_at(peer)
     }
 
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {

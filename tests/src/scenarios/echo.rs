@@ -195,7 +195,11 @@ async fn ask(
                         ));
                     }
                 }
-                Err(CallError::NotSent { .. } | CallError::Untrusted { .. }) => {
+                Err(
+                    CallError::NotSent { .. }
+                    | CallError::Untrusted { .. }
+                    | CallError::PortClosed { .. },
+                ) => {
                     unsent.push(number_asked);
                 }
                 Err(CallError::Lost { .. }) => world.count("echo lost"),

@@ -29,6 +29,8 @@ pub struct NetworkFaults {
     /// Independent lanes over which a caller spreads its calls. With one, requests never overtake
     /// each other (N3).
     pub lanes: u64,
+    /// Machines say that the port of a crashed process is closed (QUIC-5); else they are silent.
+    pub reports_closed_ports: bool,
 }
 
 impl NetworkFaults {
@@ -44,6 +46,7 @@ impl NetworkFaults {
             duplicate_us_max: 0,
             break_ppm: 0,
             lanes: 1,
+            reports_closed_ports: false,
         }
     }
 }
@@ -216,6 +219,8 @@ fn swarm_network(random: &Random) -> NetworkFaults {
         duplicate_us_max: *pick(random, &[10_000, 5_000_000, 60_000_000]),
         break_ppm: *pick(random, &[0, 0, 100, 5_000]),
         lanes: *pick(random, &[1, 1, 2, 4]),
+        // Without a draw of its own, which would change the faults of the seeds that tests name.
+        reports_closed_ports: matches!(latency_us_max, 500 | 10_000),
     }
 }
 

@@ -72,6 +72,7 @@ impl Network for SimNetwork {
             match outcome {
                 Ok(Ok(Ok(response))) => Ok(response),
                 Ok(Ok(Err(CallFailure::NotSent(why)))) => Err(CallError::NotSent { peer, why }),
+                Ok(Ok(Err(CallFailure::PortClosed))) => Err(CallError::PortClosed { peer }),
                 Ok(Ok(Err(CallFailure::Lost(why)))) => Err(CallError::Lost {
                     peer,
                     why: why.to_owned(),
@@ -122,6 +123,9 @@ fn send(
         _ if gone => Some(CallFailure::NotSent("this process has crashed".to_owned())),
         (Err(error), _) => Some(CallFailure::Protocol(error.to_string())),
         (Ok(_), None) => Some(CallFailure::NotSent("no server at this address".to_owned())),
+        (Ok(_), Some(to)) if peer.name.is_some() && is_port_closed(state, from, to) => {
+            Some(CallFailure::PortClosed)
+        }
         (Ok(_), Some(to)) => refused(state, from, to, peer).map(CallFailure::NotSent),
     };
     let to_id = to.unwrap_or(from);
@@ -174,6 +178,15 @@ pub(super) fn spend_request(state: &mut State, now: u64, from: NodeId) {
     }
 }
 
+/// True if the machine of `to` tells `from` that its process has crashed (QUIC-5).
+pub(super) fn is_port_closed(state: &State, from: NodeId, to: NodeId) -> bool {
+    state.faults.reports_closed_ports && !state.node(to).up && !is_cut(state, from, to)
+}
+
+fn is_cut(state: &State, one: NodeId, other: NodeId) -> bool {
+    state.blocked.contains(&(one, other)) || state.blocked.contains(&(other, one))
+}
+
 /// The reason why a request certainly does not arrive, if there is one (N2).
 fn refused(state: &State, from: NodeId, to: NodeId, peer: &Peer) -> Option<String> {
     let node = state.node(to);
@@ -193,8 +206,8 @@ fn refused(state: &State, from: NodeId, to: NodeId, peer: &Peer) -> Option<Strin
         return Some("connection refused".to_owned());
     }
     // During a partition a new connection fails; an open one accepts the request and keeps it.
-    let blocked = state.blocked.contains(&(from, to)) || state.blocked.contains(&(to, from));
-    (blocked && flip(&state.random)).then(|| "no answer to a connection attempt".to_owned())
+    (is_cut(state, from, to) && flip(&state.random))
+        .then(|| "no answer to a connection attempt".to_owned())
 }
 
 /// Schedules the arrival of a request, subject to the network's faults.

@@ -16,15 +16,17 @@ use std::time::Duration;
 
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{
-    BoxFuture, CallError, Clock, DatagramSocket, Network, Peer, Random, Responder, Service, Tasks,
-    Transport, TransportOptions,
+    BoxFuture, CallError, Clock, DatagramSocket, Moment, Network, Peer, Random, Responder, Service,
+    Tasks, Transport, TransportOptions,
 };
 use milonga_wire::{Address, Caller};
 
 use super::authority::Authority;
 use super::faults::chance;
 use super::inbox::handshake_ids;
-use super::network::{describe, latency, note_answer, note_arrival, spend_request, trace};
+use super::network::{
+    describe, is_port_closed, latency, note_answer, note_arrival, spend_request, trace,
+};
 use super::node::{NodeId, ProcessTransport};
 use super::state::{Datagram, Event, Shared};
 
@@ -118,6 +120,11 @@ impl DatagramSocket for Socket {
 
     fn local_address(&self) -> SocketAddr {
         socket_address(self.node)
+    }
+
+    fn is_port_closed(&self, address: SocketAddr) -> bool {
+        let state = self.shared.lock();
+        node_at(address).is_some_and(|to| is_port_closed(&state, self.node, to))
     }
 }
 
@@ -254,6 +261,11 @@ impl Network for PacketNetwork {
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {
         let (_, found) = self.found(peer)?;
         self.transport.round_trip(&found)
+    }
+
+    fn heard_at(&self, peer: &Peer) -> Option<Moment> {
+        let (_, found) = self.found(peer)?;
+        self.transport.heard_at(&found)
     }
 }
 

@@ -157,6 +157,7 @@ pub(super) struct PendingCall {
 /// Reasons why a call gets no reply.
 pub(super) enum CallFailure {
     NotSent(String),
+    PortClosed,
     Lost(&'static str),
     Protocol(String),
 }

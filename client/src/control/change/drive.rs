@@ -20,6 +20,7 @@ use milonga_wire::{
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
+use crate::cluster::retry::LAYOUT_POLL;
 use crate::control::change::error::{ChangeError, TRIES, is_over};
 use crate::control::change::finish::activate;
 use crate::control::change::held_copies::{add_partial_copies, find_first_gap, find_full_copies};
@@ -121,7 +122,10 @@ async fn reconfigure_once(
         } else {
             Duration::ZERO
         };
-        log.pause(PAUSE).await;
+        await_newer(log, term, PAUSE).await;
+        if log.is_newer_than(term) {
+            break;
+        }
         let missing = survey.missing_servers();
         (known, survey) = survey_cluster(log, suspect).await?;
         let now = host.clock.now();
@@ -157,6 +161,19 @@ async fn reconfigure_once(
         }
     }
     make_layout_with(log, term, &change, why, Some(survey)).await
+}
+
+/// Pauses for about `time`, or until a term after `term` is decided.
+async fn await_newer(log: &Log, term: Term, time: Duration) {
+    let Host { clock, random, .. } = log.host();
+    let decided = async {
+        while !log.is_newer_than(term) {
+            log.pause(LAYOUT_POLL.max(time / 16)).await;
+            // The caller's next read reports an error that lasts.
+            let _ = log.shared.layouts.read().await;
+        }
+    };
+    let _ = clock.within(random.jittered(time), decided).await;
 }
 
 async fn survey_cluster(
@@ -212,7 +229,7 @@ async fn make_layout_with(
     let mut own: Option<Rank> = None;
     for attempt in 0..TRIES {
         if attempt > 0 {
-            log.pause(YIELD_PAUSE * (1 << attempt.min(5))).await;
+            await_newer(log, from, YIELD_PAUSE * (1 << attempt.min(5))).await;
         }
         let known = await_rivals(log, from, own).await?;
         if known.decided.layout.term > from {
@@ -295,7 +312,7 @@ async fn await_rivals(
         if now.since(rival.1) >= timeout || now.since(began) >= timeout * RIVALS_MAX {
             return Ok(known);
         }
-        log.pause(YIELD_PAUSE).await;
+        log.pause(LAYOUT_POLL).await;
     }
 }
 

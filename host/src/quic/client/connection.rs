@@ -5,13 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use milonga_wire::{Payload, ReplyHead, next_frame};
 
 use super::pending::{CallOutcome, PendingCalls};
+use super::port_check::{PORT_CLOSED, PortCheck};
 use crate::net::NetworkResponse;
 use crate::quic::close::{CloseReason, explain_close};
 use crate::quic::frames::{CHUNKS_PER_READ, UnreadableHead, read_reply};
 use crate::quic::options::TransportOptions;
+use crate::sync::Mutex;
 use crate::{Clock, Moment, WeakTasks};
 
 /// Replies delivered before their callers run. Without this limit, a client with hundreds of calls
@@ -19,6 +22,10 @@ use crate::{Clock, Moment, WeakTasks};
 const REPLIES_PER_TURN: usize = 128;
 /// Interval between checks of a connection with pending calls (QUIC-4).
 pub(crate) const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(50);
+/// The same just after a new call. Calls that wait for long do not cost these wake-ups.
+const BUSY_CHECK_EVERY: Duration = Duration::from_millis(15);
+/// Time beyond a round trip for the acknowledgement of a ping, before the port is checked (QUIC-5).
+const PORT_CHECK_AFTER: Duration = Duration::from_millis(25);
 /// Datagram that makes a quiet server send an acknowledgement.
 const PING: &[u8] = b"?";
 
@@ -30,6 +37,8 @@ pub(crate) struct ClientConnection {
     pub(crate) calls: Arc<PendingCalls>,
     /// Set when it accepts no more calls (QUIC-4).
     pub(crate) retired: AtomicBool,
+    /// Time of the handshake, or of the last check that found new packets while calls waited.
+    pub(crate) heard_at: Mutex<Moment>,
     quic: quinn::Connection,
 }
 
@@ -63,11 +72,13 @@ impl ClientConnection {
         options: &TransportOptions,
         clock: &Clock,
         tasks: &WeakTasks,
+        ports: &PortCheck,
     ) -> Arc<Self> {
         let limit = options.call_bytes_max.clamp(1, u32::MAX as usize >> 1);
         let started = Arc::new(Self {
             calls: Arc::new(PendingCalls::new(limit as u32)),
             retired: AtomicBool::new(false),
+            heard_at: Mutex::new(clock.now()),
             quic: connection,
         });
         // The first call may come before the first check.
@@ -75,8 +86,32 @@ impl ClientConnection {
         tasks.spawn(write_requests(started.calls.clone(), send));
         tasks.spawn(read_replies(started.clone(), receive));
         let limits = (options.pending_silence_max, options.close_idle_after);
-        tasks.spawn(watch_deadlines(started.clone(), clock.clone(), limits));
+        tasks.spawn(watch_deadlines(
+            started.clone(),
+            clock.clone(),
+            ports.clone(),
+            limits,
+        ));
         started
+    }
+
+    /// Ends only if the server has sent no more than `datagrams`, and its port is closed (QUIC-5).
+    async fn port_closed(&self, clock: &Clock, ports: &PortCheck, datagrams: u64) {
+        clock.sleep(PORT_CHECK_AFTER + self.round_trip()).await;
+        if self.quic.stats().udp_rx.datagrams != datagrams {
+            return std::future::pending().await;
+        }
+        ports
+            .closed(clock, self.quic.remote_address(), Duration::ZERO)
+            .await;
+    }
+
+    fn close_silent(&self, why: &str) {
+        self.retired.store(true, Ordering::Relaxed);
+        let peer = self.quic.remote_address();
+        tracing::debug!(%peer, why, rtt = ?self.round_trip(), "closing a silent connection");
+        self.calls.fail(&why.into());
+        CloseReason::Silent.close(&self.quic, "no packets received");
     }
 }
 
@@ -150,10 +185,14 @@ fn malformed(connection: &ClientConnection, why: &str) -> String {
 async fn watch_deadlines(
     connection: Arc<ClientConnection>,
     clock: Clock,
+    ports: PortCheck,
     (silence, idle): (Duration, Duration),
 ) {
     let calls = &connection.calls;
     let mut timer = SilenceTimer::default();
+    let mut port_closed = None;
+    let mut was_waiting = false;
+    let mut newest_call = (0, clock.now());
     while calls.failed().is_none() {
         let now = clock.now();
         // Checks for pending calls only once: a call that ends between two checks would leave its
@@ -163,25 +202,40 @@ async fn watch_deadlines(
         let started = calls.usage().1;
         let stats = connection.quic.stats();
         calls.set_round_trip(stats.path.rtt);
-        let quiet = timer.observe(now, is_waiting, stats.udp_rx.datagrams);
-        if quiet >= silence.max(stats.path.rtt * 8) {
-            connection.retired.store(true, Ordering::Relaxed);
-            let peer = connection.quic.remote_address();
-            let rtt = stats.path.rtt;
-            tracing::debug!(%peer, ?quiet, ?rtt, "closing a silent connection");
-            calls.fail(&"it sent nothing, not even acknowledgements".into());
-            CloseReason::Silent.close(&connection.quic, "no packets received");
-            return;
+        let datagrams = stats.udp_rx.datagrams;
+        if std::mem::replace(&mut was_waiting, is_waiting) && datagrams != timer.datagrams {
+            *connection.heard_at.lock() = now;
         }
-        if !quiet.is_zero() {
+        if started != newest_call.0 {
+            newest_call = (started, now);
+        }
+        let is_busy = now.since(newest_call.1) < SILENCE_CHECK_EVERY;
+        let quiet = timer.observe(now, is_waiting, datagrams);
+        if quiet >= silence.max(stats.path.rtt * 8) {
+            return connection.close_silent("it sent nothing, not even acknowledgements");
+        }
+        if quiet.is_zero() {
+            port_closed = None;
+        } else {
             // Fails only if the connection has ended.
             let _ = connection.quic.send_datagram(Bytes::from_static(PING));
+            if port_closed.is_none() && (is_busy || quiet > SILENCE_CHECK_EVERY) {
+                port_closed = Some(Box::pin(connection.port_closed(&clock, &ports, datagrams)));
+            }
         }
-        let listen = is_waiting.then_some(SILENCE_CHECK_EVERY);
+        let every = if is_busy {
+            BUSY_CHECK_EVERY
+        } else {
+            SILENCE_CHECK_EVERY
+        };
+        let listen = is_waiting.then_some(every);
         let due = soonest.map(|soonest| soonest.since(now));
         let sleep = due.into_iter().chain(listen).fold(idle, Duration::min);
         let slept = tokio::select! {
             biased;
+            Some(()) = OptionFuture::from(port_closed.as_mut()) => {
+                return connection.close_silent(PORT_CLOSED);
+            }
             () = calls.sooner() => false,
             () = clock.sleep(sleep) => true,
         };

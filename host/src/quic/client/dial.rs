@@ -18,37 +18,41 @@ use crate::{CallError, Peer};
 /// Delay before the next address of a name is tried, in parallel with the ones before.
 const STAGGER: Duration = Duration::from_millis(200);
 
+/// Duration of an attempt after which the peer's port is checked (QUIC-5).
+const PORT_CHECK_AFTER: Duration = Duration::from_millis(5);
+
 /// Placeholder, since QUIC needs a server name. Certificates are checked for role and name instead
 /// (TLS-2). The path of an address goes before it.
 const SERVER_NAME: &str = "milonga";
 
 /// Reason why there is no connection.
 #[derive(Clone, Debug)]
-pub(crate) struct DialError {
-    why: Arc<str>,
-    /// True if a certificate was refused.
-    is_untrusted: bool,
+pub(crate) enum DialError {
+    /// A certificate was refused.
+    Untrusted(Arc<str>),
+    /// No process has the port, at any address of the peer (QUIC-5).
+    PortClosed,
+    Other(Arc<str>),
 }
 
 impl<S: Into<Arc<str>>> From<S> for DialError {
     fn from(why: S) -> Self {
-        Self {
-            why: why.into(),
-            is_untrusted: false,
-        }
+        Self::Other(why.into())
     }
 }
 
 impl DialError {
     /// Error of a call to `peer`.
     pub(crate) fn to_call_error(&self, peer: &Peer) -> CallError {
-        if self.is_untrusted {
-            CallError::Untrusted {
+        match self {
+            Self::Untrusted(why) => CallError::Untrusted {
                 peer: peer.to_string(),
-                why: self.why.to_string(),
-            }
-        } else {
-            CallError::not_sent(peer, &self.why)
+                why: why.to_string(),
+            },
+            Self::PortClosed => CallError::PortClosed {
+                peer: peer.to_string(),
+            },
+            Self::Other(why) => CallError::not_sent(peer, why),
         }
     }
 }
@@ -62,13 +66,21 @@ impl ConnectionPool {
         let within = self.options.connect_within;
         let attempt = async {
             let addresses = resolve(&peer.address).await?;
-            let (connection, stream) = self.connect_any(peer, addresses, round_trip).await?;
+            let (connection, stream) = tokio::select! {
+                biased;
+                connected = self.connect_any(peer, addresses.clone(), round_trip) => connected?,
+                // A server that is known by its address alone may be starting for the first time.
+                () = self.all_closed(&addresses), if peer.name.is_some() => {
+                    return Err(DialError::PortClosed);
+                }
+            };
             Ok(ClientConnection::start(
                 connection,
                 stream,
                 &self.options,
                 &self.clock,
                 &self.tasks,
+                &self.ports,
             ))
         };
         self.clock
@@ -81,6 +93,15 @@ impl ConnectionPool {
                 );
                 Err(why.into())
             })
+    }
+
+    /// Ends only if the port is closed at each of `addresses`.
+    async fn all_closed(&self, addresses: &[SocketAddr]) {
+        for address in addresses {
+            self.ports
+                .closed(&self.clock, *address, PORT_CHECK_AFTER)
+                .await;
+        }
     }
 
     /// Connects to the first address that answers.
@@ -140,15 +161,13 @@ impl ConnectionPool {
                 Ok((connection, greeting))
             };
             let (connection, greeting) = connected.await.map_err(|error: ConnectionError| {
-                let is_untrusted = is_crypto(&error);
-                if is_untrusted {
-                    // The certificates may have been replaced since this node read its own.
-                    credentials.request_reload();
+                let why = explain_close(&error).into();
+                if !is_crypto(&error) {
+                    return DialError::Other(why);
                 }
-                DialError {
-                    why: explain_close(&error).into(),
-                    is_untrusted,
-                }
+                // The certificates may have been replaced since this node read its own.
+                credentials.request_reload();
+                DialError::Untrusted(why)
             })?;
             read_greeting(greeting).await?;
             match connection.open_bi().await {

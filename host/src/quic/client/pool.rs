@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 use super::connection::ClientConnection;
 use super::dial::DialError;
 use super::pending::{CallOutcome, PendingCall};
+use super::port_check::PortCheck;
 use crate::net::{NetworkRequest, NetworkResponse, timeout_min};
 use crate::quic::close::CloseReason;
 use crate::quic::options::TransportOptions;
@@ -30,6 +31,7 @@ pub(crate) struct ConnectionPool {
     pub(crate) random: Random,
     pub(crate) tasks: WeakTasks,
     pub(crate) endpoint: quinn::Endpoint,
+    pub(crate) ports: PortCheck,
     pub(crate) peers: Mutex<BTreeMap<Peer, PeerState>>,
 }
 
@@ -134,6 +136,16 @@ impl ConnectionPool {
         }
     }
 
+    /// See [`crate::Network::heard_at`].
+    pub(crate) fn heard_at(&self, peer: &Peer) -> Option<Moment> {
+        match self.peers.lock().get(peer)? {
+            PeerState::Up { connection, .. } => Some(*connection.heard_at.lock()),
+            // It has answered the handshake that is in progress.
+            PeerState::Dialing { round_trip, .. } => round_trip.get().map(|_| self.clock.now()),
+            PeerState::Down { .. } => None,
+        }
+    }
+
     fn remaining(&self, deadline: Moment) -> Duration {
         deadline.since(self.clock.now())
     }
@@ -216,6 +228,8 @@ impl ConnectionPool {
                     since: pool.clock.now(),
                     failures,
                 },
+                // Callers act on this, so it must not be repeated once it is old.
+                Err(why @ DialError::PortClosed) => pool.back_off(why, 0),
                 Err(why) => pool.back_off(why, failures.saturating_add(1)),
             };
             pool.peers.lock().insert(peer, state);
