@@ -130,6 +130,8 @@ pub struct BackupOptions {
     /// Reads all records of the earlier backup, not only its newest file, and copies damaged ones
     /// again.
     pub verify: bool,
+    /// Appends nothing to the log, not even the pin with which a slow backup holds trims back.
+    pub read_only: bool,
 }
 
 /// Backs up the log into `dir`, which is empty or holds an earlier backup of this log.
@@ -167,6 +169,7 @@ pub async fn take(
     // The store may have been deleted to make room.
     complete_to = complete_to.min(store.durable().end).max(from);
     let mut run = BackupRun::begin(log, dir, &store, complete_to, observer)?;
+    run.may_pin = !options.read_only;
     let source_trims = loop {
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
@@ -532,6 +535,7 @@ struct BackupRun<'a> {
     /// Set when a tombstone is copied.
     has_new_tombstones: bool,
     pin: Option<BackupPin>,
+    may_pin: bool,
 }
 
 impl<'a> BackupRun<'a> {
@@ -565,6 +569,7 @@ impl<'a> BackupRun<'a> {
             end: finished,
             has_new_tombstones: false,
             pin: None,
+            may_pin: true,
         })
     }
 
@@ -641,7 +646,9 @@ impl<'a> BackupRun<'a> {
             .any(|trim| self.known.is_raised_by(trim))
         {
             self.aim_at(trims);
-            self.pin = self.pin.take().or_else(|| BackupPin::new(self.log));
+            if self.may_pin && self.pin.is_none() {
+                self.pin = BackupPin::new(self.log);
+            }
         }
         if self
             .history

@@ -67,6 +67,7 @@ impl SavedCluster {
         let options = BackupOptions {
             drop_trimmed,
             verify: false,
+            read_only: false,
         };
         take(&self.log, self.dir.path(), options, &Observer::silent())
             .await

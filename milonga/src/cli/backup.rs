@@ -65,6 +65,7 @@ impl BackupArguments {
             let options = BackupOptions {
                 drop_trimmed: self.drop_trimmed,
                 verify: self.verify,
+                read_only: false,
             };
             let observer = Observer {
                 progress: &show_on(&bar),

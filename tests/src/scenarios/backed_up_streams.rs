@@ -183,6 +183,7 @@ impl<K> BackupOperator<K> {
         let options = BackupOptions {
             drop_trimmed,
             verify: false,
+            read_only: !log.caller().may(Role::Control),
         };
         let summary = Box::pin(backup::take(
             log,
