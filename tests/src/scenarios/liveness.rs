@@ -164,6 +164,10 @@ async fn unused_unit(world: &World, log: &Log, layout: &Layout) -> Option<String
     let is_free = |unit: &&ServerEntry| has_one_chain || layout.unit(unit.identity).is_none();
     let unit = outside.into_iter().find(is_free).filter(|_| lacking > 0)?;
     let kept = control::find_sole_copies(log, APPENDS_WITHIN).await;
+    if kept.iter().any(|(it, _)| it.name == unit.name) && has_no_witness(log, layout, unit).await {
+        world.count("a unit is kept for lack of a witness");
+        return None;
+    }
     let reasons: String = kept
         .iter()
         .map(|(unit, holds)| format!("; {} {holds}", unit.name))
@@ -172,6 +176,28 @@ async fn unused_unit(world: &World, log: &Log, layout: &Layout) -> Option<String
         "a chain is short, and {} answers{reasons}",
         unit.name
     ))
+}
+
+/// True if all other units of its last open chain have restarted since `unit` was removed. Then no
+/// unit can prove that the records which only it holds were never acknowledged.
+async fn has_no_witness(log: &Log, now: &Layout, unit: &ServerEntry) -> bool {
+    for term in (0..now.term.0).rev() {
+        let Some(then) = log
+            .layout_of(milonga_wire::Term(term))
+            .await
+            .map(|it| it.layout)
+        else {
+            break;
+        };
+        let mut chains = then.open_segment().chains.iter();
+        if let Some(chain) = chains.find(|chain| chain.units.contains(&unit.identity)) {
+            let mut others = then
+                .units_of(chain)
+                .filter(|it| it.identity != unit.identity);
+            return others.all(|it| now.unit(it.identity) != Some(it));
+        }
+    }
+    false
 }
 
 /// Describes why the cluster has fewer replicas than its running units allow.
