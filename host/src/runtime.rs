@@ -25,6 +25,24 @@ impl Runtime {
         Ok(Self(Builder::new_current_thread().enable_all().build()?))
     }
 
+    /// Makes a runtime whose tasks share `threads` threads. With more than one, it can do more in
+    /// all, but each request costs more, since the threads wake each other.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn with_threads(threads: usize) -> io::Result<Self> {
+        if threads <= 1 {
+            return Self::new();
+        }
+        ask_for_short_slice();
+        Ok(Self(
+            Builder::new_multi_thread()
+                .worker_threads(threads)
+                .enable_all()
+                .build()?,
+        ))
+    }
+
     /// Runs `future` to its end on the calling thread.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.0.block_on(future)

@@ -20,7 +20,9 @@ use hyper_util::service::TowerToHyperService;
 use milonga_host::Clock;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tower::{Service, ServiceExt};
 
 use crate::listener::{ClientListener, ClientStream, serve_while_trusted};
@@ -43,7 +45,8 @@ const DRAIN: Duration = Duration::from_secs(1);
 /// `adapt` may wrap each connection before it is read. `axum::serve` would allow only 200 streams
 /// on each.
 ///
-/// Connections are not spawned. Hundreds of requests that are answered together would run before a
+/// On one thread, connections are not spawned.
+/// Hundreds of requests that are answered together would run before a
 /// task that writes the answers, and the client would wait for all of them. The runtime polls its
 /// main future after a few dozen tasks.
 pub async fn serve<R, S>(
@@ -109,8 +112,12 @@ pub async fn serve<R, S>(
 }
 
 /// Confines a panic, which has been reported, to one connection.
-async fn confined(serving: impl Future<Output = ()>) {
-    let _ = AssertUnwindSafe(serving).catch_unwind().await;
+async fn confined(serving: impl Future<Output = ()> + Send + 'static) {
+    if Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1) {
+        let _ = AbortOnDropHandle::new(tokio::spawn(serving)).await;
+    } else {
+        let _ = AssertUnwindSafe(serving).catch_unwind().await;
+    }
 }
 
 /// Makes `routes` refuse other names for this machine, if `listener` trusts clients for being

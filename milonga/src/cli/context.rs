@@ -17,7 +17,16 @@ pub(super) fn block_on(
     context: &CommandContext,
     command: impl Future<Output = Outcome>,
 ) -> Outcome {
-    crate::serve::runtime()?.block_on(async {
+    block_on_threads(context, 1, command)
+}
+
+/// Like [`block_on`], with that many threads for its tasks.
+pub(super) fn block_on_threads(
+    context: &CommandContext,
+    threads: u8,
+    command: impl Future<Output = Outcome>,
+) -> Outcome {
+    crate::serve::runtime_with(threads)?.block_on(async {
         let outcome = command.await;
         context.cluster.close().await;
         outcome.map_err(|failure| explain_stopped_cluster(context, failure))

@@ -110,7 +110,7 @@ impl FrontendThreads {
             let config = config.clone();
             let thread = std::thread::Builder::new().name(plan.name().to_owned());
             let run = move || {
-                let served = crate::serve::runtime()
+                let served = crate::serve::runtime_with(plan.threads())
                     .and_then(|runtime| runtime.block_on(plan.serve(&config, &state, stop)));
                 if let Err(failure) = served {
                     tracing::error!(%failure, "the front end for {} has ended", plan.name());
@@ -202,6 +202,15 @@ impl FrontendPlan {
             Self::Etcd(_) => "etcd",
             #[cfg(feature = "kafka")]
             Self::Kafka(_) => "kafka",
+        }
+    }
+
+    fn threads(&self) -> u8 {
+        match *self {
+            #[cfg(feature = "etcd")]
+            Self::Etcd(ref options) => options.port.threads,
+            #[cfg(feature = "kafka")]
+            Self::Kafka(ref options) => options.port.threads,
         }
     }
 

@@ -120,7 +120,13 @@ impl RunningServer {
 
 /// Creates the runtime of a server or a command.
 pub(crate) fn runtime() -> Outcome<Runtime> {
-    Runtime::new().map_err(|why| Failure::failed(format!("cannot create the runtime: {why}")))
+    runtime_with(1)
+}
+
+/// Creates the runtime of a front end.
+pub(crate) fn runtime_with(threads: u8) -> Outcome<Runtime> {
+    Runtime::with_threads(threads.into())
+        .map_err(|why| Failure::failed(format!("cannot create the runtime: {why}")))
 }
 
 /// Catches the signals that ask this process to end.

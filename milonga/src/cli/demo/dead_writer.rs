@@ -162,6 +162,7 @@ impl DirectCalls<'_> {
             let request = Request::Unit(UnitRequest::Read {
                 spans: vec![Span::one(position)],
                 bytes_max: READ_BYTES_MAX,
+                waits: false,
             });
             let reply = self.call(unit, ServerKind::LogUnit, request, &[]).await?;
             let Reply::Unit(UnitReply::Read(answers)) = reply else {

@@ -7,7 +7,7 @@ mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
 
-use super::context::{CommandContext, block_on};
+use super::context::{CommandContext, block_on_threads};
 use crate::failure::Outcome;
 use crate::serve::front_ends;
 
@@ -28,11 +28,17 @@ impl FrontEndCommand {
     pub(super) fn run(self, context: &CommandContext) -> Outcome {
         match self {
             #[cfg(feature = "etcd")]
-            Self::Etcd(options) => block_on(context, etcd::run(context, options)),
+            Self::Etcd(options) => {
+                block_on_threads(context, options.port.threads, etcd::run(context, options))
+            }
             #[cfg(feature = "kafka")]
-            Self::Kafka(options) => block_on(context, kafka::run(context, options)),
+            Self::Kafka(options) => {
+                block_on_threads(context, options.port.threads, kafka::run(context, options))
+            }
             #[cfg(feature = "http")]
-            Self::Http(options) => block_on(context, http::run(context, options)),
+            Self::Http(options) => {
+                block_on_threads(context, options.port.threads, http::run(context, options))
+            }
         }
     }
 }

@@ -70,7 +70,7 @@ pub(crate) struct EtcdOptions {
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
-    port: PortOptions,
+    pub(crate) port: PortOptions,
 }
 
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {

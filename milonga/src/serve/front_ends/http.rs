@@ -25,7 +25,7 @@ pub(crate) struct HttpOptions {
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
-    port: PortOptions,
+    pub(crate) port: PortOptions,
 }
 
 impl HttpOptions {

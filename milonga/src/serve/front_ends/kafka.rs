@@ -43,7 +43,7 @@ pub(crate) struct KafkaOptions {
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
-    port: PortOptions,
+    pub(crate) port: PortOptions,
     #[command(flatten)]
     sasl: SaslFlags,
 }

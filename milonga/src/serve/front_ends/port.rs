@@ -18,7 +18,7 @@ use crate::serve::process::raise_descriptors;
 /// the cluster.
 #[derive(Clone, Debug, clap::Args)]
 #[allow(clippy::struct_excessive_bools)] // They are flags.
-pub(super) struct PortOptions {
+pub(crate) struct PortOptions {
     /// Refuses anonymous clients, also local ones. With TLS, clients may then log in without a
     /// certificate. See `milonga user`.
     #[arg(long)]
@@ -37,6 +37,9 @@ pub(super) struct PortOptions {
     /// Audit log file: one JSON object per failed login, and per change of users through this port.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
     audit: Option<PathBuf>,
+    /// Threads that serve clients. Raise it if one core is the limit; each request then costs more.
+    #[arg(long, env = "MILONGA_THREADS", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) threads: u8,
 }
 
 impl PortOptions {
