@@ -45,7 +45,7 @@ use crate::certificates::{self, Certificate, CertificateError, CertificateSubjec
 use crate::{Clock, Peer};
 
 /// ALPN name and version of the protocol.
-pub const PROTOCOL: &[u8] = b"milonga/4";
+pub const PROTOCOL: &[u8] = b"milonga/5";
 
 /// Warnings start this long before a certificate expires.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);

@@ -14,6 +14,9 @@ const HEADER_BYTES: u32 = 48;
 
 /// Interval of keep-alive packets on a quiet connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Time for which an acknowledgement waits for a request or reply to travel with. Alone, it costs
+/// as much as either. A lost packet that no other follows is sent again this much later.
+const ACK_DELAY: Duration = Duration::from_millis(20);
 /// Flow control window: unread bytes in transit per connection.
 const WINDOW_BYTES: u32 = 16 << 20;
 
@@ -82,7 +85,7 @@ impl TransportOptions {
     ) -> quinn::TransportConfig {
         let mut acks = quinn::AckFrequencyConfig::default();
         acks.ack_eliciting_threshold(VarInt::from_u32(20))
-            .max_ack_delay(Some(Duration::from_millis(1)));
+            .max_ack_delay(Some(ACK_DELAY));
         let mut discovery = quinn::MtuDiscoveryConfig::default();
         discovery.upper_bound(if loopback {
             LOOPBACK_DATAGRAM_MAX
