@@ -33,6 +33,7 @@ mod housekeeping;
 mod index;
 pub mod inspect;
 mod options;
+mod page_cache;
 mod progress;
 mod recovery;
 mod rewind;
@@ -116,6 +117,7 @@ pub struct UnitStore {
     /// True if tails were learnt or notes were lost since the last checkpoint that was waited for.
     owes_checkpoint: bool,
     buffer: BatchBuffer,
+    cached: page_cache::CachedBulk,
     window: ReadWindow,
     scrub: ScrubProgress,
     collection: Collection,
@@ -213,6 +215,7 @@ impl UnitStore {
             checkpoint: None,
             owes_checkpoint: found.lacks_trims,
             buffer: BatchBuffer::default(),
+            cached: page_cache::CachedBulk::default(),
             window: ReadWindow::default(),
         };
         if found.hides_records {
@@ -376,6 +379,12 @@ impl UnitStore {
             self.apply_note(batch);
         }
         self.space.count_batch(bytes);
+        self.cached.add(number, at..at + bytes);
+        while let Some((number, range)) = self.cached.take_excess() {
+            if let Some(file) = self.files.get(&number) {
+                file.file.evict(range.start, range.end - range.start);
+            }
+        }
         self.collection.may_commit = true;
     }
 
