@@ -11,9 +11,12 @@ pub(crate) mod queue;
 pub(crate) mod resume;
 pub(crate) mod resumed_input;
 pub(crate) mod room;
+pub(crate) mod rounds;
 pub(crate) mod saved;
 pub(crate) mod search;
 mod token;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;
@@ -24,6 +27,7 @@ use milonga_wire::{Position, Refusal, Stamp, StreamId};
 
 use crate::append::batch::{write_batch, write_batch_as};
 use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedBatch};
+use crate::append::rounds::AppendRound;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 
@@ -85,7 +89,7 @@ impl Log {
         streams: &[StreamId],
     ) -> Result<(Appended, Option<Box<SharedBatch>>), AppendError> {
         check_records(records, streams)?;
-        if batcher::is_batchable(records) && self.calls.trace.is_none() {
+        if queue::is_small(records) && self.calls.trace.is_none() {
             return batcher::append_batched(self, records, streams).await;
         }
         let appended = append_alone(self, records, streams, RecordOrder::None);
@@ -106,6 +110,31 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         check_records(records, streams)?;
         append_alone(self, records, streams, RecordOrder::Kept).await
+    }
+
+    /// Counts a caller whose records this program gathers itself, as for [`Log::next_round`].
+    /// A round waits briefly for as many callers as the last one had.
+    pub fn expect_append(&self) {
+        self.shared.rounds.count_append();
+    }
+
+    /// Waits until a small append would be sent at once: ten milliseconds at most.
+    ///
+    /// Small appends leave in rounds, so that they share datagrams and syncs. A program that
+    /// gathers records itself calls this before it takes them, and so includes those that arrive
+    /// meanwhile.
+    pub async fn next_round(&self) {
+        self.join_round().await;
+    }
+
+    async fn join_round(&self) -> Arc<AppendRound> {
+        let is_far = || {
+            self.shared
+                .layouts
+                .known()
+                .is_some_and(|it| self.calls.is_far(&it.layout.sequencer))
+        };
+        self.shared.rounds.join(self.host(), is_far).await
     }
 }
 

@@ -163,6 +163,8 @@ pub(crate) struct ChainClient<'a> {
     pub(crate) chain: &'a Chain,
     pub(crate) full: &'a FullUnits,
     pub(crate) relayed: &'a RelayCursors,
+    /// True if units hold reads back for a moment, until their positions are written (5.6).
+    pub(crate) awaits_writes: bool,
 }
 
 impl<'a> ChainClient<'a> {
@@ -290,7 +292,7 @@ impl<'a> ChainClient<'a> {
         let mut rest: VecDeque<Span> = spans.iter().copied().collect();
         let (reply, mut payload) = self
             .calls
-            .read(unit, self.layout.term, spans, bytes_max)
+            .read(unit, self.layout.term, spans, bytes_max, self.awaits_writes)
             .await?;
         let invalid = || Interruption::from(unexpected(&unit.name));
         let UnitReply::Read(answers) = reply else {

@@ -28,6 +28,7 @@ use self::supervision::Supervision;
 use crate::append::early::EarlyAppends;
 use crate::append::own::OwnReaders;
 use crate::append::queue::AppendQueue;
+use crate::append::rounds::AppendRounds;
 use crate::chain::full::FullUnits;
 use crate::chain::key::by_chain;
 use crate::chain::nearest::RoundTrips;
@@ -91,6 +92,7 @@ pub(crate) struct LogState {
     /// Counts reads, which take turns among the replicas.
     pub(crate) reads_begun: AtomicU64,
     pub(crate) append_queue: AppendQueue,
+    pub(crate) rounds: Arc<AppendRounds>,
     pub(crate) full: FullUnits,
     pub(crate) early: EarlyAppends,
     pub(crate) own_readers: OwnReaders,
@@ -128,6 +130,7 @@ impl Log {
             changes: ChangeHistory::default(),
             reads_begun: AtomicU64::new(0),
             append_queue: AppendQueue::default(),
+            rounds: Arc::default(),
             full: FullUnits::default(),
             early: EarlyAppends::default(),
             own_readers: OwnReaders::default(),
@@ -365,6 +368,7 @@ impl Log {
             chain,
             full: &self.shared.full,
             relayed: &self.shared.relayed,
+            awaits_writes: false,
         }
     }
 

@@ -41,6 +41,17 @@ const RESOLVED_SPANS_MAX: usize = 16;
 /// Maximum number of rounds for one attempt to advance a watermark.
 const ADVANCE_ROUNDS_MAX: u64 = 64;
 
+/// The units that answer a read.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum ReadMode {
+    /// Those whose answer is final: the tail, or all units of a chain.
+    Final,
+    /// Below the watermark, a near one. Its "unwritten" and "unknown" do not count.
+    Spread,
+    /// The same for positions that were just issued. Units wait for their writes (5.6).
+    Recent,
+}
+
 /// The result of one round of reads.
 #[derive(Debug)]
 pub(crate) enum ReadRound {
@@ -114,7 +125,7 @@ impl Log {
     /// # Errors
     /// [`Unavailable`]. The call can be repeated.
     pub async fn read_each(&self, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
-        read_first(self, positions, usize::MAX).await
+        read_first(self, positions, usize::MAX, ReadMode::Spread).await
     }
 }
 
@@ -124,6 +135,7 @@ pub(crate) fn read_first<'a>(
     log: &'a Log,
     positions: &'a [Position],
     bytes_enough: usize,
+    mode: ReadMode,
 ) -> BoxFuture<'a, Result<Vec<Entry>, Unavailable>> {
     Box::pin(async move {
         let mut backoff = log.backoff();
@@ -135,7 +147,7 @@ pub(crate) fn read_first<'a>(
             let layout = &decided.layout;
             let asked = &rest[..rest.len().min(SPANS_MAX)];
             let mut some = vec![];
-            match read_units(log, layout, &spans::of_positions(asked), true).await {
+            match read_units(log, layout, &spans::of_positions(asked), mode).await {
                 Ok((found, _)) => {
                     let whole = found.into_iter().filter(UnitContent::is_final);
                     whole.for_each(|found| add_entries(&mut some, found));
@@ -252,9 +264,9 @@ async fn try_read_round(
     let window = window_of(span);
     let is_found =
         |found: &[UnitContent]| front(found, span.start).is_some_and(UnitContent::is_final);
-    let (mut found, is_final) = read_units(log, layout, &[window], true).await?;
+    let (mut found, is_final) = read_units(log, layout, &[window], ReadMode::Spread).await?;
     if !is_found(&found) && !is_final {
-        (found, _) = read_units(log, layout, &[window], false).await?;
+        (found, _) = read_units(log, layout, &[window], ReadMode::Final).await?;
     }
     if is_found(&found) {
         return Ok(Some(ReadRound::Entries(leading_entries(span.start, found))));
@@ -337,13 +349,12 @@ async fn try_read_round(
 }
 
 /// Reads `wanted` from the units, in order, and tells whether all answers are final: from
-/// tails, or from all units of a chain. With `spread`, a near unit answers below the watermark;
-/// its "unwritten" and "unknown" do not count.
+/// tails, or from all units of a chain.
 fn read_units<'a>(
     log: &'a Log,
     layout: &'a Layout,
     wanted: &'a [Span],
-    spread: bool,
+    mode: ReadMode,
 ) -> BoxFuture<'a, Result<(Vec<UnitContent>, bool), Interruption>> {
     Box::pin(async move {
         let groups = by_chain(layout, wanted);
@@ -353,9 +364,13 @@ fn read_units<'a>(
         let times = round_trips.uneven(turn, clock, &log.calls, layout);
         let times = times.as_deref();
         let reads = groups.iter().map(|(key, (chain, spans))| async move {
-            let chain_of = log.chain(layout, chain);
+            let chain_of = ChainClient {
+                awaits_writes: mode == ReadMode::Recent,
+                ..log.chain(layout, chain)
+            };
             let bound = log.shared.watermarks.position_of(layout, chain, *key);
-            let is_below = spread && spans.first().is_some_and(|span| span.start < bound);
+            let is_below =
+                mode != ReadMode::Final && spans.first().is_some_and(|span| span.start < bound);
             let unit = if is_below {
                 chain_of.nearest(times, turn)
             } else {
@@ -386,7 +401,10 @@ fn read_units<'a>(
                 note_damage(log, unit, &found);
                 found
             };
-            if is_final && spans.last().is_some_and(|span| span.end > bound) {
+            if is_final
+                && mode != ReadMode::Recent
+                && spans.last().is_some_and(|span| span.end > bound)
+            {
                 refresh_watermark(log, layout, chain, *key, spans[0].start).await;
             }
             Ok::<_, Interruption>((found, is_final))

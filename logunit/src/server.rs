@@ -19,6 +19,7 @@
 //! the node.
 
 mod confirm;
+mod early_reads;
 mod load;
 mod metrics;
 mod pending;
@@ -52,12 +53,14 @@ use crate::storage::Storage;
 use crate::unit::{PreparedCommand, Unit, is_announcement, is_command};
 use load::LoadMeter;
 use metrics::UnitMetrics;
-use pending::{DirectRequest, PendingConfirmations, QueuedCommand, RequestRecipient};
+use pending::{DirectRequest, EarlyReads, PendingConfirmations, QueuedCommand, RequestRecipient};
 use posted::{PostedBatches, PostedRecords};
 use vouched::{UncheckedWrite, VoucherChecks};
 
 /// Bytes of commands in one commit; the others wait for the next.
-const COMMIT_BYTES_MAX: usize = 16 << 20;
+const COMMIT_BYTES_MAX: usize = 2 << 20;
+/// A write of up to this size joins the next commit, however many large ones wait.
+const SMALL_WRITE_BYTES: usize = 8 << 10;
 /// Queue space for probes beyond `queue-bytes-max`: a busy unit must not be taken for one that
 /// cannot write (H29).
 const PROBE_BYTES_MAX: usize = 64 << 10;
@@ -76,6 +79,10 @@ const DEFERRED_MAX: usize = 65_536;
 const WAITING_FOR_DISK: &str = "requests that wait for the disk";
 /// Positions in a small read.
 const SMALL_READ: u64 = 8;
+/// The same for one that needs only the index, or records that are still in the page cache.
+const SMALL_RECENT_READ: u64 = 256;
+/// Small reads that are served between two commits, and the time that they may take.
+const TURN_MAX: (usize, Duration) = (64, Duration::from_millis(1));
 /// Time after which a read ends with the records that it has. Commits and probes wait for it, and
 /// each scattered record may cost a seek.
 const READ_TIME_MAX: Duration = Duration::from_millis(100);
@@ -109,6 +116,7 @@ pub struct UnitService {
     deferred: Mutex<VecDeque<(Moment, DirectRequest)>>,
     /// A direct request was deferred.
     has_deferred: Notify,
+    early_reads: EarlyReads,
     queue: Mutex<CommandQueue>,
     posted: Mutex<PostedBatches>,
     /// A command is in the queue.
@@ -219,6 +227,7 @@ impl UnitService {
             core: AsyncMutex::new(core),
             deferred: Mutex::default(),
             has_deferred: Notify::new(),
+            early_reads: EarlyReads::default(),
             queue: Mutex::default(),
             posted: Mutex::default(),
             work: Notify::new(),
@@ -246,6 +255,7 @@ impl UnitService {
         }
         host.tasks.spawn(Arc::clone(&service).run_confirmations());
         host.tasks.spawn(Arc::clone(&service).run_key_fetches());
+        host.tasks.spawn(Arc::clone(&service).run_read_timeouts());
         host.tasks.spawn(Arc::clone(&service).run_reports());
         service
     }
@@ -279,11 +289,16 @@ impl UnitService {
 
 /// True if `request` reads few positions: their disk time is negligible.
 fn is_small_read(request: &UnitRequest) -> bool {
-    let UnitRequest::Read { spans, .. } = request else {
-        return false;
+    let (spans, positions_max) = match request {
+        UnitRequest::Read {
+            spans, waits: true, ..
+        }
+        | UnitRequest::Missing { spans, .. } => (spans, SMALL_RECENT_READ),
+        UnitRequest::Read { spans, .. } => (spans, SMALL_READ),
+        _ => return false,
     };
     let lengths = spans.iter().map(|span| span.len());
-    lengths.fold(0, u64::saturating_add) <= SMALL_READ
+    lengths.fold(0, u64::saturating_add) <= positions_max
 }
 
 impl CommandQueue {
@@ -291,7 +306,7 @@ impl CommandQueue {
         self.waiting.is_empty() && !self.committing
     }
 
-    /// Takes the next batch: waiting commands up to a size limit, at least one.
+    /// Takes the next batch: waiting commands up to a size limit, at least one, and small writes.
     fn take(&mut self) -> Vec<QueuedCommand> {
         let mut taken = Vec::with_capacity(self.waiting.len());
         let mut bytes = 0;
@@ -300,6 +315,17 @@ impl CommandQueue {
         {
             bytes += waiting.bytes;
             taken.push(waiting);
+        }
+        // Like the network, this changes the order only of writes that are not decided yet.
+        for waiting in std::mem::take(&mut self.waiting) {
+            let is_small = waiting.bytes <= SMALL_WRITE_BYTES
+                && matches!(waiting.asked.command, UnitRequest::Write { .. });
+            if is_small && bytes < 2 * COMMIT_BYTES_MAX {
+                bytes += waiting.bytes;
+                taken.push(waiting);
+            } else {
+                self.waiting.push_back(waiting);
+            }
         }
         self.bytes -= bytes;
         self.committing = !taken.is_empty();
@@ -497,9 +523,16 @@ impl UnitService {
             self.has_deferred.notified().await;
             while !self.deferred.lock().is_empty() {
                 let core = self.core.lock().await;
-                let next = self.take_deferred();
+                let began = self.clock.now();
+                let has_time = || self.clock.now().since(began) < TURN_MAX.1;
                 self.with_core(core, |core| {
-                    next.into_iter().for_each(|it| self.serve_with(core, it));
+                    for next in std::iter::from_fn(|| self.take_deferred()).take(TURN_MAX.0) {
+                        let is_small = is_small_read(&next.request);
+                        self.serve_with(core, next);
+                        if !is_small || !has_time() {
+                            break;
+                        }
+                    }
                 });
                 yield_now().await;
             }
@@ -524,6 +557,9 @@ impl UnitService {
     }
 
     fn serve_with(&self, core: &mut UnitCore, request: DirectRequest) {
+        let Some(request) = self.keep_if_early(core, request) else {
+            return;
+        };
         let DirectRequest {
             request,
             trusted,
@@ -666,7 +702,7 @@ impl UnitService {
     /// aside.
     fn commit(&self, core: CoreGuard<'_>, waiting: Vec<QueuedCommand>) {
         let mut answers = Vec::with_capacity(waiting.len());
-        let replies = self.with_busy_core(core, |core| {
+        let (replies, reads) = self.with_busy_core(core, |core| {
             let UnitCore { unit, storage } = core;
             let damages = unit.damages();
             let failed = unit.failure().is_some();
@@ -712,7 +748,7 @@ impl UnitService {
                 let server = &self.config.name;
                 tracing::error!(%server, why, "the disk failed; all commands are refused until a restart");
             }
-            replies
+            (replies, self.take_due_reads(core))
         });
         debug_assert_eq!(
             replies.len(),
@@ -724,6 +760,9 @@ impl UnitService {
                 self.metrics.count_write(&reply);
             }
             respond.send(reply.map(Reply::Unit));
+        }
+        for read in reads {
+            self.serve_direct(read);
         }
     }
 

@@ -765,7 +765,7 @@ fn a_directory_that_is_not_this_servers_is_refused() {
     assert!(matches!(try_open(&disk), Err(OpenError::DamagedIdentity)));
     disk.flip("identity", 40, 1);
     let mut page = disk.bytes("identity").unwrap();
-    page[16] = 5;
+    page[16] = 6;
     let sum = crc32fast::hash(&page[..4_092]).to_le_bytes();
     page[4_092..].copy_from_slice(&sum);
     let copy = disk.snapshot();
@@ -775,7 +775,7 @@ fn a_directory_that_is_not_this_servers_is_refused() {
     drop(process);
     assert!(matches!(
         try_open(&copy),
-        Err(OpenError::Format(UnreadableFormat { found: 5, known: 4 }))
+        Err(OpenError::Format(UnreadableFormat { found: 6, known: 5 }))
     ));
     assert_eq!(bytes_of(&mut open(&disk), 1)[8..], [1]);
 }

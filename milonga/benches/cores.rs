@@ -201,6 +201,7 @@ fn unit_read(bencher: Bencher<'_, '_>, count: u64) {
         let query = UnitRequest::Read {
             spans: vec![Span::new(first, first.plus(count))],
             bytes_max: u32::MAX,
+            waits: false,
         };
         unit.answer(&mut store, Term::GENESIS, query, true, &|| false)
     });

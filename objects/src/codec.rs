@@ -519,7 +519,11 @@ pub(crate) fn chunk(part: &[u8]) -> Result<Bytes, TooLarge> {
 }
 
 fn with_update<U: Serialize>(head: &ObjectRecord<'_>, update: &U) -> Result<Bytes, TooLarge> {
-    let bytes = postcard::to_extend(update, begin(head));
+    let mut bytes = begin(head);
+    // Else a field behind a large value would copy it into a buffer of twice the size.
+    let size = postcard::serialize_with_flavor(update, postcard::ser_flavors::Size::default());
+    bytes.reserve_exact(size.expect(PLAIN));
+    let bytes = postcard::to_io(update, bytes);
     checked("an update", bytes.expect(PLAIN), UPDATE_BYTES_MAX)
 }
 

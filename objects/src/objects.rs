@@ -133,6 +133,8 @@ struct ReplayRounds {
     syncs_due: u32,
     /// Own updates of several records. Each token is cancelled once its update is applied.
     large_updates: Vec<CancellationToken>,
+    /// The positions of the last shared batch, and a token that is cancelled once it is applied.
+    shared_batch: Option<(Span, CancellationToken)>,
 }
 
 impl ReplayRounds {
@@ -425,7 +427,24 @@ impl Objects {
     /// [`PlayError`]: records of other clients could not be read.
     pub(crate) async fn apply_own(&self, own: OwnRecords) -> Result<(), PlayError> {
         let objects = self.clone();
-        run_unpaused(Box::pin(async move { objects.apply_own_now(&own).await })).await
+        let applying = own.batch_span().map(|span| {
+            let applied = CancellationToken::new();
+            self.shared.rounds.lock().shared_batch = Some((span, applied.clone()));
+            applied.drop_guard()
+        });
+        run_unpaused(Box::pin(async move {
+            let _applying = applying;
+            objects.apply_own_now(&own).await
+        }))
+        .await
+    }
+
+    /// Waits while another caller applies the batch that holds `position`.
+    pub(crate) async fn wait_for_batch_of(&self, position: Position) {
+        let batch = self.shared.rounds.lock().shared_batch.clone();
+        if let Some((_, applied)) = batch.filter(|(span, _)| span.contains(position)) {
+            applied.cancelled().await;
+        }
     }
 
     async fn apply_own_now(&self, own: &OwnRecords) -> Result<(), PlayError> {

@@ -451,6 +451,7 @@ impl<O: Object> View<O> {
         let appended = log.append_shared(records, streams);
         let (appended, shared) = appended.await.map_err(UpdateError::from)?;
         let position = appended.positions[0];
+        self.objects().wait_for_batch_of(position).await;
         // The first caller of a shared batch has applied all of it, or a round has.
         if let Some(applied) = waiter.take(position) {
             return Ok((position, applied));

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES_MAX};
 
 /// First byte of every head. Readers refuse frames of another version.
-pub const FORMAT_VERSION: u8 = 4;
+pub const FORMAT_VERSION: u8 = 5;
 
 /// Bytes before the head.
 pub(crate) const PREFIX: usize = 8;

@@ -29,6 +29,7 @@ use milonga_wire::{
 
 use crate::append::early::{PostedBatch, is_stored, post};
 use crate::append::outcome::{BatchOutcome, RecordOrder, StreamsBefore};
+use crate::append::queue::is_small;
 use crate::append::resume::resolve;
 use crate::append::room::{full_everywhere, full_unit_of};
 use crate::append::saved::{RecordOutcome, RecordRange};
@@ -153,6 +154,12 @@ impl<'a> BatchAppend<'a> {
 
     /// Takes tokens and writes slices until every record is in the log.
     async fn write_all(mut self, order: RecordOrder) -> BatchOutcome {
+        let _round = if is_small(self.records) {
+            Some(self.log.join_round().await)
+        } else {
+            self.log.shared.rounds.bypass();
+            None
+        };
         let began = self.log.shared.host.clock.now();
         self.posted = post(self.log, self.stamp, || join_records(self.records));
         // Ranges of record numbers that are proved not to be in the log yet.
@@ -387,9 +394,8 @@ impl<'a> BatchAppend<'a> {
     }
 
     /// Takes positions for the records `from..to`, and their time.
-    /// If the reply is lost, its positions become holes: nothing was
-    /// written there. For posted records, the positions are requested again in the same term, and
-    /// searched for after it (C3).
+    /// If the reply is lost, its positions become holes: nothing was written there. For posted
+    /// records, the positions are requested again in the same term, and searched for after it (C3).
     async fn take_token(&mut self, from: u32, to: u32) -> Result<IssuedPositions, Unavailable> {
         let count = to - from;
         let records = &self.records[from as usize..to as usize];
@@ -418,6 +424,7 @@ impl<'a> BatchAppend<'a> {
                 above,
             );
             let calls = &self.log.calls;
+            self.log.shared.own_readers.expect_token(self.streams);
             let call = calls.sequencer(&layout.sequencer, layout.term, request);
             let peer = layout.sequencer.name.as_str();
             let answer = self.log.within(&self.backoff, peer, call).await?;

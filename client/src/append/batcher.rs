@@ -5,10 +5,10 @@
 //! append ─┼─▶ queue ──▶ one batch ───┼─▶ its positions
 //! append ─┘   (a worker takes all)   └─▶ its positions
 //! ```
-//! No timer delays an append. It waits while the maximum number of batches, or more records than
-//! the queue holds, are in flight, and for tasks that are ready to run, since they may append as
-//! well. A single append thus costs as much as without batching, and concurrent ones share the
-//! calls. Each keeps its own records, deadline and outcome.
+//! An append waits for its round (`rounds.rs`). It also waits while the maximum number of batches,
+//! or more records than the queue holds, are in flight, and for tasks that are ready to run, since
+//! they may append as well. A single append thus costs as much as without batching, and concurrent
+//! ones share the calls. Each keeps its own records, deadline and outcome.
 //!
 //! - G1 A batch holds whole appends of one class to the same streams, in the order of their
 //!   arrival.
@@ -21,15 +21,10 @@ use tokio::sync::oneshot;
 
 use crate::append::batch::write_batch;
 use crate::append::outcome::{AppendError, BatchOutcome, RecordOrder, SharedBatch, SharedOutcome};
-use crate::append::queue::{BYTES_MAX, BatchKey, PendingAppend, RECORDS_MAX};
+use crate::append::queue::{BatchKey, PendingAppend};
 use crate::append::saved::SavedAppend;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
-
-/// Checks whether an append is small enough to share a batch.
-pub(crate) fn is_batchable(records: &[Bytes]) -> bool {
-    records.len() <= RECORDS_MAX / 4 && bytes_of(records) <= BYTES_MAX / 4
-}
 
 /// Appends `records` in one batch with other appends of this process to `streams`.
 pub(crate) async fn append_batched(
@@ -38,6 +33,7 @@ pub(crate) async fn append_batched(
     streams: &[StreamId],
 ) -> SharedOutcome {
     let key = (streams.into(), log.options.deadline, log.calls.space);
+    log.expect_append();
     let (reply, outcome) = oneshot::channel();
     let append = PendingAppend {
         records: records.into(),
@@ -76,6 +72,9 @@ async fn run_batches(log: Log, key: BatchKey) {
     let mut taken = 0;
     loop {
         queue.yield_to_appenders(&key).await;
+        if queue.has_small_batch(&key) {
+            log.next_round().await;
+        }
         let Some((mut appends, more)) = queue.take(&key, taken) else {
             return;
         };
@@ -147,6 +146,7 @@ mod tests {
 
     use super::*;
     use crate::EntryKind;
+    use crate::append::queue::RECORDS_MAX;
     use crate::append::queue::{WORKERS, WORKERS_MAX};
     use crate::append::saved::RecordRange;
     use crate::cluster::options::Options;
@@ -261,7 +261,7 @@ mod tests {
 
             for number in 0..later {
                 appends.push(append(number));
-                log.host().clock.sleep(Duration::from_millis(10)).await;
+                log.host().clock.sleep(Duration::from_millis(50)).await;
             }
 
             assert_eq!(cluster.seen("q", "take tokens"), batches_in_flight);

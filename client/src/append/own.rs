@@ -31,6 +31,8 @@ struct KeptAppends {
     in_flight: BTreeMap<(Term, Position), CancellationToken>,
     written: BTreeMap<(Term, Position), Arc<OwnBatch>>,
     bytes: usize,
+    /// Runs before the next request for a token of one of the streams.
+    before_token: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// Records at consecutive positions.
@@ -59,6 +61,18 @@ impl OwnReaders {
         all.retain(|it| it.strong_count() > 0);
         all.push(Arc::downgrade(&reader));
         reader
+    }
+
+    /// Tells the readers of `streams` that a token is about to be requested.
+    pub(crate) fn expect_token(&self, streams: &[StreamId]) {
+        let take_hook = |reader: &Weak<OwnAppends>| {
+            let reader = reader.upgrade()?;
+            let kept = &mut *reader.0.lock();
+            kept.before_token
+                .take_if(|_| streams.iter().any(|it| kept.streams.contains(it)))
+        };
+        let hooks: Vec<_> = self.0.lock().iter().filter_map(take_hook).collect();
+        hooks.into_iter().for_each(|hook| hook());
     }
 
     /// Notes that `records` are written at the positions of `token`; `None` if no reader has any of
@@ -131,6 +145,10 @@ impl Drop for OwnWrite {
 }
 
 impl OwnAppends {
+    pub(crate) fn before_next_token(&self, hook: impl FnOnce() + Send + 'static) {
+        self.0.lock().before_token = Some(Box::new(hook));
+    }
+
     pub(crate) fn add_stream(&self, stream: StreamId) {
         self.0.lock().streams.insert(stream);
     }

@@ -30,6 +30,15 @@ pub(crate) const BYTES_MAX: usize = 256 << 10;
 /// other. A runtime with several threads would start the next batch right after the first of them.
 const YIELDS_MAX: usize = 8;
 
+/// True if an append is small enough to share a batch, or a batch to wait for its round.
+pub(crate) fn is_small(records: &[Bytes]) -> bool {
+    has_small_size(records.len(), records.iter().map(Bytes::len).sum())
+}
+
+fn has_small_size(records: usize, bytes: usize) -> bool {
+    records <= RECORDS_MAX / 4 && bytes <= BYTES_MAX / 4
+}
+
 /// The streams, the deadline and the class of an append. Appends with equal keys may share a batch
 /// (G1).
 pub(crate) type BatchKey = (SmallVec<[StreamId; 1]>, Duration, SpaceClass);
@@ -85,6 +94,14 @@ impl AppendQueue {
             before = waiting;
             tokio::task::yield_now().await;
         }
+    }
+
+    /// True if a batch is due that would wait for its round.
+    pub(crate) fn has_small_batch(&self, key: &BatchKey) -> bool {
+        self.0
+            .lock()
+            .get(key)
+            .is_some_and(|it| it.records > 0 && has_small_size(it.records, it.bytes))
     }
 
     /// Takes the appends for one batch, and tells whether another worker must be started for the

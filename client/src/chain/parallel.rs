@@ -128,7 +128,13 @@ impl ChainClient<'_> {
     ) -> Result<Vec<UnitContent>, Interruption> {
         let asked = self.units().map(|unit| {
             let spans = spans.to_vec();
-            self.missing(unit, UnitRequest::Missing { spans })
+            self.missing(
+                unit,
+                UnitRequest::Missing {
+                    spans,
+                    waits: self.awaits_writes,
+                },
+            )
         });
         let read = self.read(reader, spans.to_vec(), bytes_max);
         let (found, answers) = join(read, join_all(asked)).await;
@@ -184,7 +190,13 @@ impl ChainClient<'_> {
     pub(super) async fn known_watermark(&self, stripes: Stripes) -> Option<Position> {
         let asked = self.units().map(|unit| {
             let spans = vec![Span::one(stripes.span.start)];
-            self.missing(unit, UnitRequest::Missing { spans })
+            self.missing(
+                unit,
+                UnitRequest::Missing {
+                    spans,
+                    waits: false,
+                },
+            )
         });
         let known = join_all(asked)
             .await

@@ -157,17 +157,26 @@ impl Calls {
         term: Term,
         spans: Vec<Span>,
         bytes_max: u32,
+        waits: bool,
     ) -> Result<(UnitReply, Payload), ServerFailure> {
         if let [only] = spans.as_slice()
             && only.len() == 1
         {
-            let request = UnitRequest::Read { spans, bytes_max };
+            let request = UnitRequest::Read {
+                spans,
+                bytes_max,
+                waits,
+            };
             return self
                 .unit_with_payload(server, term, request, Payload::new())
                 .await;
         }
         let bytes_max = bytes_max.min(self.read_sizes.size(server.identity));
-        let request = UnitRequest::Read { spans, bytes_max };
+        let request = UnitRequest::Read {
+            spans,
+            bytes_max,
+            waits,
+        };
         let began = self.host.clock.now();
         let result = self
             .unit_with_payload(server, term, request, Payload::new())

@@ -170,7 +170,12 @@ impl Subscription {
     ///
     /// # Errors
     /// [`Unavailable`].
-    pub async fn learn_below(&self, term: Term, position: Position) -> Result<(), Unavailable> {
+    pub async fn learn_below(
+        self: &Arc<Self>,
+        term: Term,
+        position: Position,
+    ) -> Result<(), Unavailable> {
+        self.learn_with_next_token();
         let is_known = {
             let registration = self.registration.lock();
             registration.covers(term, position) && !registration.has_pending()
@@ -227,6 +232,26 @@ impl Subscription {
         if let Some(own) = &self.own {
             own.forget_below(term, position);
         }
+    }
+
+    /// A writer that has needed the moves below its record will need them for the next one, too.
+    /// Asked for right behind the tokens of a round, they share their datagrams.
+    fn learn_with_next_token(self: &Arc<Self>) {
+        let Some(own) = &self.own else { return };
+        let subscription = Arc::downgrade(self);
+        own.before_next_token(move || {
+            let Some(subscription) = subscription.upgrade() else {
+                return;
+            };
+            subscription.log.host().tasks.clone().spawn(async move {
+                if let Some(decided) = subscription.log.shared.layouts.known() {
+                    // After a failure, `learn_below` asks.
+                    let _ = subscription
+                        .ask(&decided.layout, AnswerTiming::Immediate)
+                        .await;
+                }
+            });
+        });
     }
 
     /// Sends all changes, and returns an end below which all moves are known.

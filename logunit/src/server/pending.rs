@@ -1,8 +1,8 @@
 //! Requests that wait in a log unit: for the store, for a commit, or for a confirmation.
 
-use milonga_host::Responder;
 use milonga_host::sync::{Mutex, Notify};
-use milonga_wire::{Identity, Incarnation, Payload, Refusal, Term, UnitRequest};
+use milonga_host::{Moment, Responder};
+use milonga_wire::{Identity, Incarnation, Payload, Position, Refusal, Term, UnitRequest};
 
 use crate::unit::{PreparedCommand, Unit, head_bytes};
 
@@ -109,5 +109,29 @@ impl PendingConfirmations {
         drop(list);
         self.work.notify_one();
         Ok(())
+    }
+}
+
+/// The reads that wait, in the order of their arrival.
+#[derive(Default)]
+pub(super) struct EarlyReads {
+    pub(super) waiting: Mutex<Vec<EarlyRead>>,
+    pub(super) added: Notify,
+}
+
+pub(super) struct EarlyRead {
+    pub(super) read: DirectRequest,
+    pub(super) since: Moment,
+    /// Its first position that is not written.
+    pub(super) awaited: Position,
+}
+
+impl EarlyReads {
+    pub(super) fn take_if(&self, is_due: impl FnMut(&mut EarlyRead) -> bool) -> Vec<DirectRequest> {
+        self.waiting
+            .lock()
+            .extract_if(.., is_due)
+            .map(|early| early.read)
+            .collect()
     }
 }

@@ -264,7 +264,17 @@ impl Node {
     async fn read(&self, term: u64, to: u64) -> Vec<ReadAnswer> {
         let spans = vec![Span::new(Position::FIRST, Position(to))];
         let bytes_max = 100;
-        match self.ask(term, UnitRequest::Read { spans, bytes_max }).await {
+        match self
+            .ask(
+                term,
+                UnitRequest::Read {
+                    spans,
+                    bytes_max,
+                    waits: false,
+                },
+            )
+            .await
+        {
             Ok(UnitReply::Read(answers)) => answers,
             other => panic!("{other:?}"),
         }
@@ -341,6 +351,7 @@ async fn a_write_that_waits_is_not_read() {
     let read = UnitRequest::Read {
         spans,
         bytes_max: 9,
+        waits: false,
     };
     let answer = node.send(0, read).try_recv().unwrap();
 
@@ -382,7 +393,14 @@ async fn a_stalled_disk_does_not_block_the_network_thread() {
     let next = node.write(0, 1);
     let spans = vec![Span::new(Position(0), Position(2))];
     let bytes_max = 9;
-    let mut read = node.send(0, UnitRequest::Read { spans, bytes_max });
+    let mut read = node.send(
+        0,
+        UnitRequest::Read {
+            spans,
+            bytes_max,
+            waits: false,
+        },
+    );
     assert!(read.try_recv().is_err(), "what is durable is not known yet");
     drop(go_on);
 
@@ -402,7 +420,14 @@ async fn a_read_of_many_positions_is_left_to_a_task_that_may_wait() {
     let ask = |count| {
         let spans = vec![Span::new(Position(0), Position(count))];
         let bytes_max = 9;
-        node.send(0, UnitRequest::Read { spans, bytes_max })
+        node.send(
+            0,
+            UnitRequest::Read {
+                spans,
+                bytes_max,
+                waits: false,
+            },
+        )
     };
     assert!(ask(SMALL_READ).try_recv().is_ok());
     let mut long = ask(SMALL_READ + 1);
@@ -412,7 +437,14 @@ async fn a_read_of_many_positions_is_left_to_a_task_that_may_wait() {
     // More positions than a number can count.
     let spans = vec![Span::new(Position(0), Position(u64::MAX)); 2];
     let bytes_max = 9;
-    let endless = node.send(0, UnitRequest::Read { spans, bytes_max });
+    let endless = node.send(
+        0,
+        UnitRequest::Read {
+            spans,
+            bytes_max,
+            waits: false,
+        },
+    );
     unit(endless.await.unwrap().0).unwrap();
 }
 
@@ -423,7 +455,14 @@ async fn a_write_waits_for_one_long_read_only() {
     let ask = |_| {
         let spans = vec![Span::new(Position(0), Position(SMALL_READ + 1))];
         let bytes_max = 9;
-        node.send(0, UnitRequest::Read { spans, bytes_max })
+        node.send(
+            0,
+            UnitRequest::Read {
+                spans,
+                bytes_max,
+                waits: false,
+            },
+        )
     };
     let mut reads: Vec<_> = (0..9).map(ask).collect();
     assert_eq!(node.write(0, 0).await.unwrap().0, stored());
@@ -438,9 +477,22 @@ async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
     let reads = [(); 3].map(|()| {
         let spans = vec![Span::one(Position(0))];
         let bytes_max = 9;
-        node.send(0, UnitRequest::Read { spans, bytes_max })
+        node.send(
+            0,
+            UnitRequest::Read {
+                spans,
+                bytes_max,
+                waits: false,
+            },
+        )
     });
-    let _query = node.send(0, UnitRequest::Missing { spans: vec![] });
+    let _query = node.send(
+        0,
+        UnitRequest::Missing {
+            spans: vec![],
+            waits: false,
+        },
+    );
     node.host.clock.sleep(READ_WAIT_MAX).await;
 
     drop(core);
@@ -467,7 +519,14 @@ async fn a_client_that_reads_no_replies_gets_no_more_records() {
     let (to, mut answers) = mpsc::unbounded_channel();
     let spans = vec![Span::new(Position(0), Position(SMALL_READ + 1))];
     let bytes_max = 9;
-    let head = node.head(0, WireRequest::Unit(UnitRequest::Read { spans, bytes_max }));
+    let head = node.head(
+        0,
+        WireRequest::Unit(UnitRequest::Read {
+            spans,
+            bytes_max,
+            waits: false,
+        }),
+    );
     let caller = Caller::new(CLUSTER, Role::Reader, "app".parse().unwrap());
 
     let payload = Payload::new();
@@ -488,7 +547,13 @@ async fn too_many_queries_to_a_stalled_disk_are_refused() {
     has_begun.recv().unwrap();
     let ask = || {
         let spans = vec![Span::one(Position(0))];
-        node.send(0, UnitRequest::Missing { spans })
+        node.send(
+            0,
+            UnitRequest::Missing {
+                spans,
+                waits: false,
+            },
+        )
     };
     let waiting: Vec<_> = (0..DEFERRED_MAX).map(|_| ask()).collect();
 
@@ -778,4 +843,65 @@ async fn dropping_the_nodes_tasks_ends_it_without_partial_changes() {
     assert_eq!(Arc::strong_count(&server), 1, "no task holds it");
     drop(server);
     assert!(waits.await.is_err());
+}
+
+/// 5.6.
+#[tokio::test(start_paused = true)]
+async fn a_read_of_a_fresh_position_waits_for_its_write_but_not_for_a_dead_writer() {
+    let node = Node::start().announced().await;
+    let spans = |position| vec![Span::one(Position(position))];
+    let [written, hole] = [0, 1].map(|position| {
+        node.send(
+            0,
+            UnitRequest::Missing {
+                spans: spans(position),
+                waits: true,
+            },
+        )
+    });
+    let missing = |spans| {
+        Ok(UnitReply::Missing {
+            spans,
+            watermark: Position::FIRST,
+        })
+    };
+    node.host.clock.sleep(Duration::from_millis(2)).await;
+    let began = node.host.clock.now();
+
+    node.write(0, 0).await.unwrap().0.unwrap();
+
+    assert_eq!(unit(written.await.unwrap().0), missing(vec![]));
+    assert_eq!(node.host.clock.now(), began);
+    assert_eq!(unit(hole.await.unwrap().0), missing(spans(1)));
+}
+
+#[test]
+fn a_small_write_overtakes_the_large_ones_that_do_not_fit_a_commit() {
+    let recipient = RequestRecipient {
+        identity: Identity([1; 16]),
+        incarnation: Incarnation(1),
+    };
+    let mut queue = CommandQueue::default();
+    for bytes in [COMMIT_BYTES_MAX, COMMIT_BYTES_MAX + 1, 100] {
+        let write = UnitRequest::Write {
+            kind: WriteKind::Decide,
+            slices: vec![],
+        };
+        let command = QueuedCommand::new(
+            Term(0),
+            write,
+            Payload::new(),
+            recipient,
+            Responder::new(0, |_, _| {}),
+        );
+        queue.waiting.push_back(QueuedCommand { bytes, ..command });
+        queue.bytes += bytes;
+    }
+
+    let commits = [(); 2].map(|()| queue.take().iter().map(|it| it.bytes).collect::<Vec<_>>());
+
+    assert_eq!(
+        commits,
+        [vec![COMMIT_BYTES_MAX, 100], vec![COMMIT_BYTES_MAX + 1]]
+    );
 }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::storage::{StorageChange, StreamChange};
 
 /// Version of all files in a directory.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 
 /// Size of a file's header. Writes are rounded up to multiples of it.
 pub(super) const PAGE: u64 = 4_096;

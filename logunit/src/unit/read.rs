@@ -35,7 +35,9 @@ impl Unit {
         is_late: &dyn Fn() -> bool,
     ) -> Result<(UnitReply, Payload), Refusal> {
         let reply = match query {
-            UnitRequest::Read { spans, bytes_max } => {
+            UnitRequest::Read {
+                spans, bytes_max, ..
+            } => {
                 return self.read(storage, term, &spans, bytes_max, is_late);
             }
             UnitRequest::Watermark { stripes } => {
@@ -94,7 +96,7 @@ impl Unit {
                 self.state.check_term(term)?;
                 UnitReply::Unused(unused_parts(storage, &spans))
             }
-            UnitRequest::Missing { spans } => self.missing(storage, term, &spans)?,
+            UnitRequest::Missing { spans, .. } => self.missing(storage, term, &spans)?,
             UnitRequest::Write { .. }
             | UnitRequest::Fill(_)
             | UnitRequest::Seal
@@ -227,6 +229,26 @@ impl Unit {
             self.pending_watermark = self.pending_watermark.max(watermark.min(self.state.end));
         }
         Ok(watermark)
+    }
+
+    /// The first position of `spans` that a writer of `term` may still write here.
+    pub fn first_unwritten(
+        &self,
+        storage: &dyn Storage,
+        term: Term,
+        spans: &[Span],
+    ) -> Option<Position> {
+        self.state.check_term(term).ok()?;
+        check_spans("a read", spans).ok()?;
+        spans.iter().copied().find_map(|mut rest| {
+            while !rest.is_empty() {
+                match self.state.content_at(storage, self.state.end, rest) {
+                    (PositionContent::Absent, run) => return Some(run.start),
+                    (_, run) => rest.start = run.end,
+                }
+            }
+            None
+        })
     }
 
     /// The parts of `spans` that this unit lacks. Damaged positions count as held.

@@ -104,7 +104,14 @@ impl Rig {
         spans: Vec<Span>,
         bytes_max: u32,
     ) -> Result<(Vec<ReadAnswer>, Payload), Refusal> {
-        let (reply, payload) = self.query(term, UnitRequest::Read { spans, bytes_max })?;
+        let (reply, payload) = self.query(
+            term,
+            UnitRequest::Read {
+                spans,
+                bytes_max,
+                waits: false,
+            },
+        )?;
         match reply {
             UnitReply::Read(answers) => Ok((answers, payload)),
             other => panic!("{other:?}"),
@@ -1024,6 +1031,7 @@ fn requests_over_a_bound_name_it() {
     let many = UnitRequest::Read {
         spans: vec![span(0, 1); milonga_wire::limits::SPANS_MAX + 1],
         bytes_max: 1,
+        waits: false,
     };
     let refused = rig.query(0, many);
     assert!(matches!(refused, Err(Refusal::TooLarge { .. })));
@@ -1049,7 +1057,11 @@ fn a_late_read_ends_with_the_records_that_it_has() {
     rig.write(0, Decide, slice(0, 0, 8)).unwrap();
     let spans = vec![span(0, 8)];
     let bytes_max = u32::MAX;
-    let read = UnitRequest::Read { spans, bytes_max };
+    let read = UnitRequest::Read {
+        spans,
+        bytes_max,
+        waits: false,
+    };
 
     let answer = rig
         .unit

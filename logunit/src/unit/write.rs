@@ -413,7 +413,13 @@ fn check_fill(fill: &FillRequest, term: Term) -> Result<(), Refusal> {
 
 /// Checks the number of spans and positions in `what`.
 pub(super) fn check_spans(what: &str, spans: &[Span]) -> Result<(), Refusal> {
-    Refusal::check_count(&format!("spans in {what}"), spans.len(), 1..=SPANS_MAX)?;
+    if !(1..=SPANS_MAX).contains(&spans.len()) {
+        return Err(Refusal::too_large(
+            &format!("spans in {what}"),
+            spans.len(),
+            SPANS_MAX as u32,
+        ));
+    }
     if spans.iter().any(|span| span.is_empty()) {
         return Err(Refusal::malformed(format!("{what} names an empty span")));
     }

@@ -82,7 +82,7 @@ impl Default for ClusterShape {
 }
 
 /// Format of the folder. It rises when the servers cannot read their earlier directories.
-const FOLDER_FORMAT: u32 = 4;
+const FOLDER_FORMAT: u32 = 5;
 
 /// A server of the plan. It uses one port for calls (UDP) and for its admin endpoint (TCP).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]

@@ -82,6 +82,14 @@ pub(crate) struct OwnRecords {
 }
 
 impl OwnRecords {
+    /// The range of the positions, if there are several.
+    pub(crate) fn batch_span(&self) -> Option<milonga_wire::Span> {
+        match self.appended.positions[..] {
+            [first, .., last] if first < last => Some(milonga_wire::Span::new(first, last.next())),
+            _ => None,
+        }
+    }
+
     pub(crate) fn new(appended: Appended, streams: &[StreamId], records: Vec<Bytes>) -> Self {
         Self {
             appended,

@@ -15,7 +15,7 @@ use crate::{IdempotencyKey, Isolation, Keys, Map, Objects, PlayError, Transactio
 /// Default number of transactions. `MILONGA_TRANSACTIONS` overrides it.
 const TRANSACTIONS: u64 = 2_000;
 /// Digest of all states after a default run, for every build on every machine.
-const DIGEST: u32 = 2_283_859_743;
+const DIGEST: u32 = 2_739_024_256;
 const WRITERS: u64 = 4;
 const KEYS: u64 = 40;
 

@@ -118,6 +118,7 @@ impl Cluster {
         let read = Request::Unit(UnitRequest::Read {
             spans: vec![Span::one(Position(position))],
             bytes_max: u32::MAX,
+            waits: false,
         });
         self.directory(unit)
             .damage(|| drop(self.server(unit).ask(read)));

@@ -190,6 +190,7 @@ async fn hold(
         let request = UnitRequest::Read {
             spans: rest.iter().take(SPANS_MAX).copied().collect(),
             bytes_max: BYTES_MAX,
+            waits: false,
         };
         let (UnitReply::Read(answers), payload) = ask(host, layout, unit, request).await? else {
             return Err("the reply is not for a read".to_owned());

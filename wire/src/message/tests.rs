@@ -72,6 +72,7 @@ fn to_a_unit() -> Vec<UnitRequest> {
         UnitRequest::Read {
             spans: vec![SPAN],
             bytes_max: 1,
+            waits: false,
         },
         UnitRequest::Seal,
         UnitRequest::Announce {
@@ -117,7 +118,10 @@ fn to_a_unit() -> Vec<UnitRequest> {
             spans: vec![SPAN],
             end,
         },
-        UnitRequest::Missing { spans: vec![SPAN] },
+        UnitRequest::Missing {
+            spans: vec![SPAN],
+            waits: false,
+        },
         UnitRequest::Post { stamp: STAMP },
         UnitRequest::Place {
             by: "c".parse().unwrap(),

@@ -96,6 +96,8 @@ pub enum UnitRequest {
         spans: Vec<Span>,
         /// Maximum payload in bytes (a single entry may exceed it).
         bytes_max: u32,
+        /// True if the positions were just issued. The unit then waits a moment for their writes.
+        waits: bool,
     },
     /// Ends all terms below the request's. Durable, and ordered after every write admitted before
     /// it.
@@ -175,6 +177,8 @@ pub enum UnitRequest {
     Missing {
         /// The positions.
         spans: Vec<Span>,
+        /// As in [`UnitRequest::Read`].
+        waits: bool,
     },
     /// Sends the records of a batch before their positions are known; the payload has their bytes
     /// in order. Answered like a write once the sequencer has sent the positions.

@@ -165,7 +165,10 @@ async fn measure_copy(
             break;
         }
         let spans = page.clone();
-        let request = UnitRequest::Missing { spans };
+        let request = UnitRequest::Missing {
+            spans,
+            waits: false,
+        };
         let held = match log.calls.unit(&unit, term, request).await {
             Ok(UnitReply::Missing { spans, .. }) => {
                 spans::intersect(&page, &spans::complement(&spans))

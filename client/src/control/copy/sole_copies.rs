@@ -31,7 +31,7 @@ use crate::control::copy::heal::gaps;
 use crate::control::health::describe::{described_server, is_empty};
 use crate::log::Log;
 use crate::read::entry::EntryKind;
-use crate::read::read_first;
+use crate::read::{ReadMode, read_first};
 use crate::trim::streams::reachable_trims;
 use crate::trim::table::TrimTable;
 
@@ -291,7 +291,8 @@ impl SoleCopies {
                 }
                 let mut rest = &below_end[..];
                 while !rest.is_empty() {
-                    let entries = read_first(log, rest, READ_BYTES as usize).await?;
+                    let entries =
+                        read_first(log, rest, READ_BYTES as usize, ReadMode::Spread).await?;
                     rest = &rest[entries.len().clamp(1, rest.len())..];
                     for entry in &entries {
                         let is_accounted_for = match &entry.kind {

@@ -19,7 +19,7 @@ use crate::control::change::plan::lists;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 use crate::read::follow::Follower;
-use crate::read::read_first;
+use crate::read::{ReadMode, read_first};
 use crate::trim::streams::highest_trims;
 use crate::trim::table::TrimTable;
 
@@ -65,7 +65,7 @@ async fn find_forgotten(
     let mut collected = vec![];
     let mut rest = &positions[..];
     while !rest.is_empty() {
-        let entries = read_first(source, rest, READ_BYTES_MAX as usize).await?;
+        let entries = read_first(source, rest, READ_BYTES_MAX as usize, ReadMode::Spread).await?;
         rest = &rest[entries.len().clamp(1, rest.len())..];
         collected.extend(
             entries

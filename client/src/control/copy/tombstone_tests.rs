@@ -81,6 +81,7 @@ pub(super) async fn content(cluster: &Cluster, unit: &str, end: u64) -> String {
     let request = UnitRequest::Read {
         spans: vec![span(0, end)],
         bytes_max: u32::MAX,
+        waits: false,
     };
     let UnitReply::Read(answers) = cluster.command(unit, request, Payload::new()).await else {
         panic!("another reply");

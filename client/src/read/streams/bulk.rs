@@ -27,8 +27,8 @@ use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
-use crate::read::read_first;
 use crate::read::tombstones::KnownTrim;
+use crate::read::{ReadMode, read_first};
 
 /// Positions requested from one unit at a time.
 const INDEX_POSITIONS: u32 = if cfg!(test) { 3 } else { 4_096 };
@@ -115,7 +115,7 @@ async fn read_indexed(
 ) -> Result<(Vec<Entry>, Position), Unavailable> {
     loop {
         let (positions, mut upto) = read_indexes(log, trim, rest).await?;
-        let mut entries = read_first(log, &positions, BATCH_BYTES).await?;
+        let mut entries = read_first(log, &positions, BATCH_BYTES, ReadMode::Spread).await?;
         if entries.len() < positions.len() {
             upto = entries.last().map_or(upto, |last| last.position.next());
         }

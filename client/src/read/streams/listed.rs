@@ -10,7 +10,7 @@ use crate::append::own::OwnAppends;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
-use crate::read::read_first;
+use crate::read::{ReadMode, read_first};
 
 /// Payload bytes after which a batch ends.
 const BATCH_BYTES: usize = if cfg!(test) { 4 } else { 8 << 20 };
@@ -112,7 +112,7 @@ impl ListedReader {
                 is_foreign
             });
         }
-        let mut entries = read_first(log, &positions, BATCH_BYTES).await?;
+        let mut entries = read_first(log, &positions, BATCH_BYTES, ReadMode::Recent).await?;
         if let Some(unread) = positions.get(entries.len()) {
             kept.retain(|entry| entry.position < *unread);
         }

@@ -19,7 +19,6 @@ use crate::state::cache::{PartitionCache, SharedCache};
 use crate::state::index::{LoadedPages, Lookup, MissingPage};
 use crate::state::page::{BatchEntry, IndexPage, UpdatePlace};
 use crate::state::partition::{BATCH_BYTES_MAX, Partition, PartitionUpdate};
-use crate::state::producers::SendOrder;
 
 /// Batches that are written together.
 pub(crate) const BATCHES_MAX: usize = 128;
@@ -83,20 +82,20 @@ impl PartitionHandle {
         }
     }
 
-    /// Queues a batch. Returns its pending answer, and true if the caller has to begin writing.
+    /// Queues an update. Returns its pending answer, and true if the caller has to begin writing.
     pub(crate) fn enqueue(
         &self,
-        batch: Bytes,
-        order: SendOrder,
+        update: &PartitionUpdate,
         now: Moment,
         timeout: Duration,
     ) -> Result<(oneshot::Receiver<AppendResult>, bool), KafkaError> {
-        if batch.len() > BATCH_BYTES_MAX {
+        if matches!(update, PartitionUpdate::Append { batch, .. } if batch.len() > BATCH_BYTES_MAX)
+        {
             return Err(KafkaError::BatchTooLarge);
         }
         let record = self
             .view
-            .record(&PartitionUpdate::Append { batch, order })
+            .record(update)
             .map_err(|_| KafkaError::BatchTooLarge)?;
         let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
         let (answer, answered) = oneshot::channel();
@@ -112,6 +111,10 @@ impl PartitionHandle {
         });
         let begins = !std::mem::replace(&mut waiting.is_writing, true);
         Ok((answered, begins))
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.lock().all.is_empty()
     }
 
     /// Takes the waiting batches whose clients still wait: one, or what fits a batch of the log.

@@ -20,7 +20,7 @@ use crate::service::namespace::{Namespace, open_partition};
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
 use crate::state::cache::SharedCache;
 use crate::state::catalog::{Catalog, PartitionName};
-use crate::state::partition::Partition;
+use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::producers::SendOrder;
 
 /// Partitions that are opened, or cleaned up, at the same time.
@@ -246,10 +246,24 @@ impl Partitions {
         order: SendOrder,
         timeout: Duration,
     ) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
-        let host = self.namespace.log().host();
         self.produced_bytes
             .fetch_add(batch.len().max(COUNTED_BYTES_MIN) as u64, Ordering::Relaxed);
-        let (answered, begins) = partition.enqueue(batch, order, host.clock.now(), timeout)?;
+        self.enqueue(
+            partition,
+            &PartitionUpdate::Append { batch, order },
+            timeout,
+        )
+    }
+
+    /// Like [`Partitions::append`], for any update.
+    pub(crate) fn enqueue(
+        &self,
+        partition: &Arc<PartitionHandle>,
+        update: &PartitionUpdate,
+        timeout: Duration,
+    ) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
+        let host = self.namespace.log().host();
+        let (answered, begins) = partition.enqueue(update, host.clock.now(), timeout)?;
         if begins {
             let namespace = self.namespace.clone();
             let partition = partition.clone();
@@ -263,6 +277,9 @@ impl Partitions {
 /// Writes the queued batches, one append to the log at a time.
 async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
     loop {
+        if partition.has_waiting() {
+            namespace.log().next_round().await;
+        }
         let now = namespace.clock().now();
         let Some((records, answers)) = partition.take_waiting(now) else {
             return;

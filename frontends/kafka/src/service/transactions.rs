@@ -16,6 +16,7 @@ use milonga_objects::{DecideError, TransactError, View, Writes};
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use milonga_wire::{Position, StreamId};
 
+pub(crate) use self::epochs::QueuedBegins;
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
 use crate::service::groups::{Groups, MemberName};
@@ -175,35 +176,56 @@ impl Transactions {
         producer: ProducerName,
         added: Vec<PartitionName>,
     ) -> Result<(), KafkaError> {
-        if !added.iter().all(|(topic, _)| access.may_write(topic)) {
-            return Err(KafkaError::TopicForbidden);
-        }
+        check_writable(access, &added)?;
         let arrival = self.arrival();
         self.check_cluster(id).await?;
         // Another front end may have created a topic again.
         self.namespace.catalog.sync().await?;
-        let streams: Option<Vec<_>> = self
-            .partitions
-            .streams_of(&added)
-            .await?
-            .into_iter()
-            .collect();
-        let streams = streams.ok_or(KafkaError::UnknownTopic)?;
-        let extend = TransactionUpdate::Extend {
+        let streams = self.existing_streams(&added).await?;
+        let began = self
+            .extend(arrival, producer, &self.extension(id, producer, added))
+            .await?;
+        self.begin_in(&streams, producer, began).await
+    }
+
+    async fn existing_streams(&self, names: &[PartitionName]) -> Result<Vec<StreamId>, KafkaError> {
+        let streams = self.partitions.streams_of(names).await?.into_iter();
+        streams
+            .map(|it| it.ok_or(KafkaError::UnknownTopic))
+            .collect()
+    }
+
+    /// The update that adds `partitions` to the entry `id`.
+    fn extension(
+        &self,
+        id: &str,
+        producer: ProducerName,
+        partitions: Vec<PartitionName>,
+    ) -> TransactionUpdate {
+        TransactionUpdate::Extend {
             id: id.to_owned(),
             producer,
-            partitions: added,
+            partitions,
             group: None,
             newest_topic: None,
             time_ms: self.now_ms(),
-        };
-        // The entry comes first, so that each partition that has begun gets a marker.
+        }
+    }
+
+    /// Begins a transaction in partitions. Its entry must list them already, so that each gets a
+    /// marker.
+    async fn begin_in(
+        &self,
+        streams: &[StreamId],
+        producer: ProducerName,
+        transaction: Position,
+    ) -> Result<(), KafkaError> {
         let begin = PartitionUpdate::Begin {
             producer: producer.id,
             epoch: producer.epoch,
-            transaction: self.extend(arrival, producer, &extend).await?,
+            transaction,
         };
-        self.write_to_all(&streams, &begin).await
+        self.write_to_all(streams, &begin).await
     }
 
     /// Extends the transaction of a producer, or begins one. Returns the position at which it
@@ -590,4 +612,9 @@ impl Transactions {
             tracing::info!(id, ?aborted, "a transaction timed out");
         }
     }
+}
+
+fn check_writable(access: &Access, partitions: &[PartitionName]) -> Result<(), KafkaError> {
+    let is_allowed = partitions.iter().all(|(topic, _)| access.may_write(topic));
+    is_allowed.then_some(()).ok_or(KafkaError::TopicForbidden)
 }

@@ -56,6 +56,7 @@ async fn a_reset_unit_refuses_requests_for_its_old_identity() {
     let read = UnitRequest::Read {
         spans,
         bytes_max: 9,
+        waits: false,
     };
     let late = [
         waits.await.unwrap().0,

@@ -157,9 +157,10 @@ async fn a_transaction_soon_after_another_confirms_no_end() {
     theirs.put("k", "7").await.unwrap();
     cluster.forget();
     move_one(&objects, [&one, &other], "k").await;
+    // The second request for moves travels with the token of the published outcome.
     assert_eq!(
         (cluster.seen("q", "end"), cluster.seen("q", "tail")),
-        (0, 1)
+        (0, 2)
     );
     assert_eq!(third.applied(), Some(Position(2)));
 

@@ -23,6 +23,7 @@ use crate::service::requests::topic_keys::{
     TopicTarget, mark_forbidden, named_entries, with_keys, with_names,
 };
 use crate::service::services::Services;
+use crate::service::transactions::QueuedBegins;
 use crate::state::catalog::{PartitionName, TopicEntry};
 use crate::state::producers::SendOrder;
 use crate::state::retries::ConnectionSequences;
@@ -89,10 +90,10 @@ pub(crate) async fn produce(
         Some(id) if request.implies_add_partition.holds() => {
             add_partitions(context, id, &topics).await
         }
-        Some(_) | None => Ok(()),
+        Some(_) | None => Ok(QueuedBegins::default()),
     };
     let options = WriteOptions {
-        added,
+        added: added.as_ref().map(drop).map_err(|error| *error),
         acks: request.acks,
         timeout: Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()),
         is_transactional: request.transactional_id.is_some(),
@@ -107,14 +108,17 @@ pub(crate) async fn produce(
             )
         }
     };
+    services.namespace.log().expect_append();
     let queued = answer_each(topics, enqueue).await;
     let knows_storage_errors = request.knows_storage_errors.holds();
     let knows_abortable = request.knows_transaction_abortable.holds();
     let clock = services.namespace.clock().clone();
     let began = clock.now();
     Box::pin(async move {
+        let has_begun = added.unwrap_or_default().are_written().await;
         let outcomes = answer_each(queued, |_, (partition, pending)| async move {
             let stored = await_stored(pending).await.map_err(|error| match error {
+                KafkaError::InvalidTransactionState if !has_begun => KafkaError::NotWritten,
                 KafkaError::InvalidTransactionState if knows_abortable => {
                     KafkaError::TransactionAbortable
                 }
@@ -149,7 +153,7 @@ async fn add_partitions(
     context: RequestContext<'_>,
     id: &str,
     topics: &ByTopic<(TopicTarget, ProducePartition)>,
-) -> Result<(), KafkaError> {
+) -> Result<QueuedBegins, KafkaError> {
     if context.services.membership.is_offline() {
         return Err(KafkaError::NotWritten);
     }

@@ -3,15 +3,37 @@
 //!
 //! Source: KIP-890.
 
-use super::Transactions;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::{Transactions, check_writable};
 use crate::protocol::batch::BatchHeader;
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
+use crate::service::partition_handle::AppendResult;
 use crate::state::catalog::PartitionName;
-use crate::state::partition::Partition;
+use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::transaction_table::{
     EpochEnd, ProducerName, TransactionTable, TransactionUpdate,
 };
+
+/// The updates that begin a transaction in partitions. Each is queued in front of the partition's
+/// batch, so both share one append.
+#[derive(Default)]
+pub(crate) struct QueuedBegins(Vec<oneshot::Receiver<AppendResult>>);
+
+impl QueuedBegins {
+    /// False if one may be missing. A batch that finds no transaction must then be sent again.
+    pub(crate) async fn are_written(self) -> bool {
+        for begin in self.0 {
+            if !matches!(begin.await, Ok(Ok(_))) {
+                return false;
+            }
+        }
+        true
+    }
+}
 
 impl Transactions {
     /// Adds the partitions of a request's batches to the transaction of their producer, unless they
@@ -25,7 +47,7 @@ impl Transactions {
         access: &Access,
         id: &str,
         batches: Vec<(PartitionName, BatchHeader)>,
-    ) -> Result<(), KafkaError> {
+    ) -> Result<QueuedBegins, KafkaError> {
         let mut producer = None;
         let mut missing = vec![];
         for (name, header) in batches {
@@ -47,9 +69,9 @@ impl Transactions {
             }
         }
         let Some(producer) = producer.filter(|_| !missing.is_empty()) else {
-            return Ok(());
+            return Ok(QueuedBegins::default());
         };
-        let added = Box::pin(self.add_partitions(access, id, producer, missing)).await;
+        let added = Box::pin(self.add_to_epoch(access, id, producer, missing)).await;
         added.map_err(|error| match error {
             // The client repeats its batches, of which none is written.
             KafkaError::NotCoordinator | KafkaError::TimedOut | KafkaError::UnknownTopic => {
@@ -57,6 +79,53 @@ impl Transactions {
             }
             other => other,
         })
+    }
+
+    /// Like [`Transactions::add_partitions`], without reading the entry first. The epoch names the
+    /// transaction, so the table can check the update alone, and the front ends that get batches of
+    /// one transaction at the same time do not conflict.
+    async fn add_to_epoch(
+        &self,
+        access: &Access,
+        id: &str,
+        producer: ProducerName,
+        added: Vec<PartitionName>,
+    ) -> Result<QueuedBegins, KafkaError> {
+        check_writable(access, &added)?;
+        let arrival = self.arrival();
+        self.check_cluster(id).await?;
+        self.check_timely(arrival, None)?;
+        let transactions = &self.namespace.transactions;
+        // This also brings the catalogue up to date.
+        let (at, extended) = transactions
+            .update(&self.extension(id, producer, added.clone()))
+            .await?;
+        let began = transactions.read_local(|all| all.of(id, producer).ok()?.began);
+        match (extended, began) {
+            (Ok(()), Ok(Some(began))) if began <= at => {
+                let begin = PartitionUpdate::Begin {
+                    producer: producer.id,
+                    epoch: producer.epoch,
+                    transaction: began,
+                };
+                let mut queued = vec![];
+                for (topic, number) in &added {
+                    let partition = self.partitions.open(topic, *number).await?;
+                    // A front end that has the entry must also know the topic, or its marker would
+                    // go to an earlier one of that name. The retry changes the entry again.
+                    if partition.created > at {
+                        return Err(KafkaError::NotWritten);
+                    }
+                    queued.push(self.partitions.enqueue(&partition, &begin, Duration::MAX)?);
+                }
+                Ok(QueuedBegins(queued))
+            }
+            // The previous transaction lacks its markers, or this one has ended.
+            _ => self
+                .add_partitions(access, id, producer, added)
+                .await
+                .map(|()| QueuedBegins::default()),
+        }
     }
 
     /// Commits or aborts the transaction of a producer, and ends its epoch. Returns its next name,
@@ -69,9 +138,17 @@ impl Transactions {
         committed: bool,
     ) -> Result<ProducerName, KafkaError> {
         self.check_cluster(id).await?;
+        let transactions = &self.namespace.transactions;
+        let find = |all: &TransactionTable| all.get(id).cloned();
+        // The decision checks its entry in the log, so an old copy costs an attempt at most.
+        let mut known = transactions
+            .read_stale(find)
+            .filter(|it| it.producer == producer && it.began.is_some());
         loop {
-            let find = |all: &TransactionTable| all.get(id).cloned();
-            let found = self.namespace.transactions.read(find).await?;
+            let found = match known.take() {
+                Some(known) => Some(known),
+                None => transactions.read(find).await?,
+            };
             let found = found.ok_or(KafkaError::UnknownProducer)?;
             match found.check_epoch_end(producer, committed)? {
                 EpochEnd::Repeated => {
