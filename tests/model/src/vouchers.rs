@@ -61,7 +61,7 @@ struct VouchedToken {
     time: u8,
     /// The untrusted writer also has a voucher for its second record.
     is_repeated: bool,
-    /// How many units of a head-to-tail chain have answered with the voucher for the next.
+    /// The number of units of a head-to-tail chain that have returned the next voucher.
     hops: u8,
 }
 
@@ -73,7 +73,7 @@ struct UnitSlot {
     is_fenced: bool,
 }
 
-/// What a position holds. Records have a time.
+/// The content of a position. Records have a time.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Content {
     /// A fill.
@@ -141,7 +141,7 @@ impl VouchedLog {
         if position < self.start { 0 } else { term }
     }
 
-    /// What `unit` tells a client of `term` (3.3).
+    /// The answer of `unit` to a client of `term` (3.3).
     fn read(&self, term: usize, unit: usize, position: usize) -> Option<Content> {
         let slot = self.slots[position][unit];
         slot.content.filter(|_| usize::from(slot.term) <= term)
@@ -363,7 +363,7 @@ impl VoucherModel {
         is_its_turn && self.passes(Guard::VoucherInOwnTerm, state.term_of(unit) == term)
     }
 
-    /// What a trusted client may write (5.2, PAR-4, PAR-6).
+    /// The writes that a trusted client may make (5.2, PAR-4, PAR-6).
     fn resolution(&self, state: &VouchedLog, at: SlotAddress) -> Option<Content> {
         let term = state.term_of(at.unit);
         let segment = state.segment(term, at.position);
@@ -422,7 +422,7 @@ impl VoucherModel {
         Some(())
     }
 
-    /// What a reader of `term` gets from the last unit (5.1, PAR-8).
+    /// The entry that a reader of `term` gets from the last unit (5.1, PAR-8).
     fn readable(&self, state: &VouchedLog, term: usize, position: usize) -> Option<Content> {
         let answers = || {
             self.listed(state, term, position)
@@ -445,7 +445,7 @@ impl VoucherModel {
         }
     }
 
-    /// What the units of the newest layout hold at `position`.
+    /// The entries that the units of the newest layout hold at `position`.
     fn held(&self, state: &VouchedLog, position: usize) -> impl Iterator<Item = Content> {
         self.listed(state, state.term, position)
             .filter_map(move |unit| state.slots[position][unit].content)
