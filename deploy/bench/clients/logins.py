@@ -1,6 +1,7 @@
 """Compares a cluster without users and one with logins and 10,000 grants, the latter also under a flood of wrong passwords.
 
 Both have three replicas, and take turns. Results are medians of the turns, and ratios are medians of each turn's ratio.
+In the case `unchecked token`, etcd's clients send a token to the cluster without users: that shows what carrying it costs.
 The exit code is 1 if a target is missed.
 """
 
@@ -45,7 +46,8 @@ def compare(options, workload, cases):
     turns = [{name: measure(options, workload, *cases[name]) for name in order} for order in orders]
     rates = [it["logins"]["rate"] / it["no logins"]["rate"] for it in turns]
     delays = [it["flood"]["p99"] / it["logins"]["p99"] for it in turns]
-    for name, ratio in zip(cases, ["", f"rate {spread(rates)}", f"p99 {spread(delays)}"]):
+    for name in cases:
+        ratio = f"p99 {spread(delays)}" if name == "flood" else spread([it[name]["rate"] / it["no logins"]["rate"] for it in turns])
         row = {key: statistics.median(it[name][key] for it in turns) for key in turns[0][name]}
         cells = "{rate:,.0f} | {cpu:,.1f} | {p99:.2f} | {refusals:.0f}".format(**row)
         print(f"| {workload} | {name} | {cells} | {ratio} |", flush=True)
@@ -71,8 +73,8 @@ def main():
             plain.add_front_end(protocol)
             guarded.add_front_end(protocol, "--require-login")
         login = f"user-0:{PASSWORD}"
-        cases = {"no logins": [plain], "logins": [guarded, login], "flood": [guarded, login, True]}
-        print("| workload | case | per second | server CPU µs | p99 ms | wrong passwords per second | ratio to the row above |")
+        cases = {"no logins": [plain], "unchecked token": [plain, "t" * 43], "logins": [guarded, login], "flood": [guarded, login, True]}
+        print("| workload | case | per second | server CPU µs | p99 ms | wrong passwords per second | rate to `no logins`; p99 to `logins` |")
         print("|---|---|--:|--:|--:|--:|---|")
         missed = [it for it in options.workloads if not compare(options, it, cases)]
     if missed:
