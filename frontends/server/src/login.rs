@@ -37,6 +37,7 @@ use milonga_objects::{DecideError, Objects, PlayError};
 use self::attempts::LoginPace;
 use self::audit::{AuditEvent, AuditSink};
 pub use self::rights::{CertifiedName, Client, Peer, Principal, Rights, ServedData, UserLogin};
+pub use self::tokens::TokenCache;
 
 /// AUTH-5. Idle front ends sync more often than this in any case.
 const POLICY_AGE_MAX: Duration = Duration::from_secs(4);
@@ -145,6 +146,12 @@ impl Logins {
     pub fn known_rights(&self, client: &Client) -> Option<Rights> {
         let policy = self.users.read_local(|it| it.policy().clone()).ok()?;
         Some(self.rights_under(policy, client))
+    }
+
+    /// True if the users of this front end's copy have not changed since `rights` were made.
+    pub fn are_unchanged(&self, rights: &Rights) -> bool {
+        let is_same = |it: &UsersState| std::ptr::eq(Arc::as_ptr(it.policy()), rights.policy());
+        self.users.read_local(is_same).unwrap_or(false)
     }
 
     /// Waits until the rights of a client no longer suffice for a connection, a watch or a fetch.

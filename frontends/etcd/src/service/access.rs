@@ -13,7 +13,7 @@ use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, header};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use milonga_frontend_server::login::{
-    CertifiedName, Client, LoginError, Logins, Peer, Principal, Rights,
+    CertifiedName, Client, LoginError, Logins, Peer, Principal, Rights, TokenCache,
 };
 use milonga_objects::users::Operation::{Read, Write};
 use tonic::Status;
@@ -41,6 +41,7 @@ pub(super) struct CallCredentials {
     logins: Arc<Logins>,
     peer: Arc<Peer>,
     token: Option<HeaderValue>,
+    cache: TokenCache,
 }
 
 /// The rights with which a request was admitted. It is empty if none were needed.
@@ -58,6 +59,7 @@ impl Access {
             logins: Arc::clone(logins),
             peer: peer.unwrap_or_else(|| Arc::new(Peer::LOCAL)),
             token: token.filter(|it| !it.is_empty()).cloned(),
+            cache: request.extensions().get().cloned().unwrap_or_default(),
         }))
     }
 
@@ -194,7 +196,10 @@ impl CallCredentials {
     async fn rights(&self) -> Answer<Rights> {
         let token = self.token.as_ref().map(HeaderValue::as_bytes);
         let token = token.map(|it| it.strip_prefix(b"Bearer ").unwrap_or(it));
-        let known = token.and_then(|it| self.logins.known_token_rights(it, self.peer.address));
+        let known = token.and_then(|it| {
+            self.logins
+                .known_token_rights(it, self.peer.address, &self.cache)
+        });
         if let Some(rights) = known.filter(Rights::requires_login) {
             return check_privacy(&self.peer).map(|()| rights);
         }
@@ -261,6 +266,9 @@ impl Admission {
             return Ok(false);
         };
         let logins = &credentials.logins;
+        if logins.are_unchanged(rights) {
+            return Ok(false);
+        }
         let mut known = match logins.known_rights(rights.client()) {
             Some(known) => known,
             None => Box::pin(logins.current_rights(rights.client()))

@@ -310,7 +310,8 @@ async fn the_rights_of_a_token_are_known_only_from_a_fresh_copy() {
     let logins = front_end(&cluster);
     let ann = add_ann(&logins).await;
     let token = logins.issue_token(&ann.principal).await.unwrap();
-    let known = || logins.known_token_rights(token.as_bytes(), HERE);
+    let cache = TokenCache::default();
+    let known = || logins.known_token_rights(token.as_bytes(), HERE, &cache);
     assert_eq!(known().unwrap().client(), &ann);
 
     logins.clock().sleep(SECOND * 5).await;
@@ -319,4 +320,25 @@ async fn the_rights_of_a_token_are_known_only_from_a_fresh_copy() {
     logins.clock().sleep(SECOND * 60).await;
     logins.policy().await.unwrap();
     assert!(known().is_none());
+}
+
+/// AUTH-3.
+#[tokio::test(start_paused = true)]
+async fn a_cached_token_serves_no_other_and_ends_with_its_password() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let logins = front_end(&cluster);
+    let ann = add_ann(&logins).await;
+    let token = logins.issue_token(&ann.principal).await.unwrap();
+    let cache = TokenCache::default();
+    let known = |token: &str| logins.known_token_rights(token.as_bytes(), HERE, &cache);
+
+    assert!(known(&token).is_some());
+    assert!(known("another").is_none());
+    assert!(known(&token).is_some());
+    change(
+        &logins,
+        PolicyChange::SetPassword("ann".into(), hashed("new")),
+    )
+    .await;
+    assert!(known(&token).is_none());
 }

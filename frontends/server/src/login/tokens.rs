@@ -1,12 +1,15 @@
 //! Tokens, which stand for a login at every front end. The log has only their hashes.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use milonga_host::sync::Mutex;
 use milonga_objects::users::{LoginSession, TokenDigest, UsersState, UsersUpdate};
 use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq;
 
 use super::attempts::password_login;
 use super::{Client, LoginError, Logins, Principal, Rights, UserLogin};
@@ -17,6 +20,19 @@ const IDLE_MAX_MS: u64 = 300_000;
 const RENEWAL_MS: u64 = 60_000;
 /// Time after which such a note is tried again.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+
+/// The token that a connection has used last, with its client. Each request has that of its
+/// connection as an extension.
+#[derive(Clone, Default)]
+pub struct TokenCache(Arc<Mutex<Option<CachedToken>>>);
+
+struct CachedToken {
+    token: Vec<u8>,
+    digest: TokenDigest,
+    client: Client,
+    /// The revision of the users at which the token stood for that client.
+    revision: u64,
+}
 
 impl Logins {
     /// Begins a session for a user that has just given its password, and returns the token.
@@ -66,15 +82,41 @@ impl Logins {
 
     /// The rights of a token that is in steady use. It takes the lock of the objects only once.
     /// After `None`, ask [`Logins::check_token`].
-    pub fn known_token_rights(&self, token: &[u8], address: IpAddr) -> Option<Rights> {
+    pub fn known_token_rights(
+        &self,
+        token: &[u8],
+        address: IpAddr,
+        cache: &TokenCache,
+    ) -> Option<Rights> {
         if !self.is_fresh() {
             return None;
         }
-        let token = digest_of(token);
+        let mut cache = cache.0.lock();
+        // A proxy may carry the calls of several clients on one connection.
+        cache.take_if(|it| it.token.ct_ne(token).into());
+        let digest = cache
+            .as_ref()
+            .map_or_else(|| digest_of(token), |it| it.digest);
         let now_ms = self.clock().wall_ms();
-        let find = |it: &UsersState| Some((find_login(it, &token, now_ms)?, it.policy().clone()));
-        let ((principal, idle_ms), policy) = self.users.read_local(find).ok()??;
-        (idle_ms < RENEWAL_MS).then(|| self.rights_under(policy, &Client { principal, address }))
+        let find = |users: &UsersState| {
+            users
+                .session(&digest)
+                .filter(|it| now_ms.abs_diff(it.used_ms) < RENEWAL_MS)?;
+            let revision = users.policy().revision();
+            if cache.as_ref().is_none_or(|it| it.revision != revision) {
+                let (principal, _) = find_login(users, &digest, now_ms)?;
+                let client = Client { principal, address };
+                *cache = Some(CachedToken {
+                    token: token.to_vec(),
+                    digest,
+                    client,
+                    revision,
+                });
+            }
+            Some(users.policy().clone())
+        };
+        let policy = self.users.read_local(find).ok()??;
+        Some(self.rights_under(policy, &cache.as_ref()?.client))
     }
 
     /// Notes the use of a token in the background.

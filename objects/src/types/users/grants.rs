@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 /// A kind of thing that grants are about.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -166,10 +167,18 @@ pub struct GrantSet {
     grants: BTreeSet<Grant>,
     /// Built by the first decision after a change.
     #[serde(skip)]
-    index: OnceLock<BTreeMap<IndexKey, NameIntervals>>,
+    index: OnceLock<BTreeMap<IndexKey, Vec<MergedGrants>>>,
 }
 
-type IndexKey = (ResourceKind, Operation, Effect, Option<IpAddr>);
+type IndexKey = (ResourceKind, Option<IpAddr>);
+
+/// Grants that differ only in their names.
+#[derive(Clone, Debug)]
+pub(super) struct MergedGrants {
+    pub(super) operation: Operation,
+    pub(super) effect: Effect,
+    pub(super) names: NameIntervals,
+}
 
 impl PartialEq for GrantSet {
     fn eq(&self, other: &Self) -> bool {
@@ -188,34 +197,49 @@ impl GrantSet {
         &mut self.grants
     }
 
-    /// The names for which an operation is allowed or denied to a client at `host`. If that is not
-    /// known, the denials for all addresses count.
-    pub(super) fn find(
-        &self,
-        (kind, operation, effect): (ResourceKind, Operation, Effect),
+    /// Visits the grants of a kind that count for a client at `host`. If that is not known, the
+    /// denials for all addresses count.
+    pub(super) fn visit<'a>(
+        &'a self,
+        kind: ResourceKind,
         host: Option<IpAddr>,
-    ) -> impl Iterator<Item = &NameIntervals> {
+        mut visitor: impl FnMut(&'a MergedGrants),
+    ) {
         let index = self.index.get_or_init(|| self.build_index());
-        let key = move |host| (kind, operation, effect, host);
-        let last = (host.is_none() && effect == Effect::Deny).then_some([u8::MAX; 16].into());
-        let general = index.range(key(None)..=key(last)).map(|(_, names)| names);
-        general.chain(host.and_then(|it| index.get(&key(Some(it.to_canonical())))))
+        let of_host = |host| index.get(&(kind, host)).into_iter().flatten();
+        of_host(None).for_each(&mut visitor);
+        match host {
+            Some(host) => of_host(Some(host.to_canonical())).for_each(visitor),
+            None => index
+                .range((kind, Some([0; 4].into()))..=(kind, Some([u8::MAX; 16].into())))
+                .flat_map(|(_, grants)| grants)
+                .filter(|it| it.effect == Effect::Deny)
+                .for_each(visitor),
+        }
     }
 
-    fn build_index(&self) -> BTreeMap<IndexKey, NameIntervals> {
+    fn build_index(&self) -> BTreeMap<IndexKey, Vec<MergedGrants>> {
         let mut sorted: Vec<_> = self
             .grants
             .iter()
             .map(|it| (it.pattern.bounds(), it))
             .collect();
         sorted.sort_by_key(|((start, _), _)| *start);
-        let mut index: BTreeMap<_, NameIntervals> = BTreeMap::new();
+        let mut merged: BTreeMap<_, NameIntervals> = BTreeMap::new();
         for ((start, end), grant) in sorted {
-            let host = grant.host.map(|it| it.to_canonical());
-            index
-                .entry((grant.kind, grant.operation, grant.effect, host))
+            let key = (grant.kind, grant.host.map(|it| it.to_canonical()));
+            merged
+                .entry((key, grant.operation, grant.effect))
                 .or_default()
-                .push(start, end);
+                .push(start, end.as_deref());
+        }
+        let mut index: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for ((key, operation, effect), names) in merged {
+            index.entry(key).or_default().push(MergedGrants {
+                operation,
+                effect,
+                names,
+            });
         }
         index
     }
@@ -234,9 +258,11 @@ impl<'a> NameLimit<'a> {
     }
 }
 
-/// Ascending intervals that do not touch.
+/// Ascending intervals that do not touch. Short names are inline, so a search follows no pointers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NameIntervals(Vec<(Vec<u8>, Option<Vec<u8>>)>);
+pub(super) struct NameIntervals(Vec<(InlineName, Option<InlineName>)>);
+
+type InlineName = SmallVec<[u8; 24]>;
 
 impl NameIntervals {
     /// The intervals that end above `name`.
@@ -253,14 +279,14 @@ impl NameIntervals {
     }
 
     /// Adds an interval that begins below no other.
-    fn push(&mut self, start: &[u8], end: Option<Vec<u8>>) {
+    fn push(&mut self, start: &[u8], end: Option<&[u8]>) {
         match self.0.last_mut() {
             Some((_, last)) if last.as_deref().is_none_or(|it| it >= start) => {
-                if NameLimit::of(end.as_deref()) > NameLimit::of(last.as_deref()) {
-                    *last = end;
+                if NameLimit::of(end) > NameLimit::of(last.as_deref()) {
+                    *last = end.map(Into::into);
                 }
             }
-            Some(_) | None => self.0.push((start.to_vec(), end)),
+            Some(_) | None => self.0.push((start.into(), end.map(Into::into))),
         }
     }
 }

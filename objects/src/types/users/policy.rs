@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::credentials::PasswordHash;
 use super::grants::{Effect, GrantSet, NameIntervals, NameLimit, Operation, Resource};
@@ -81,21 +82,24 @@ impl AccessPolicy {
         if user.is_some_and(|it| it.roles.contains(ROOT)) {
             return true;
         }
-        let find = |effect, implying: &[Operation]| {
-            let roles = user
-                .into_iter()
-                .flat_map(|it| &it.roles)
-                .filter_map(|it| self.roles.get(it));
-            let mut found = vec![];
-            for grants in roles.chain(user.map(|it| &it.grants)).chain([&self.common]) {
-                for &granted in [operation, Operation::All].iter().chain(implying) {
-                    found.extend(grants.find((resource.kind(), granted, effect), host));
+        let mut allowed = SmallVec::<[_; 8]>::new();
+        let mut denied = SmallVec::<[_; 8]>::new();
+        let roles = user
+            .into_iter()
+            .flat_map(|it| &it.roles)
+            .filter_map(|it| self.roles.get(it));
+        for grants in roles.chain(user.map(|it| &it.grants)).chain([&self.common]) {
+            grants.visit(resource.kind(), host, |it| {
+                let is_named = it.operation == operation || it.operation == Operation::All;
+                match it.effect {
+                    Effect::Allow if is_named || implying(operation).contains(&it.operation) => {
+                        allowed.push(&it.names);
+                    }
+                    Effect::Deny if is_named => denied.push(&it.names),
+                    Effect::Allow | Effect::Deny => {}
                 }
-            }
-            found
-        };
-        let allowed = find(Effect::Allow, implying(operation));
-        let denied = find(Effect::Deny, &[]);
+            });
+        }
         let names = match resource {
             Resource::Named(_, name) => (name, NameLimit::Below(name)),
             Resource::Range(_, start, end) => (start, NameLimit::of(end)),
