@@ -13,7 +13,7 @@ use crate::codec::{
 use crate::directory::{DirectoryEntry, DirectoryState, RemovedObject};
 use crate::map::value::MovedValue;
 use crate::map::{MapState, MapUpdate};
-use crate::retention::{RetentionTask, RetentionUpdate};
+use crate::retention::{Retention, RetentionTask, RetentionUpdate, TimedEnd};
 use crate::testing::{Cluster, pad_snapshots};
 use crate::transaction::commit::tests::{move_one, value};
 use crate::users::{PolicyChange, Users, UsersState, UsersUpdate};
@@ -490,6 +490,89 @@ async fn a_withheld_manifest_counts_as_unreadable() {
     let listed = snapshot::list(&site.hostile, &map_id(OWN)).await.unwrap();
 
     assert_eq!(listed.unreadable, Some(position));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withheld_snapshot_is_not_reported_as_lost() {
+    let site = Site::new();
+    let to = site.map(OWN).put("k", "7").await.unwrap().next();
+    let streams = [snapshot::stream_of(&map_id(OWN)), VICTIM];
+    let position = site.trusted.append_to("m", &streams).await.unwrap();
+    let control = site.cluster.client(Role::Control);
+    let trims = [StreamTrim { stream: OWN, to }];
+    control.trim_streams(&trims).await.unwrap();
+
+    let own: Map = Objects::new(&site.hostile).host(OWN);
+
+    let error = own.get(b"k").await.err();
+    assert!(
+        matches!(error, Some(PlayError::Withheld(at)) if at == position),
+        "{error:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trim_point_beyond_the_end_stops_no_trim() {
+    let site = Site::new();
+    let to = site.trusted.append_to("a", &[VICTIM]).await.unwrap().next();
+    let writer = site.cluster.client(Role::Writer);
+    let policy = RetentionPolicy::of(&Objects::new(&writer));
+    let forged = StreamId([77; 16]);
+    let trims = [VICTIM, forged].map(|stream| StreamTrim { stream, to });
+    policy
+        .update(&RetentionUpdate::Trim(trims.to_vec()))
+        .await
+        .unwrap();
+    policy.snapshot().await.unwrap();
+    let all = snapshot::manifests(&writer, policy.named()).await;
+    let (_, mut manifest) = all.unwrap().pop_last().unwrap();
+    let mut image = manifest.inline.to_vec();
+    // The trim point is the byte after the id of its stream.
+    let offset = image.windows(16).rposition(|it| it == forged.0).unwrap() + 16;
+    image[offset] = 127;
+    manifest.crc = crc32fast::hash(&image);
+    manifest.inline = image.into();
+    snapshot::publish(&writer, manifest).await.unwrap();
+    let admin = RetentionPolicy::of(&site.process());
+    assert_eq!(admin.trim_point(forged).await.unwrap(), Position(127));
+
+    RetentionTask::new(&site.process()).work().await.unwrap();
+
+    assert_eq!(site.trusted.stream_trimmed(VICTIM).await.unwrap(), to);
+    assert_eq!(admin.trim_point(forged).await.unwrap(), Position::FIRST);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mark_with_the_most_bytes_does_not_overflow() {
+    let site = Site::new();
+    let policy = RetentionPolicy::of(&Objects::new(&site.cluster.client(Role::Writer)));
+    let retention = Retention {
+        age_ms: None,
+        bytes: Some(1 << 30),
+    };
+    let mark = TimedEnd {
+        wall_ms: u64::MAX,
+        end: Position::FIRST,
+        bytes: u64::MAX,
+    };
+    for update in [
+        RetentionUpdate::Retain(retention),
+        RetentionUpdate::Mark(mark),
+    ] {
+        policy.update(&update).await.unwrap();
+    }
+    for _ in 0..8 {
+        site.trusted.append_to("a", &[VICTIM]).await.unwrap();
+    }
+
+    RetentionTask::new(&site.process()).work().await.unwrap();
+
+    assert!(
+        policy
+            .read(|it| it.newest_mark() != Some(mark))
+            .await
+            .unwrap()
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -529,6 +529,13 @@ mod tests {
         assert!(noted(&marks.collect::<Vec<_>>()).marks.len() <= MARKS_MAX);
     }
 
+    /// A forged snapshot may hold such marks.
+    #[test]
+    fn marks_with_falling_bytes_do_not_overflow() {
+        let marks = [mark(1, 1, 9), mark(2, 2, 5), mark(3, 3, 1)];
+        assert_eq!(thin_out(&marks, mark(DAY_MS, 4, 1), 32), marks);
+    }
+
     proptest! {
         /// With any number of marks, the state stays small and ordered, and survives a snapshot.
         #[test]

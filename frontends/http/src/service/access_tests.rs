@@ -20,8 +20,8 @@ use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PasswordHash, PolicyChange, ROOT, ResourceKind,
     ScramMechanism, Users, UsersState, UsersUpdate,
 };
-use milonga_objects::{Map, Object};
-use milonga_wire::{Role, StreamId};
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Map, Object};
+use milonga_wire::{Position, Role, StreamId};
 use miniature::Cluster;
 use serde_json::Value;
 use tower::ServiceExt;
@@ -322,6 +322,39 @@ async fn no_grant_reaches_an_object_by_name_or_by_id() {
             );
         }
     }
+}
+
+/// An object of an application's own kind.
+#[derive(Default)]
+struct Ledger;
+
+impl Object for Ledger {
+    const KIND: &'static str = "ledger";
+    type Update = ();
+    type Outcome = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+
+    fn snapshot(&self, _: &mut ImageWriter) {}
+
+    fn restore(_: &mut ImageReader) -> Result<Self, ImageError> {
+        Ok(Self)
+    }
+}
+
+/// AUTH-34.
+#[tokio::test(start_paused = true)]
+async fn no_grant_reaches_a_removed_object() {
+    let fixture = Fixture::new().await;
+    let objects = fixture.users.objects();
+    let stream = objects.open::<Ledger>("l").await.unwrap().stream();
+    objects.remove("l").await.unwrap();
+    let mut names = (0..1_000).map(|position| format!("ledger/l/{position}"));
+    let name = names.find(|it| StreamId::of_name(it) == stream).unwrap();
+
+    let line = format!("GET /v1/log?stream={name}");
+
+    assert_eq!(fixture.ask("wide", &line).await.status(), 403);
 }
 
 /// AUTH-33. The clock is simulated.
