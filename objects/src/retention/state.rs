@@ -306,7 +306,8 @@ fn is_ahead(mark: &TimedEnd, now_ms: u64) -> bool {
 /// Removes marks whose neighbours are close, in time and in bytes: within a `precision`th of their
 /// distance from `newest` (R11). Marks beside a step back of the clocks stay.
 fn thin_out(marks: &[TimedEnd], newest: TimedEnd, precision: u64) -> Vec<TimedEnd> {
-    let is_close = |from: u64, to: u64, last: u64| to - from <= last.abs_diff(to) / precision;
+    let is_close =
+        |from: u64, to: u64, last: u64| to.abs_diff(from) <= last.abs_diff(to) / precision;
     let mut kept: Vec<TimedEnd> = vec![];
     for next in marks {
         if let [.., before, middle] = kept[..]

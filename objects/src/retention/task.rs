@@ -328,7 +328,7 @@ impl RetentionTask {
         let (from, mut bytes) = newest.map_or((Position::FIRST, 0), |it| (it.end, it.bytes));
         if has_limit {
             let added = estimate_bytes(self.log(), Span::new(from.min(end), end)).await;
-            bytes += added.map_err(PlayError::from)?;
+            bytes = bytes.saturating_add(added.map_err(PlayError::from)?);
         }
         let mark = TimedEnd {
             wall_ms,

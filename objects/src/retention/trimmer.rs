@@ -94,7 +94,8 @@ impl StreamTrimmer {
         survey: &StreamSurvey,
         is_full: bool,
     ) -> Result<bool, RetentionError> {
-        // First, since a full disk may have no room for more decisions.
+        Box::pin(self.drop_forged_points(survey)).await?;
+        // Before new decisions, since a full disk may have no room for them.
         self.tell_units().await?;
         let followed = self.watermark_before_grace(survey.watermark);
         let followed = if is_full { survey.watermark } else { followed };
@@ -104,6 +105,31 @@ impl StreamTrimmer {
         self.tell_units().await?;
         self.forget_deleted(survey).await?;
         Ok(is_complete)
+    }
+
+    /// Drops trim points beyond the end of the log, with which every trim would be refused. Only a
+    /// forged snapshot has them (GC-1).
+    async fn drop_forged_points(&self, survey: &StreamSurvey) -> Result<(), RetentionError> {
+        let points = survey.policy.trim_points();
+        if points.values().all(|to| *to <= survey.watermark) {
+            return Ok(());
+        }
+        let end = self.log().end().await.map_err(PlayError::from)?.counter;
+        let forged: Vec<_> = points
+            .iter()
+            .map(|(&stream, &to)| StreamTrim { stream, to })
+            .filter(|trim| trim.to > end)
+            .collect();
+        for trims in forged.chunks(DELETED_MAX) {
+            tracing::warn!(
+                count = trims.len(),
+                "dropping trim points beyond the end of the log"
+            );
+            self.policy
+                .update(&RetentionUpdate::Forget(trims.to_vec()))
+                .await?;
+        }
+        Ok(())
     }
 
     fn watermark_before_grace(&mut self, watermark: Position) -> Position {
