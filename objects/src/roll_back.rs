@@ -162,8 +162,8 @@ impl Objects {
             let as_of = to.next();
             let written = snapshot::write(log, object, as_of, true, image, refers_to).await?;
             let listed = snapshot::list(log, view.object()).await?;
-            if let Some(position) = listed.unreadable {
-                return Err(PlayError::Lost(position).into());
+            if let Some(why) = listed.gap() {
+                return Err(why.into());
             }
             if !listed.keeps_past(written.manifest) {
                 // Later records were written for this roll-back, and the next one does so again.

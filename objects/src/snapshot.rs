@@ -91,7 +91,8 @@ pub(crate) fn parts_stream_of(object: &ObjectId) -> StreamId {
 /// snapshot is readable. Its stream has no records below `created`.
 ///
 /// # Errors
-/// [`PlayError::Lost`] if the object cannot do without a snapshot that no unit can read (R9).
+/// [`PlayError::Lost`] if the object cannot do without a snapshot that no unit can read (R9);
+/// [`PlayError::Withheld`] if this client may not read it.
 pub(crate) async fn newest(
     log: &Log,
     stream: StreamId,
@@ -104,7 +105,7 @@ pub(crate) async fn newest(
     let mut tried = BTreeSet::new();
     let mut unreadable = None;
     loop {
-        unreadable = unreadable.or(listed.unreadable);
+        unreadable = unreadable.or(listed.gap());
         let is_complete = listed.from == Position::FIRST;
         // A void snapshot holds a true state, too, but a better one may not be in a partial list.
         let mut usable: Vec<_> = if is_complete {
@@ -126,8 +127,8 @@ pub(crate) async fn newest(
                     return restored.map(Some).map_err(wrong);
                 }
                 Ok(None) => tracing::debug!(%position, "skipped a trimmed or damaged snapshot"),
-                Err(PlayError::Lost(part) | PlayError::Withheld(part)) => {
-                    unreadable = unreadable.or(Some(part));
+                Err(why @ (PlayError::Lost(_) | PlayError::Withheld(_))) => {
+                    unreadable = unreadable.or(Some(why));
                 }
                 Err(error) => return Err(error),
             }
@@ -144,14 +145,14 @@ async fn check_fallback(
     log: &Log,
     stream: StreamId,
     as_of: Position,
-    unreadable: Option<Position>,
+    unreadable: Option<PlayError>,
 ) -> Result<(), PlayError> {
     let Some(unreadable) = unreadable else {
         return Ok(());
     };
     let entries = read_stream(log, stream, as_of).await?.next().await?;
     match entries.unwrap_or_default().first() {
-        Some(first) if first.kind == EntryKind::Trimmed => Err(PlayError::Lost(unreadable)),
+        Some(first) if first.kind == EntryKind::Trimmed => Err(unreadable),
         Some(_) | None => Ok(()),
     }
 }
@@ -164,15 +165,16 @@ pub(crate) async fn manifests(
     Ok(manifests_and_gap(log, object).await?.0)
 }
 
-/// Like [`manifests`], and a position that may hold another one, but that no unit can read.
+/// Like [`manifests`], and the reason why one may be missing.
 pub(crate) async fn manifests_and_gap(
     log: &Log,
     object: &ObjectId,
-) -> Result<(BTreeMap<Position, SnapshotManifest>, Option<Position>), PlayError> {
+) -> Result<(BTreeMap<Position, SnapshotManifest>, Option<PlayError>), PlayError> {
     let mut listed = list(log, object).await?;
     let valid: BTreeSet<_> = listed.valid().map(|(position, _)| position).collect();
     (listed.all).retain(|position, it| it.is_past || valid.contains(position));
-    Ok((listed.all, listed.unreadable))
+    let gap = listed.gap();
+    Ok((listed.all, gap))
 }
 
 /// Reads all manifests of an object.
@@ -227,6 +229,7 @@ async fn list_from(
     let mut reader = log.stream_reader(stream_of(object), span, last);
     let mut all = BTreeMap::new();
     let mut unreadable = None;
+    let mut is_withheld = false;
     let mut is_trimmed = false;
     while let Some(entries) = reader.next().await? {
         for entry in entries {
@@ -234,6 +237,7 @@ async fn list_from(
                 && unreadable.is_none()
             {
                 unreadable = Some(entry.position);
+                is_withheld = entry.kind != EntryKind::Unknown;
             }
             if entry.kind == EntryKind::Trimmed {
                 is_trimmed = true;
@@ -250,6 +254,7 @@ async fn list_from(
         from,
         all,
         unreadable,
+        is_withheld,
     };
     Ok((listed, is_trimmed))
 }

@@ -164,9 +164,10 @@ impl Player {
         let created = (self.known.created)(stream).unwrap_or_default();
         Ok(
             match snapshot::newest(&self.log, stream, kind, created, limit).await {
-                Err(why @ (PlayError::Snapshot { .. } | PlayError::Lost(_)))
-                    if self.isolates_failures =>
-                {
+                Err(
+                    why
+                    @ (PlayError::Snapshot { .. } | PlayError::Lost(_) | PlayError::Withheld(_)),
+                ) if self.isolates_failures => {
                     let mut object = (kind.fresh)(Position::FIRST);
                     object.stop(why);
                     object

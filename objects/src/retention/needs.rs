@@ -418,7 +418,7 @@ async fn read_history(
         }
         if before == Some(newest) {
             // R9.
-            return unreadable.map_or(Ok(None), |position| Err(PlayError::Lost(position)));
+            return unreadable.map_or(Ok(None), Err);
         }
         before = Some(newest);
     }

@@ -83,8 +83,8 @@ impl UsableSnapshots {
         limit: Position,
     ) -> Result<Self, PlayError> {
         let mut list = snapshot::list(log, object).await?;
-        if let Some(position) = list.unreadable {
-            return Err(PlayError::Lost(position));
+        if let Some(why) = list.gap() {
+            return Err(why);
         }
         let next = list.all.range(limit..).next().map(|(at, _)| *at);
         list.all

@@ -14,6 +14,7 @@ use milonga_wire::{Position, StreamTrim};
 
 use super::{parts_stream_of, stream_of};
 use crate::codec::{ROLL_BACK_WINDOW, SnapshotManifest};
+use crate::error::PlayError;
 
 /// The manifests of an object from some position on.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +25,8 @@ pub(crate) struct ManifestList {
     pub(crate) all: BTreeMap<Position, SnapshotManifest>,
     /// The first position that may hold another one, but that is withheld, or no unit can read.
     pub(crate) unreadable: Option<Position>,
+    /// True if that position is withheld.
+    pub(crate) is_withheld: bool,
 }
 
 /// The trims of an object's three streams that one of its snapshots allows.
@@ -66,6 +69,16 @@ impl ManifestFloor {
 }
 
 impl ManifestList {
+    /// The reason why the list may lack a manifest.
+    pub(crate) fn gap(&self) -> Option<PlayError> {
+        let position = self.unreadable?;
+        Some(if self.is_withheld {
+            PlayError::Withheld(position)
+        } else {
+            PlayError::Lost(position)
+        })
+    }
+
     /// The manifests from which the object can start, as long as their records exist.
     pub(super) fn starts(&self) -> impl Iterator<Item = (Position, &SnapshotManifest)> {
         let all = self.all.iter().map(|(position, it)| (*position, it));
@@ -275,7 +288,7 @@ mod tests {
                 trimmed = now;
                 for from in (10..=position).map(Position) {
                     let all = whole.all.clone().split_off(&from);
-                    let recent = ManifestList { from, all, unreadable: None };
+                    let recent = ManifestList { from, all, ..ManifestList::default() };
                     prop_assert!(recent.valid().all(|it| whole.valid().any(|valid| valid == it)));
                 }
             }

@@ -167,15 +167,15 @@ impl Watch {
     ///
     /// # Errors
     /// [`PlayError::Unavailable`]; [`PlayError::Lost`] if there may be an older one that no unit
-    /// can read.
+    /// can read; [`PlayError::Withheld`] if this client may not read it.
     pub fn earliest(&self) -> BoxFuture<'_, Result<Option<Position>, PlayError>> {
         Box::pin(async move {
             let log = self.map.log();
             let trimmed = log.trimmed().await?;
             let updates_from = log.stream_trimmed(self.map.stream()).await?;
             let (snapshots, unreadable) = manifests_and_gap(log, self.map.named()).await?;
-            if let Some(position) = unreadable {
-                return Err(PlayError::Lost(position));
+            if let Some(why) = unreadable {
+                return Err(why);
             }
             let readable = snapshots
                 .values()
