@@ -14,7 +14,9 @@ use axum::http::request::Parts;
 use milonga_client::Entry;
 use milonga_frontend_server::entries::streams_of;
 use milonga_frontend_server::login::{Principal, Rights};
-use milonga_objects::users::{Operation, ROOT, Resource, ResourceKind, is_reserved_stream_name};
+use milonga_objects::users::{
+    Operation, ROOT, Resource, ResourceKind, StreamOwners, is_reserved_stream_name,
+};
 use milonga_wire::StreamId;
 
 use super::context::LogApi;
@@ -33,7 +35,7 @@ pub(super) struct ClientAccess {
     /// True if `rights` have all changes from before the request.
     is_current: bool,
     /// The streams of objects; `None` until a grant on streams is needed.
-    reserved: Option<Arc<BTreeSet<StreamId>>>,
+    reserved: Option<Arc<StreamOwners>>,
     /// The names in the request.
     given: BTreeMap<StreamId, String>,
     /// Streams whose names were looked for after one of their records was read.
@@ -161,7 +163,7 @@ impl ClientAccess {
             && self
                 .reserved
                 .as_ref()
-                .is_some_and(|it| !it.contains(&stream))
+                .is_some_and(|it| !it.is_reserved(stream))
     }
 
     /// Drops the entries that the client may not read now (AUTH-33). `asked` is the stream of the
@@ -224,7 +226,7 @@ impl ClientAccess {
         let api = &self.api;
         let mut reserved = api.objects.recent().await?;
         streams.retain(|it| {
-            !api.names.has(*it) && !reserved.contains(it) && !self.looked_up.contains(it)
+            !api.names.has(*it) && !reserved.is_reserved(*it) && !self.looked_up.contains(it)
         });
         if !streams.is_empty() {
             if streams.iter().any(|it| !self.given.contains_key(it)) {
@@ -272,7 +274,7 @@ impl ClientAccess {
         let name = registered.as_ref().or(self.given.get(&stream));
         self.reserved
             .as_ref()
-            .is_some_and(|it| !it.contains(&stream))
+            .is_some_and(|it| !it.is_reserved(stream))
             && name.is_some_and(|it| !is_reserved_stream_name(it) && allows_text(it))
     }
 

@@ -72,10 +72,13 @@ impl StreamOwners {
 
     /// True if only a registered name could explain `stream`.
     pub fn lacks_name(&self, stream: StreamId) -> bool {
+        !self.is_reserved(stream) && !self.names.contains_key(&stream)
+    }
+
+    /// True for Milonga's own streams, and for those of objects, also of removed ones.
+    pub fn is_reserved(&self, stream: StreamId) -> bool {
         let is_fixed = stream == StreamId::NONE || stream.is_common() || stream.is_secret();
-        !is_fixed
-            && !self.objects.contains_key(&stream.family())
-            && !self.names.contains_key(&stream)
+        is_fixed || self.objects.contains_key(&stream.family())
     }
 
     /// Decides whether `user` may use `stream` as a native client.
