@@ -9,20 +9,15 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use milonga_client::{Entry, EntryKind, Log, Unavailable};
-use milonga_objects::Object;
-use milonga_objects::users::UsersState;
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Backpointers, Position, StreamId};
+use milonga_wire::{Backpointers, COMMON_STREAMS, Position, StreamId, USERS_STREAM};
 use serde::Serialize;
 
 /// Streams in which the objects keep their own state.
-pub const INTERNAL_STREAMS: [&str; 5] = [
-    "directory",
-    "cursors",
-    "keeping",
-    "milonga/leases",
-    UsersState::KIND,
-];
+pub const INTERNAL_STREAMS: [&str; 5] = {
+    let [directory, cursors, retention, leases] = COMMON_STREAMS;
+    [directory, cursors, retention, leases, USERS_STREAM]
+};
 
 /// The end of the year 9999, and of the times in RFC 3339. A record may have any time.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -57,7 +52,7 @@ pub fn check_not_internal(streams: &[StreamId]) -> Result<(), ReservedStream> {
     match INTERNAL_STREAMS.into_iter().find(is_named) {
         Some(name) => Err(ReservedStream(name)),
         None if streams.iter().copied().any(StreamId::is_secret) => {
-            Err(ReservedStream(UsersState::KIND))
+            Err(ReservedStream(USERS_STREAM))
         }
         None => Ok(()),
     }
