@@ -14,9 +14,15 @@
 
 mod attempts;
 pub mod audit;
+mod error;
 pub mod passwords;
 mod queues;
+mod reserve;
 mod rights;
+mod session_ages;
+#[cfg(test)]
+mod session_tests;
+mod sessions;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -36,7 +42,9 @@ use milonga_objects::{DecideError, Objects, PlayError};
 
 use self::attempts::LoginPace;
 use self::audit::{AuditEvent, AuditSink};
+pub use self::error::LoginError;
 pub use self::rights::{CertifiedName, Client, Peer, Principal, Rights, ServedData, UserLogin};
+use self::sessions::SessionTracker;
 pub use self::tokens::TokenCache;
 
 /// AUTH-5. Idle front ends sync more often than this in any case.
@@ -54,23 +62,6 @@ pub struct LoginOptions {
     pub requires_login: bool,
     /// Gets failed logins and changes of users, which the process also logs.
     pub audit: Option<AuditSink>,
-}
-
-/// Reason why a client is not logged in.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum LoginError {
-    /// The user is unknown, or the password or token is wrong. Do not tell the client which.
-    #[error("the user name, password or token is not valid")]
-    Invalid,
-    /// The attempt got no turn: too many others wait, or failed ones have used up the time.
-    #[error("too many logins from this address have failed; try again later")]
-    Throttled,
-    /// The users cannot be read now. Try again.
-    #[error(transparent)]
-    Unreadable(#[from] PlayError),
-    /// A session or the key of decoys could not be saved. Try again.
-    #[error(transparent)]
-    Unsaved(#[from] DecideError),
 }
 
 /// Reason why users were not changed, or are not known to be.
@@ -97,14 +88,20 @@ pub struct Logins {
     open_sync_failed: Mutex<Option<Moment>>,
     /// The tokens whose use was lately noted in the log from here.
     renewals: Mutex<BTreeMap<TokenDigest, Moment>>,
+    sessions: Arc<SessionTracker>,
+    /// Held by a login on a full disk, so that concurrent ones find its token.
+    reserve_turn: tokio::sync::Mutex<()>,
 }
 
 impl Logins {
-    /// Adds the users to the `objects` from which the front end serves its data. Sends nothing
-    /// before the first request.
+    /// Adds the users to the `objects` from which the front end serves its data. From now on it
+    /// checks them every ten seconds, to end unused sessions.
     pub fn new(objects: &Objects, served: ServedData, options: LoginOptions) -> Self {
+        let users = Users::of(objects);
         Self {
-            users: Users::of(objects),
+            sessions: SessionTracker::start(&users),
+            reserve_turn: tokio::sync::Mutex::default(),
+            users,
             served: Arc::new(served),
             options,
             pace: LoginPace::new(objects.log().host()),

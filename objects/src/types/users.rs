@@ -19,6 +19,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use milonga_wire::{Position, SpaceClass, StreamId};
@@ -48,12 +49,15 @@ impl Users {
 pub enum UsersUpdate {
     /// Changes users, roles or grants.
     Change(PolicyChange),
-    /// Begins a session, unless the password has changed since it was checked (AUTH-3).
-    BeginSession(TokenDigest, LoginSession),
-    /// Notes that a session was used, at a time in milliseconds since 1970.
-    RenewSession(TokenDigest, u64),
+    /// Begins a session of a user, unless [`User::password_set`] is no longer the position at which
+    /// the password was checked (AUTH-3).
+    BeginSession(TokenDigest, String, Position),
+    /// Notes that a session was used.
+    RenewSession(TokenDigest),
     /// Sets [`UsersState::decoy_key`], unless there is one.
     EnsureDecoyKey(HashBytes),
+    /// Ends the sessions whose last noted use lies below a position.
+    EndSessions(Position),
 }
 
 /// State of the users.
@@ -89,6 +93,11 @@ impl UsersState {
             .filter(|it| self.has_password_of(it))
     }
 
+    /// The smallest range with the last noted uses of all sessions; `None` without sessions.
+    pub fn session_uses(&self) -> Option<Range<Position>> {
+        self.sessions.uses()
+    }
+
     /// The secret from which all front ends derive the salts that they show for unknown names.
     pub fn decoy_key(&self) -> Option<&HashBytes> {
         self.decoy_key.as_ref()
@@ -115,13 +124,19 @@ impl Object for UsersState {
                     self.sessions = SessionTable::default();
                 }
             }
-            UsersUpdate::BeginSession(token, session) => {
+            UsersUpdate::BeginSession(token, user, password_set) => {
+                let session = LoginSession {
+                    user,
+                    password_set,
+                    used: at,
+                };
                 if !self.has_password_of(&session) {
                     return Err(UsersError::UnknownUser);
                 }
                 self.sessions.insert(token, session);
             }
-            UsersUpdate::RenewSession(token, time_ms) => self.sessions.renew(token, time_ms),
+            UsersUpdate::RenewSession(token) => self.sessions.renew(token, at),
+            UsersUpdate::EndSessions(below) => self.sessions.remove_below(below),
             UsersUpdate::EnsureDecoyKey(key) => {
                 self.decoy_key.get_or_insert(key);
             }
@@ -130,8 +145,13 @@ impl Object for UsersState {
     }
 
     /// An admin must be able to log in, and to lock a writer out, while the disks are full.
-    fn space(_: &UsersUpdate) -> SpaceClass {
-        SpaceClass::Essential
+    /// Every user can cause sessions, so front ends decide which of those get the reserve (AUTH-8).
+    fn space(update: &UsersUpdate) -> SpaceClass {
+        match update {
+            UsersUpdate::Change(change) => change.space(),
+            UsersUpdate::BeginSession(..) | UsersUpdate::RenewSession(_) => SpaceClass::Essential,
+            UsersUpdate::EnsureDecoyKey(_) | UsersUpdate::EndSessions(_) => SpaceClass::Reserve,
+        }
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {

@@ -12,10 +12,10 @@ use super::passwords::{hash_password, scram_hash, verify};
 use super::queues::{AttemptQueues, QueueKey};
 use super::*;
 
-const SECOND: Duration = Duration::from_secs(1);
-const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-fn front_end(cluster: &Cluster) -> Logins {
+pub(super) fn front_end(cluster: &Cluster) -> Logins {
     let (host, caller) = cluster.connect(Role::Control);
     let log = Log::new(host, caller, vec![cluster.address()], Options::default());
     Logins::new(
@@ -32,7 +32,7 @@ fn client(principal: Principal) -> Client {
     }
 }
 
-fn hashed(password: &str) -> Vec<PasswordHash> {
+pub(super) fn hashed(password: &str) -> Vec<PasswordHash> {
     vec![PasswordHash::Scram(scram_hash(
         ScramMechanism::Sha256,
         password.as_bytes(),
@@ -41,7 +41,7 @@ fn hashed(password: &str) -> Vec<PasswordHash> {
     ))]
 }
 
-async fn change(logins: &Logins, change: PolicyChange) {
+pub(super) async fn change(logins: &Logins, change: PolicyChange) {
     logins
         .users
         .update(&UsersUpdate::Change(change))
@@ -51,7 +51,7 @@ async fn change(logins: &Logins, change: PolicyChange) {
         .unwrap();
 }
 
-async fn add_ann(logins: &Logins) -> Client {
+pub(super) async fn add_ann(logins: &Logins) -> Client {
     change(logins, PolicyChange::AddUser("ann".into(), hashed("right"))).await;
     client(logins.check_password("ann", b"right", HERE).await.unwrap())
 }
@@ -317,7 +317,7 @@ async fn the_rights_of_a_token_are_known_only_from_a_fresh_copy() {
     logins.clock().sleep(SECOND * 5).await;
     assert!(known().is_none());
 
-    logins.clock().sleep(SECOND * 60).await;
+    logins.clock().sleep(SECOND * 70).await;
     logins.policy().await.unwrap();
     assert!(known().is_none());
 }

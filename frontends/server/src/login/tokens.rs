@@ -7,18 +7,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use milonga_host::sync::Mutex;
-use milonga_objects::users::{LoginSession, TokenDigest, UsersState, UsersUpdate};
+use milonga_objects::users::{TokenDigest, UsersState, UsersUpdate};
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
 use super::attempts::password_login;
+use super::sessions::is_disk_full;
 use super::{Client, LoginError, Logins, Principal, Rights, UserLogin};
 
-/// A token lasts at least so long after its last use, as in etcd.
-const IDLE_MAX_MS: u64 = 300_000;
-/// A use is noted in the log once in this time, so a token may last that much longer.
-const RENEWAL_MS: u64 = 60_000;
-/// Time after which such a note is tried again.
+/// Time after which the note of a use is tried again.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
 
 /// The token that a connection has used last, with its client. Each request has that of its
@@ -35,7 +32,8 @@ struct CachedToken {
 }
 
 impl Logins {
-    /// Begins a session for a user that has just given its password, and returns the token.
+    /// Begins a session for a user that has just given its password, and returns the token. On a
+    /// full disk, the logins of a user share one (AUTH-8).
     ///
     /// # Errors
     /// [`LoginError::Invalid`] if the password has changed meanwhile, or was not the proof.
@@ -49,14 +47,30 @@ impl Logins {
             return Err(LoginError::Invalid);
         };
         let token = URL_SAFE_NO_PAD.encode([self.random().id(), self.random().id()].concat());
-        let session = LoginSession {
-            user: name.to_string(),
-            password_set: *password_set,
-            used_ms: self.clock().wall_ms(),
+        let digest = digest_of(token.as_bytes());
+        let begin = UsersUpdate::BeginSession(digest, name.to_string(), *password_set);
+        let sessions = &self.sessions;
+        // Without an earlier mark, the new session would be due for renewal.
+        sessions.observe().await?;
+        let refused = match sessions.write(&begin).await {
+            Err(error) if is_disk_full(&error) => error,
+            outcome => return outcome.map(|()| token),
         };
-        let begin = UsersUpdate::BeginSession(digest_of(token.as_bytes()), session);
-        let (_, begun) = self.users.update(&begin).await?;
-        begun.map(|()| token).map_err(|_| LoginError::Invalid)
+        let _turn = self.reserve_turn.lock().await;
+        let shared = sessions.budget.lock().shared_token(name);
+        if let Some(shared) = shared {
+            match self.check_token(shared.as_bytes()).await {
+                Ok(owner) if owner == *principal => return Ok(shared),
+                Ok(_) | Err(LoginError::Invalid) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        sessions
+            .budget
+            .lock()
+            .share_token(name, token.clone(), digest);
+        Box::pin(sessions.write_in_reserve((name, &digest), &begin, refused)).await?;
+        Ok(token)
     }
 
     /// The user of a token. It usually sends nothing. Tokens cannot be guessed, so it has no pace.
@@ -65,17 +79,21 @@ impl Logins {
     /// [`LoginError::Invalid`] if it is unknown, or has ended. Clients then log in again.
     pub async fn check_token(&self, token: &[u8]) -> Result<Principal, LoginError> {
         let token = digest_of(token);
-        let now_ms = self.clock().wall_ms();
-        let find = |users: &UsersState| find_login(users, &token, now_ms);
-        let (principal, idle_ms) = match self.users.read_local(find) {
+        let ended_below = self.sessions.observe().await?;
+        let find = |users: &UsersState| {
+            let session = users.session(&token).filter(|it| it.used >= ended_below)?;
+            let due = (!self.sessions.is_recent(session)).then(|| session.user.clone());
+            Some((find_login(users, &session.user)?, due))
+        };
+        let (principal, due) = match self.users.read_local(find) {
             Ok(Some(found)) if self.is_fresh() => found,
             // Another front end may have just issued it.
             Ok(_) | Err(_) => Box::pin(self.users.read(find))
                 .await?
                 .ok_or(LoginError::Invalid)?,
         };
-        if idle_ms >= RENEWAL_MS {
-            self.renew(token, now_ms);
+        if let Some(user) = due {
+            self.renew(user, token);
         }
         Ok(principal)
     }
@@ -97,14 +115,13 @@ impl Logins {
         let digest = cache
             .as_ref()
             .map_or_else(|| digest_of(token), |it| it.digest);
-        let now_ms = self.clock().wall_ms();
         let find = |users: &UsersState| {
-            users
+            let session = users
                 .session(&digest)
-                .filter(|it| now_ms.abs_diff(it.used_ms) < RENEWAL_MS)?;
+                .filter(|it| self.sessions.is_recent(it))?;
             let revision = users.policy().revision();
             if cache.as_ref().is_none_or(|it| it.revision != revision) {
-                let (principal, _) = find_login(users, &digest, now_ms)?;
+                let principal = find_login(users, &session.user)?;
                 let client = Client { principal, address };
                 *cache = Some(CachedToken {
                     token: token.to_vec(),
@@ -120,7 +137,7 @@ impl Logins {
     }
 
     /// Notes the use of a token in the background.
-    fn renew(&self, token: TokenDigest, now_ms: u64) {
+    fn renew(&self, user: String, token: TokenDigest) {
         let now = self.clock().now();
         let mut renewals = self.renewals.lock();
         if renewals
@@ -131,25 +148,17 @@ impl Logins {
         }
         renewals.retain(|_, at| now.since(*at) < RENEWAL_RETRY);
         renewals.insert(token, now);
-        let users = self.users.clone();
+        let sessions = self.sessions.clone();
         self.users.log().host().tasks.spawn(async move {
-            if let Err(error) = users
-                .update(&UsersUpdate::RenewSession(token, now_ms))
-                .await
-            {
+            if let Err(error) = sessions.renew(&user, token).await {
                 tracing::debug!(%error, "the use of a token is noted later");
             }
         });
     }
 }
 
-/// The user of a token that has not ended, and the milliseconds since its last noted use.
-fn find_login(users: &UsersState, token: &TokenDigest, now_ms: u64) -> Option<(Principal, u64)> {
-    let session = users.session(token)?;
-    // A use that a wrong clock has dated far ahead must not keep the token until then.
-    let idle_ms = now_ms.abs_diff(session.used_ms);
-    let user = users.policy().users().get(&session.user)?;
-    (idle_ms < IDLE_MAX_MS + RENEWAL_MS).then(|| (password_login(&session.user, user), idle_ms))
+fn find_login(users: &UsersState, name: &str) -> Option<Principal> {
+    Some(password_login(name, users.policy().users().get(name)?))
 }
 
 fn digest_of(token: &[u8]) -> TokenDigest {

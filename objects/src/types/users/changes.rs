@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use super::credentials::{PasswordHash, ScramHash, ScramMechanism};
-use super::grants::Grant;
+use super::grants::{Effect, Grant};
 use super::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
 
 const NAME_BYTES_MAX: usize = 255;
@@ -57,6 +57,31 @@ pub enum PolicyChange {
     SetRates(Option<String>, ByteRates),
     /// Makes all front ends refuse anonymous clients, or ends that, and with it all sessions.
     RequireLogin(bool),
+}
+
+impl PolicyChange {
+    /// The reserve is for changes that can take rights away, or let an admin back in.
+    pub(super) fn space(&self) -> SpaceClass {
+        match self {
+            Self::ChangeGrants {
+                revoked, granted, ..
+            } if revoked.is_empty() && granted.iter().all(|it| it.effect == Effect::Allow) => {
+                SpaceClass::Essential
+            }
+            Self::AddRole(_) | Self::SetRates(..) => SpaceClass::Essential,
+            Self::AddUser(..)
+            | Self::EnsureUser(_)
+            | Self::RemoveUser(_)
+            | Self::SetPassword(..)
+            | Self::SetScramHash(..)
+            | Self::RemoveScramHash(..)
+            | Self::RemoveRole(_)
+            | Self::AssignRole(..)
+            | Self::UnassignRole(..)
+            | Self::ChangeGrants { .. }
+            | Self::RequireLogin(_) => SpaceClass::Reserve,
+        }
+    }
 }
 
 /// Reason why users were not changed.

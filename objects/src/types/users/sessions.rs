@@ -1,6 +1,7 @@
 //! The sessions behind tokens. They are in the log, so a token holds at every front end. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
@@ -20,11 +21,11 @@ pub struct LoginSession {
     pub user: String,
     /// [`super::User::password_set`] at the login.
     pub password_set: Position,
-    /// The last use that was noted, in milliseconds since 1970.
-    pub used_ms: u64,
+    /// Position of the last use that was noted.
+    pub used: Position,
 }
 
-type ByLastUse = BTreeSet<(u64, TokenDigest)>;
+type ByLastUse = BTreeSet<(Position, TokenDigest)>;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct SessionTable {
@@ -52,7 +53,7 @@ impl SessionTable {
         if let Some(&(_, oldest)) = full.and_then(BTreeSet::first) {
             self.remove(oldest);
         }
-        let used = (session.used_ms, token);
+        let used = (session.used, token);
         self.by_use.insert(used);
         self.by_user
             .entry(session.user.clone())
@@ -61,15 +62,25 @@ impl SessionTable {
         self.sessions.insert(token, session);
     }
 
-    pub(super) fn renew(&mut self, token: TokenDigest, used_ms: u64) {
+    pub(super) fn renew(&mut self, token: TokenDigest, used: Position) {
         if let Some(session) = self.remove(token) {
-            self.insert(token, LoginSession { used_ms, ..session });
+            self.insert(token, LoginSession { used, ..session });
+        }
+    }
+
+    pub(super) fn uses(&self) -> Option<Range<Position>> {
+        Some(self.by_use.first()?.0..self.by_use.last()?.0.next())
+    }
+
+    pub(super) fn remove_below(&mut self, end: Position) {
+        while let Some(&(_, token)) = self.by_use.first().filter(|(used, _)| *used < end) {
+            self.remove(token);
         }
     }
 
     fn remove(&mut self, token: TokenDigest) -> Option<LoginSession> {
         let session = self.sessions.remove(&token)?;
-        let used = (session.used_ms, token);
+        let used = (session.used, token);
         self.by_use.remove(&used);
         let own = self.by_user.get_mut(&session.user)?;
         own.remove(&used);

@@ -30,20 +30,16 @@ fn updates_and_snapshots_of_users_keep_their_bytes() {
 }
 
 fn updates() -> impl Iterator<Item = UsersUpdate> {
-    let session = LoginSession {
-        user: "ann".into(),
-        password_set: Position(1),
-        used_ms: 7,
-    };
     changes()
         .into_iter()
         .chain(grants())
         .map(UsersUpdate::Change)
         .chain([
-            UsersUpdate::BeginSession([1; 32], session),
-            UsersUpdate::RenewSession([1; 32], 8),
+            UsersUpdate::BeginSession([1; 32], "ann".into(), Position(1)),
+            UsersUpdate::RenewSession([1; 32]),
             UsersUpdate::EnsureDecoyKey(HashBytes(vec![9])),
             UsersUpdate::EnsureDecoyKey(HashBytes(vec![10])),
+            UsersUpdate::EndSessions(Position(7)),
         ])
 }
 

@@ -204,18 +204,14 @@ fn sessions_are_limited_survive_a_snapshot_and_end_with_their_password() {
         ..UsersState::default()
     };
     let token = |number: u64| TokenDigest::try_from(number.to_be_bytes().repeat(4)).unwrap();
-    let begin = |used_ms| {
-        let session = LoginSession {
-            user: "ann".into(),
-            password_set: Position(1),
-            used_ms,
-        };
-        UsersUpdate::BeginSession(token(used_ms), session)
-    };
+    let begin = |number| UsersUpdate::BeginSession(token(number), "ann".into(), Position(1));
     for number in 0..=USER_SESSIONS_MAX as u64 {
-        state.apply(Position(2), begin(number)).unwrap();
+        state.apply(Position(2 * number), begin(number)).unwrap();
         state
-            .apply(Position(2), UsersUpdate::RenewSession(token(0), number))
+            .apply(
+                Position(2 * number + 1),
+                UsersUpdate::RenewSession(token(0)),
+            )
             .unwrap();
     }
     assert_eq!(
