@@ -61,6 +61,8 @@ pub struct Failure {
     text: String,
     /// Exit code of a command that was run for the user.
     command: Option<u8>,
+    /// True if a full disk has refused a write.
+    pub(crate) is_disk_full: bool,
 }
 
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
@@ -73,6 +75,7 @@ impl Failure {
             code,
             text,
             command: None,
+            is_disk_full: false,
         }
     }
 
@@ -178,7 +181,10 @@ impl From<Unavailable> for Failure {
             FailureKind::Damage => "; stop writing and run `milonga cluster status`",
             _ => "",
         };
-        Self::new(code, format!("{error}{hint}"))
+        Self {
+            is_disk_full: matches!(error, Unavailable::Refused(_, Refusal::DiskFull)),
+            ..Self::new(code, format!("{error}{hint}"))
+        }
     }
 }
 

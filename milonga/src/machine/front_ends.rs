@@ -21,6 +21,8 @@ use crate::serve::front_ends::kafka::KafkaOptions;
 
 /// Pause before a front end tries again to read its state from the log.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a front end tries again to start on a full disk.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
 
 /// A front end with its checked flags.
 #[derive(Clone)]
@@ -245,6 +247,16 @@ impl FrontendPlan {
                 {
                     tracing::info!(%failure, "the front end for {} waits for the log", self.name());
                     log.host().clock.sleep(RETRY_PAUSE).await;
+                }
+                // The machine's servers must run, or no space could be freed.
+                Err(failure) if state.started.get().is_none() && failure.is_disk_full => {
+                    tracing::warn!(%failure, "the front end for {} waits for space", self.name());
+                    let mut stop = stop.clone();
+                    let _ = log
+                        .host()
+                        .clock
+                        .within(FULL_DISK_PAUSE, stop.changed())
+                        .await;
                 }
                 outcome => break outcome,
             }

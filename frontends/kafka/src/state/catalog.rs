@@ -352,7 +352,12 @@ impl Object for Catalog {
     fn space(update: &CatalogUpdate) -> SpaceClass {
         let frees_space = matches!(update, CatalogUpdate::DeleteTopic { .. })
             || matches!(update, CatalogUpdate::Configure { settings, .. } if settings.keys().any(|it| is_retention(it)));
-        if frees_space {
+        // Topics are deleted through a front end, so one must be able to start.
+        let is_start = matches!(
+            update,
+            CatalogUpdate::Join { is_start: true, .. } | CatalogUpdate::Adopt { .. }
+        );
+        if frees_space || is_start {
             SpaceClass::Reserve
         } else {
             SpaceClass::Essential

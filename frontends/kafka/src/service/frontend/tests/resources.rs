@@ -392,6 +392,23 @@ async fn a_full_disk_stops_only_producers() {
     }
 }
 
+/// Regression: its entry in the catalogue was refused, and its machine exited.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_starts_on_a_full_disk_that_has_only_its_reserve() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let old = front_end(&cluster, 1).await;
+    create_with(&old, "t", 1, FOREVER).await;
+    write(&old, "t", batch((7, 0, 0), 0, &["a"])).await.unwrap();
+    drop(old);
+    cluster.in_reserve("u-00");
+
+    let front = front_end(&cluster, 1).await;
+    front.namespace().clock().sleep(SECOND * 30).await;
+
+    assert!(!front.is_offline());
+    assert_eq!(consumed(&front, "t").await, [0]);
+}
+
 /// Otherwise a disk that a compacted topic has filled would stay full.
 #[tokio::test(start_paused = true)]
 async fn only_small_copies_go_on_while_producers_are_refused() {
