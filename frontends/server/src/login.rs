@@ -53,6 +53,10 @@ const POLICY_AGE_MAX: Duration = Duration::from_secs(4);
 const OPEN_SYNC_MAX: Duration = Duration::from_millis(250);
 /// Time for which no request waits again after such a wait was in vain.
 const OPEN_SYNC_PAUSE: Duration = Duration::from_secs(3);
+/// A certificate without a user is audited once in this time for each address.
+const UNKNOWN_NAME_PAUSE: Duration = Duration::from_secs(10);
+/// Such entries in that time.
+const UNKNOWN_NAMES_MAX: usize = 256;
 
 /// The settings of a front end that concern logins.
 #[derive(Clone, Default)]
@@ -88,6 +92,8 @@ pub struct Logins {
     open_sync_failed: Mutex<Option<Moment>>,
     /// The tokens whose use was lately noted in the log from here.
     renewals: Mutex<BTreeMap<TokenDigest, Moment>>,
+    /// The certificates without a user that were lately audited.
+    unknown_names: Mutex<BTreeMap<(String, IpAddr), Moment>>,
     sessions: Arc<SessionTracker>,
     /// Held by a login on a full disk, so that concurrent ones find its token.
     reserve_turn: tokio::sync::Mutex<()>,
@@ -107,6 +113,7 @@ impl Logins {
             pace: LoginPace::new(objects.log().host()),
             open_sync_failed: Mutex::default(),
             renewals: Mutex::default(),
+            unknown_names: Mutex::default(),
         }
     }
 
@@ -215,6 +222,26 @@ impl Logins {
             created,
             password_set: None,
         }))
+    }
+
+    /// Counts a request as a failed login if its certificate names no user, and audits that unless
+    /// it has lately. The entry has the name, which an authority has signed.
+    pub fn audit_unknown_user(&self, client: &Client) {
+        let Client { principal, address } = client;
+        let Some(name) = principal.name().filter(|_| principal.lacks_user()) else {
+            return;
+        };
+        metrics::counter!("milonga_failed_logins_total").increment(1);
+        let now = self.clock().now();
+        let key = (name.to_owned(), *address);
+        let mut audited = self.unknown_names.lock();
+        audited.retain(|_, at| now.since(*at) < UNKNOWN_NAME_PAUSE);
+        if audited.len() < UNKNOWN_NAMES_MAX && !audited.contains_key(&key) {
+            audited.insert(key, now);
+            drop(audited);
+            let why = "the certificate names no user; add the user".to_owned();
+            self.audit(Some(name), *address, "log in".to_owned(), Some(why));
+        }
     }
 
     /// Changes the users for a client that may alter the cluster, and audits that.

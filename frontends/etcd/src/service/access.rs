@@ -105,6 +105,7 @@ impl Access {
                 return Ok(Admission(Some((Arc::clone(credentials), rights))));
             }
             if is_current {
+                credentials.logins.audit_unknown_user(rights.client());
                 return Err(credentials.refusal(&rights));
             }
             credentials.sync().await?;

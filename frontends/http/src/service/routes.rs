@@ -137,6 +137,7 @@ async fn check_rule(
     }
     if !matches!(rule, RouteRule::Public) {
         let client = identify(&api.logins, &peer, &mut head).await?;
+        api.logins.audit_unknown_user(&client);
         let rights = api.logins.rights(&client).await?;
         let mut access = ClientAccess::new(api, rights);
         access.require(|it| rule.admits(it.rights())).await?;

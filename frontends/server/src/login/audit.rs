@@ -15,7 +15,7 @@ pub type AuditSink = Arc<dyn Fn(AuditEvent) + Send + Sync>;
 /// A failed login, or a change of the users.
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditEvent {
-    /// The client. A name that no user has is left out, since it may be a misplaced password.
+    /// The client. An unproved name that no user has is left out: it may be a misplaced password.
     pub name: Option<String>,
     /// The address of the client.
     pub address: IpAddr,

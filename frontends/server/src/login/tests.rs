@@ -342,3 +342,26 @@ async fn a_cached_token_serves_no_other_and_ends_with_its_password() {
     .await;
     assert!(known(&token).is_none());
 }
+
+/// AUTH-6.
+#[tokio::test(start_paused = true)]
+async fn certificates_without_a_user_are_audited_within_bounds() {
+    let mut logins = front_end(&Cluster::new(1, 1, 8, 1));
+    let events = Arc::new(Mutex::new(vec![]));
+    let sink = events.clone();
+    logins.options.audit = Some(Arc::new(move |event| sink.lock().extend(event.name)));
+    let ann = add_ann(&logins).await;
+    let mut ghost = client(logins.admit_name("ghost").await.unwrap());
+
+    for client in [&ann, &ghost, &ghost] {
+        logins.audit_unknown_user(client);
+    }
+    assert_eq!(*events.lock(), ["ghost"]);
+
+    logins.clock().sleep(UNKNOWN_NAME_PAUSE).await;
+    for number in 0..1_000_u32 {
+        ghost.address = number.to_be_bytes().into();
+        logins.audit_unknown_user(&ghost);
+    }
+    assert_eq!(events.lock().len(), 1 + UNKNOWN_NAMES_MAX);
+}
