@@ -116,7 +116,7 @@ impl TlsListener {
                 .within(HANDSHAKE_TIMEOUT, accepted)
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-                .map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
+                .map_err(|why| explain_failure(address, &why))?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let chain = chain
                 .iter()
@@ -178,6 +178,19 @@ pub(super) fn prepare(stream: &TcpStream) {
     if let Err(why) = set {
         tracing::debug!(%why, "cannot set socket options");
     }
+}
+
+/// Adds the client's address to the error of a handshake, and advice where its text gives none.
+fn explain_failure(address: SocketAddr, why: &io::Error) -> io::Error {
+    let mut text = format!("{address}: {why}");
+    // rustls has no variant of its own for this error of its verifier.
+    if text.contains("UnsupportedCertVersion") {
+        text.push_str(
+            "; the certificate is not X.509 v3; issue it again with an extension, \
+             such as extendedKeyUsage=clientAuth",
+        );
+    }
+    io::Error::new(why.kind(), text)
 }
 
 #[cfg(test)]
