@@ -43,6 +43,8 @@ const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Free bytes below which the disk counts as full: a vote writes a whole layout.
 const FREE_MIN: u64 = 256 << 10;
+/// Shortest interval between two messages about a full disk.
+const FULL_LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// A running layout server, the [`Service`] of a transport.
 pub struct LayoutService {
@@ -93,6 +95,8 @@ struct VotingState {
     /// As of the last description, which caretakers ask for twice a second. Readiness must not wait
     /// for the disk.
     is_full: bool,
+    /// The last time that a refusal for lack of space was logged.
+    full_logged: Option<Moment>,
 }
 
 /// Result of a request.
@@ -133,6 +137,7 @@ impl LayoutService {
             store,
             leases,
             is_full: false,
+            full_logged: None,
         };
         let (queue, requests) = mpsc::unbounded_channel();
         let server = Arc::new_cyclic(|server| Self {
@@ -376,7 +381,11 @@ impl LayoutService {
             match state.store.commit(&change) {
                 Ok(()) => {}
                 Err(CommitError::Full) => {
-                    tracing::error!(name = %self.name, "the disk is full; no votes until space is free");
+                    let logged = state.full_logged;
+                    if logged.is_none_or(|at| began.since(at) >= FULL_LOG_EVERY) {
+                        state.full_logged = Some(began);
+                        tracing::error!(name = %self.name, "the disk is full; no votes until space is free");
+                    }
                     return Err(Refusal::DiskFull);
                 }
                 Err(CommitError::Failed(why)) => {
