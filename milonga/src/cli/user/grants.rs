@@ -30,7 +30,7 @@ pub(in crate::cli) struct GrantArguments {
     /// Objects, such as the map behind a change feed.
     #[arg(long, value_name = "P", value_parser = parse_pattern)]
     object: Vec<NamePattern>,
-    /// Streams of the log, over HTTP.
+    /// Streams of the log, over HTTP and for native clients.
     #[arg(long, value_name = "P", value_parser = parse_pattern)]
     stream: Vec<NamePattern>,
 }
