@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt;
+
 /// Instant of a monotonic clock. Only differences are meaningful.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub struct Moment(tokio::time::Instant);
@@ -117,23 +119,22 @@ impl Clock {
         tokio::time::sleep_until(moment.0).await;
     }
 
-    /// Waits for `future`, at most for `time`.
+    /// Waits for `future`, at most for `time` from this call.
     ///
     /// # Errors
     /// [`DeadlineElapsed`]; the future is dropped then.
     #[allow(clippy::disallowed_methods)]
     #[cfg_attr(shuttle, allow(unused_variables))]
-    pub async fn within<F: Future>(
+    pub fn within<F: Future>(
         &self,
         time: Duration,
         future: F,
-    ) -> Result<F::Output, DeadlineElapsed> {
+    ) -> impl Future<Output = Result<F::Output, DeadlineElapsed>> + use<F> {
         #[cfg(shuttle)]
-        return Ok(future.await);
+        return future.map(Ok);
+        // An `async fn` would hold two copies of the future.
         #[cfg(not(shuttle))]
-        tokio::time::timeout(self.scaled(time), future)
-            .await
-            .map_err(|_| DeadlineElapsed)
+        tokio::time::timeout(self.scaled(time), future).map(|it| it.map_err(|_| DeadlineElapsed))
     }
 
     /// Milliseconds since 1970. For display and certificates; the protocol does not depend on it.

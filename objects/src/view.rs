@@ -363,7 +363,7 @@ impl<O: Object> View<O> {
                 (Some(position), _) => {
                     let outcome = match (waiter.take(position), &stuck) {
                         (Some(applied), _) => Ok((position, applied)),
-                        (None, None) => self.await_outcome(&waiter, position).await,
+                        (None, None) => Box::pin(self.await_outcome(&waiter, position)).await,
                         (None, Some(why)) => Err(DecideError::Undecided {
                             position,
                             why: why.clone(),

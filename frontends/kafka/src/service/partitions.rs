@@ -64,9 +64,13 @@ impl Partitions {
         topic: &str,
         number: i32,
     ) -> Result<Arc<PartitionHandle>, KafkaError> {
-        if let Some(open) = self.opened(topic, number) {
-            return Ok(open);
+        match self.opened(topic, number) {
+            Some(open) => Ok(open),
+            None => Box::pin(self.load(topic, number)).await,
         }
+    }
+
+    async fn load(&self, topic: &str, number: i32) -> Result<Arc<PartitionHandle>, KafkaError> {
         let (view, created) = self.find(topic, number).await?;
         view.sync().await?;
         let opened = Arc::new(PartitionHandle::new(view, topic, created, &self.cache));
