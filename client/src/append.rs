@@ -14,6 +14,7 @@ pub(crate) mod room;
 pub(crate) mod rounds;
 pub(crate) mod saved;
 pub(crate) mod search;
+mod shared_write;
 mod token;
 
 use std::sync::Arc;

@@ -22,6 +22,7 @@ pub(crate) mod nearest;
 mod parallel;
 pub(crate) mod recovery;
 pub(crate) mod spans;
+pub(crate) mod together;
 pub(crate) mod tombstones;
 pub(crate) mod watermark;
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use milonga_host::{BoxFuture, Host, run_unpaused};
 use milonga_wire::{
     Address, Caller, Chain, DecidedLayout, HealthReport, Layout, LayoutRequest, Position, Refusal,
@@ -32,6 +33,7 @@ use crate::append::rounds::AppendRounds;
 use crate::chain::full::FullUnits;
 use crate::chain::key::by_chain;
 use crate::chain::nearest::RoundTrips;
+use crate::chain::together::SharedWrites;
 use crate::chain::tombstones::RelayCursors;
 use crate::chain::watermark::Watermarks;
 use crate::chain::{ChainClient, closed_end};
@@ -93,6 +95,7 @@ pub(crate) struct LogState {
     pub(crate) reads_begun: AtomicU64,
     pub(crate) append_queue: AppendQueue,
     pub(crate) rounds: Arc<AppendRounds>,
+    pub(crate) shared_writes: SharedWrites,
     pub(crate) full: FullUnits,
     pub(crate) early: EarlyAppends,
     pub(crate) own_readers: OwnReaders,
@@ -131,6 +134,7 @@ impl Log {
             reads_begun: AtomicU64::new(0),
             append_queue: AppendQueue::default(),
             rounds: Arc::default(),
+            shared_writes: SharedWrites::default(),
             full: FullUnits::default(),
             early: EarlyAppends::default(),
             own_readers: OwnReaders::default(),
@@ -349,16 +353,17 @@ impl Log {
     ///
     /// # Errors
     /// [`Unavailable::Deadline`]; the future is dropped then.
-    pub(crate) async fn within<F: Future>(
+    pub(crate) fn within<F: Future>(
         &self,
         backoff: &Backoff,
         peer: &str,
         future: F,
-    ) -> Result<F::Output, Unavailable> {
+    ) -> impl Future<Output = Result<F::Output, Unavailable>> {
         let limit = backoff.remaining().max(self.grace());
-        let answer = self.shared.host.clock.within(limit, future).await;
-        answer
-            .map_err(|_| Unavailable::Deadline(backoff.waited(), format!("{peer} did not answer")))
+        let answer = self.shared.host.clock.within(limit, future);
+        answer.map_err(move |_| {
+            Unavailable::Deadline(backoff.waited(), format!("{peer} did not answer"))
+        })
     }
 
     pub(crate) fn chain<'a>(&'a self, layout: &'a Layout, chain: &'a Chain) -> ChainClient<'a> {

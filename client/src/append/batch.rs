@@ -32,10 +32,12 @@ use crate::append::outcome::{BatchOutcome, RecordOrder, StreamsBefore};
 use crate::append::queue::is_small;
 use crate::append::resume::resolve;
 use crate::append::room::{full_everywhere, full_unit_of};
+use crate::append::rounds::AppendRound;
 use crate::append::saved::{RecordOutcome, RecordRange};
 use crate::append::search::find_batch;
+use crate::append::shared_write::write_shared;
 use crate::append::token::token_request;
-use crate::chain::{NewSlice, WriteResult};
+use crate::chain::{ChainClient, NewSlice, WriteResult};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::metrics::observe;
 use crate::cluster::retry::{Backoff, Interruption, Unavailable};
@@ -53,11 +55,21 @@ struct BatchAppend<'a> {
     before: Option<StreamsBefore>,
     /// The records, if they travel before their positions are known.
     posted: Option<PostedBatch>,
-    /// True if units may have stored posted records at the newest positions.
-    is_posted: bool,
+    /// The way in which the slices of the newest token are written first.
+    attempt: FirstAttempt,
+    round: Option<Arc<AppendRound>>,
     /// Set while units may know positions of the records that this client never received: their
     /// term, and a lower bound.
     unlocated: Option<(Term, Position)>,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum FirstAttempt {
+    Alone,
+    /// With other batches of its round.
+    Shared,
+    /// Units may have stored the records already (PAR-14).
+    Posted,
 }
 
 /// Positions of the records.
@@ -147,14 +159,15 @@ impl<'a> BatchAppend<'a> {
             positions: vec![None; records.len()],
             before: None,
             posted: None,
-            is_posted: false,
+            attempt: FirstAttempt::Alone,
+            round: None,
             unlocated: None,
         }
     }
 
     /// Takes tokens and writes slices until every record is in the log.
     async fn write_all(mut self, order: RecordOrder) -> BatchOutcome {
-        let _round = if is_small(self.records) {
+        self.round = if is_small(self.records) {
             Some(self.log.join_round().await)
         } else {
             self.log.shared.rounds.bypass();
@@ -192,7 +205,7 @@ impl<'a> BatchAppend<'a> {
                 }
                 IssuedPositions::Earlier(slice) => {
                     self.before = None;
-                    let end = resolve_slice(self.log, &self.backoff, &slice, None).await;
+                    let end = Box::pin(resolve_slice(self.log, &self.backoff, &slice, None)).await;
                     let mut unfinished = Unfinished::default();
                     self.note_outcomes(&slice, end, &mut unfinished);
                     if let RecordOrder::Kept = order {
@@ -234,14 +247,20 @@ impl<'a> BatchAppend<'a> {
     /// Writes all slices, or waits for units that have them already.
     async fn write(
         &mut self,
-        decided: &DecidedLayout,
+        decided: &Arc<DecidedLayout>,
         slices: &[NewSlice],
         to: u32,
         order: RecordOrder,
     ) -> Unfinished {
         // The sequencer sends the units positions of one stripe only.
         let posted = self.posted.take();
-        self.is_posted = posted.is_some();
+        // A voucher and a trace are for one batch.
+        let may_share = self.log.caller().is_trusted() && self.log.calls.trace.is_none();
+        self.attempt = match &self.round {
+            _ if posted.is_some() => FirstAttempt::Posted,
+            Some(round) if may_share && round.has_others() => FirstAttempt::Shared,
+            Some(_) | None => FirstAttempt::Alone,
+        };
         if let (Some(posted), [NewSlice { slice, .. }]) = (posted, slices)
             && is_stored(self.log, posted).await
         {
@@ -258,13 +277,12 @@ impl<'a> BatchAppend<'a> {
     /// Writes all slices in parallel.
     async fn write_in_parallel(
         &mut self,
-        decided: &DecidedLayout,
+        decided: &Arc<DecidedLayout>,
         slices: &[NewSlice],
     ) -> Unfinished {
         let ends: Vec<SliceOutcome> = if let [new] = slices {
-            let is_sent = self.is_posted;
             let backoff = &mut self.backoff;
-            vec![write_slice(self.log, backoff, decided, new, is_sent).await]
+            vec![write_slice(self.log, backoff, decided, new, self.attempt).await]
         } else {
             let log = self.log;
             let limit = self
@@ -275,7 +293,7 @@ impl<'a> BatchAppend<'a> {
             join_all(slices.iter().map(|new| async move {
                 let mut backoff =
                     Backoff::new(&log.shared.host.clock, &log.shared.host.random, limit);
-                write_slice(log, &mut backoff, decided, new, false).await
+                write_slice(log, &mut backoff, decided, new, FirstAttempt::Alone).await
             }))
             .await
         };
@@ -290,15 +308,14 @@ impl<'a> BatchAppend<'a> {
     /// ones.
     async fn write_in_order(
         &mut self,
-        decided: &DecidedLayout,
+        decided: &Arc<DecidedLayout>,
         slices: &[NewSlice],
         to: u32,
     ) -> Unfinished {
         for new in slices {
             let slice = &new.slice;
             let backoff = &mut self.backoff;
-            let is_sent = self.is_posted;
-            let end = write_slice(self.log, backoff, decided, new, is_sent).await;
+            let end = write_slice(self.log, backoff, decided, new, self.attempt).await;
             let mut unfinished = Unfinished::default();
             self.note_outcomes(slice, end, &mut unfinished);
             self.keep_order(slice, to, &mut unfinished);
@@ -541,14 +558,16 @@ fn appended(slice: &BatchSlice) -> SliceOutcome {
 }
 
 /// Writes one slice until its outcome is known: acknowledged, taken by another entry, or overtaken
-/// by a new term. `is_sent` is true once a unit may have received it.
+/// by a new term.
 async fn write_slice(
     log: &Log,
     backoff: &mut Backoff,
-    decided: &DecidedLayout,
+    decided: &Arc<DecidedLayout>,
     new: &NewSlice,
-    mut is_sent: bool,
+    attempt: FirstAttempt,
 ) -> SliceOutcome {
+    let mut is_sent = attempt == FirstAttempt::Posted;
+    let mut is_shared = attempt == FirstAttempt::Shared;
     let slice = &new.slice;
     let layout = &decided.layout;
     let (chain, _) = layout.chain_of(slice.first);
@@ -561,8 +580,17 @@ async fn write_slice(
         return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));
     }
     loop {
-        let written = chain.write(new);
-        let written = log.within(backoff, "the chain", written).await;
+        let written = if std::mem::take(&mut is_shared) {
+            log.within(
+                backoff,
+                "the chain",
+                write_shared(log, decided, &chain, new),
+            )
+            .await
+        } else {
+            log.within(backoff, "the chain", Box::pin(chain.write(new)))
+                .await
+        };
         is_sent |= match &written {
             Ok(Err(failure)) => !failure.is_absent,
             Ok(Ok(_)) | Err(_) => true,
@@ -579,21 +607,7 @@ async fn write_slice(
                 return Box::pin(resolve_slice(log, backoff, slice, None)).await;
             }
             Ok(WriteResult::Taken { position }) => {
-                // Completes the other entry, so that no reader waits for it. If that fails, a
-                // reader will.
-                let end = ConfirmedEnd {
-                    end: slice.span().end,
-                    term: slice.term,
-                };
-                if !log.caller().is_trusted() {
-                    let spans = vec![Span::one(position)];
-                    let end = slice.span().end;
-                    log.report(HealthReport::Holes { spans, end }).await;
-                } else if let Err(error) =
-                    Box::pin(chain.resolve(&[Span::one(position)], end)).await
-                {
-                    tracing::debug!(%error, %position, "could not complete the other entry; a reader will");
-                }
+                Box::pin(complete_other(log, &chain, slice, position)).await;
                 metrics::counter!("milonga_client_append_retries_total", "reason" => "taken")
                     .increment(1);
                 return SliceOutcome::all(slice, RecordOutcome::NotAppended, None);
@@ -629,7 +643,7 @@ async fn write_slice(
                 Some(Refusal::Trimmed { .. } | Refusal::Fenced { .. })
             )
         {
-            return resolve_slice(log, backoff, slice, None).await;
+            return Box::pin(resolve_slice(log, backoff, slice, None)).await;
         }
         if let Err(why) = log.on_error(backoff, slice.term, trouble).await {
             if !is_sent {
@@ -642,6 +656,27 @@ async fn write_slice(
                 .increment(1);
             return Box::pin(resolve_slice(log, backoff, slice, None)).await;
         }
+    }
+}
+
+/// Completes the entry that has taken a position of `slice`, so that no reader waits for it. If
+/// that fails, a reader will.
+async fn complete_other(
+    log: &Log,
+    chain: &ChainClient<'_>,
+    slice: &BatchSlice,
+    position: Position,
+) {
+    let end = ConfirmedEnd {
+        end: slice.span().end,
+        term: slice.term,
+    };
+    if !log.caller().is_trusted() {
+        let spans = vec![Span::one(position)];
+        let end = slice.span().end;
+        log.report(HealthReport::Holes { spans, end }).await;
+    } else if let Err(error) = chain.resolve(&[Span::one(position)], end).await {
+        tracing::debug!(%error, %position, "could not complete the other entry; a reader will");
     }
 }
 

@@ -177,6 +177,17 @@ impl RoundState {
     }
 }
 
+impl AppendRound {
+    /// True if other batches of this round are in progress.
+    pub(crate) fn has_others(self: &Arc<Self>) -> bool {
+        let is_open = self
+            .rounds
+            .upgrade()
+            .is_some_and(|it| it.state.lock().begun < self.number);
+        Arc::strong_count(self) > 1 + usize::from(is_open)
+    }
+}
+
 impl Drop for AppendRound {
     fn drop(&mut self) {
         if let Some(rounds) = self.rounds.upgrade() {
