@@ -4,11 +4,14 @@
 //! A thread in `fdatasync` answers no requests, so with a single one, a server with a slow disk
 //! would look dead. Threads that share all tasks would wake each other for every request.
 
+mod inline;
+
 use std::future::Future;
 use std::{io, thread};
 
 use tokio::runtime::Builder;
 
+pub use self::inline::InlineJobs;
 use crate::{Tasks, ask_for_short_slice};
 
 /// Tokio runtime that runs everything on the calling thread, with a short scheduling slice.
@@ -47,12 +50,24 @@ impl Runtime {
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.0.block_on(future)
     }
+
+    /// Like [`Runtime::block_on`], and also runs `jobs` on the calling thread. `future` waits for
+    /// them however long they block, so it should only start and stop tasks.
+    ///
+    /// # Errors
+    /// Errors of the operating system, before `future` has begun.
+    pub fn block_on_with<F: Future>(&self, jobs: &InlineJobs, future: F) -> io::Result<F::Output> {
+        jobs.run(&self.0, future)
+    }
 }
 
 /// Thread for tasks that wait for the disk. Dropping it ends them, and waits for the disk operation
 /// in progress.
-#[derive(Debug)]
-pub struct DiskThread(Option<tokio::runtime::Runtime>);
+pub struct DiskThread {
+    runtime: Option<tokio::runtime::Runtime>,
+    /// Takes work that is too brief for this thread, if the network's thread may do that.
+    pub inline: Option<InlineJobs>,
+}
 
 impl DiskThread {
     /// Starts the thread.
@@ -62,19 +77,22 @@ impl DiskThread {
     pub fn start() -> io::Result<Self> {
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).thread_name("disk").enable_time();
-        Ok(Self(Some(runtime.build()?)))
+        Ok(Self {
+            runtime: Some(runtime.build()?),
+            inline: None,
+        })
     }
 
     /// Starts `future` on this thread, as one of `tasks`.
     pub fn spawn(&self, tasks: &Tasks, future: impl Future<Output = ()> + Send + 'static) {
-        let _inside = self.0.as_ref().map(tokio::runtime::Runtime::enter);
+        let _inside = self.runtime.as_ref().map(tokio::runtime::Runtime::enter);
         tasks.spawn(future);
     }
 }
 
 impl Drop for DiskThread {
     fn drop(&mut self) {
-        let runtime = self.0.take();
+        let runtime = self.runtime.take();
         // Tokio refuses to wait for a thread inside another runtime.
         let _ = thread::spawn(move || drop(runtime)).join();
     }

@@ -13,7 +13,7 @@
 //! A sync, a long read or the deletion of files can block the store for seconds. So the tasks that
 //! do that have a thread of their own. The network's thread goes on: it receives requests,
 //! acknowledges them at the transport, and describes the unit. It serves small reads itself while
-//! the core is free.
+//! the core is free. In a process of its own it also makes small commits, while those are quick.
 //!
 //! Background tasks hold the shared state and never [`milonga_host::Tasks`], so dropping that ends
 //! the node.
@@ -25,6 +25,7 @@ mod metrics;
 mod pending;
 mod posted;
 mod progress;
+mod queue;
 mod scrub;
 mod vouched;
 
@@ -39,8 +40,8 @@ use milonga_host::net::NetworkRequest;
 use milonga_host::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use milonga_host::sync::{AsyncMutex, AsyncMutexGuard, Mutex, Notify, yield_now};
 use milonga_host::{
-    BoxFuture, Clock, DiskThread, GuardedServer, Host, Moment, Network, Peer, Random, Responder,
-    Service, StreamGuard,
+    BoxFuture, Clock, DiskThread, GuardedServer, Host, InlineJobs, Moment, Network, Peer, Random,
+    Responder, Service, StreamGuard,
 };
 use milonga_wire::{
     Address, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
@@ -55,12 +56,9 @@ use load::LoadMeter;
 use metrics::UnitMetrics;
 use pending::{DirectRequest, EarlyReads, PendingConfirmations, QueuedCommand, RequestRecipient};
 use posted::{PostedBatches, PostedRecords};
+use queue::CommandQueue;
 use vouched::{UncheckedWrite, VoucherChecks};
 
-/// Bytes of commands in one commit; the others wait for the next.
-const COMMIT_BYTES_MAX: usize = 2 << 20;
-/// A write of up to this size joins the next commit, however many large ones wait.
-const SMALL_WRITE_BYTES: usize = 8 << 10;
 /// Queue space for probes beyond `queue-bytes-max`: a busy unit must not be taken for one that
 /// cannot write (H29).
 const PROBE_BYTES_MAX: usize = 64 << 10;
@@ -118,6 +116,7 @@ pub struct UnitService {
     has_deferred: Notify,
     early_reads: EarlyReads,
     queue: Mutex<CommandQueue>,
+    inline: Option<InlineJobs>,
     posted: Mutex<PostedBatches>,
     /// A command is in the queue.
     work: Notify,
@@ -189,15 +188,6 @@ impl UnitStatus {
     }
 }
 
-#[derive(Default)]
-struct CommandQueue {
-    waiting: VecDeque<QueuedCommand>,
-    bytes: usize,
-    /// A batch was taken and is not answered yet.
-    committing: bool,
-    draining: bool,
-}
-
 impl UnitService {
     /// Starts a log unit on `storage`, with a new incarnation. Must be called inside a runtime,
     /// which also waits for the disk if there is no thread for that.
@@ -229,6 +219,7 @@ impl UnitService {
             has_deferred: Notify::new(),
             early_reads: EarlyReads::default(),
             queue: Mutex::default(),
+            inline: disk.and_then(|it| it.inline.clone()),
             posted: Mutex::default(),
             work: Notify::new(),
             idle: Notify::new(),
@@ -299,38 +290,6 @@ fn is_small_read(request: &UnitRequest) -> bool {
     };
     let lengths = spans.iter().map(|span| span.len());
     lengths.fold(0, u64::saturating_add) <= positions_max
-}
-
-impl CommandQueue {
-    fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && !self.committing
-    }
-
-    /// Takes the next batch: waiting commands up to a size limit, at least one, and small writes.
-    fn take(&mut self) -> Vec<QueuedCommand> {
-        let mut taken = Vec::with_capacity(self.waiting.len());
-        let mut bytes = 0;
-        while bytes < COMMIT_BYTES_MAX
-            && let Some(waiting) = self.waiting.pop_front()
-        {
-            bytes += waiting.bytes;
-            taken.push(waiting);
-        }
-        // Like the network, this changes the order only of writes that are not decided yet.
-        for waiting in std::mem::take(&mut self.waiting) {
-            let is_small = waiting.bytes <= SMALL_WRITE_BYTES
-                && matches!(waiting.asked.command, UnitRequest::Write { .. });
-            if is_small && bytes < 2 * COMMIT_BYTES_MAX {
-                bytes += waiting.bytes;
-                taken.push(waiting);
-            } else {
-                self.waiting.push_back(waiting);
-            }
-        }
-        self.bytes -= bytes;
-        self.committing = !taken.is_empty();
-        taken
-    }
 }
 
 impl Service for UnitService {
@@ -679,28 +638,59 @@ impl UnitService {
         }
         queue.bytes += waiting.bytes;
         queue.waiting.push_back(waiting);
+        // The first command has seen to a commit for all.
+        let (is_first, is_quick) = (queue.waiting.len() == 1, queue.is_quick());
         drop(queue);
-        self.work.notify_one();
+        if is_first && !(is_quick && self.offer_inline()) {
+            self.work.notify_one();
+        }
+    }
+
+    /// Has the network's thread make the next commit. Returns false if it cannot.
+    fn offer_inline(&self) -> bool {
+        let this = Weak::clone(&self.this);
+        let job = move || {
+            let Some(this) = this.upgrade() else { return };
+            let is_quick = this.queue.lock().is_quick();
+            if is_quick && let Ok(core) = this.core.try_lock() {
+                this.commit_next(core);
+            }
+            if !this.queue.lock().waiting.is_empty() {
+                this.work.notify_one();
+            }
+        };
+        self.inline.as_ref().is_some_and(|it| it.offer(job))
     }
 
     async fn run_commits(self: Arc<Self>) {
         loop {
-            let batch = self.queue.lock().take();
-            if batch.is_empty() {
-                self.idle.notify_waiters();
-                self.work.notified().await;
-            } else {
-                let core = self.core.lock().await;
-                self.commit(core, batch);
+            self.work.notified().await;
+            while !self.queue.lock().waiting.is_empty() {
+                self.commit_next(self.core.lock().await);
                 // Tasks on the same thread get their turn.
                 yield_now().await;
             }
         }
     }
 
+    /// Batches are taken under the lock of the core, so both threads keep their order (U1).
+    fn commit_next(&self, core: CoreGuard<'_>) {
+        let batch = self.queue.lock().take();
+        let bytes = batch.iter().map(|it| it.bytes).sum();
+        let took = self.commit(core, batch);
+        let mut queue = self.queue.lock();
+        queue.finish(bytes, took);
+        let is_drained = queue.draining && queue.is_idle();
+        drop(queue);
+        if is_drained {
+            self.idle.notify_waiters();
+        }
+    }
+
     /// Admits, commits and answers a batch (U1). Commands that need a confirmation first are set
-    /// aside.
-    fn commit(&self, core: CoreGuard<'_>, waiting: Vec<QueuedCommand>) {
+    /// aside. Returns the time that the disk took, if it had work.
+    fn commit(&self, core: CoreGuard<'_>, waiting: Vec<QueuedCommand>) -> Option<Duration> {
+        let mut took = None;
         let mut answers = Vec::with_capacity(waiting.len());
         let (replies, reads) = self.with_busy_core(core, |core| {
             let UnitCore { unit, storage } = core;
@@ -739,7 +729,7 @@ impl UnitService {
             let before = self.clock.now();
             let replies = unit.commit(batch);
             if changes {
-                self.metrics.count_commit(self.clock.now().since(before));
+                self.metrics.count_commit(*took.insert(self.clock.now().since(before)));
                 self.progressed.notify_one();
             }
             self.metrics.count_damaged(unit.damages() - damages);
@@ -764,6 +754,7 @@ impl UnitService {
         for read in reads {
             self.serve_direct(read);
         }
+        took
     }
 
     async fn run_housekeeping(self: Arc<Self>) {

@@ -308,39 +308,6 @@ async fn what_arrives_together_is_committed_together() {
     assert_eq!(node.read(0, 100).await.len(), 100 / 3, "cut at 100 bytes");
 }
 
-/// During a commit on another thread the queue is empty but not idle.
-#[test]
-fn a_queue_is_idle_only_once_its_last_batch_is_answered() {
-    let mut queue = CommandQueue::default();
-    assert!(queue.is_idle());
-    for _ in 0..2 {
-        queue.bytes += COMMIT_BYTES_MAX;
-        queue.waiting.push_back(QueuedCommand {
-            recipient: RequestRecipient {
-                identity: Identity([3; 16]),
-                incarnation: Incarnation(1),
-            },
-            asked: PreparedCommand {
-                term: Term(0),
-                command: UnitRequest::Probe,
-                payload: Payload::new(),
-                confirmed: false,
-            },
-            respond: Responder::new(0, |_, _| {}),
-            bytes: COMMIT_BYTES_MAX,
-        });
-    }
-    assert_eq!(
-        queue.take().len(),
-        1,
-        "one commit takes so much and no more"
-    );
-    assert_eq!(queue.take().len(), 1);
-    assert!(!queue.is_idle(), "taken, and not yet answered");
-    assert_eq!(queue.take().len(), 0);
-    assert!(queue.is_idle() && queue.bytes == 0);
-}
-
 /// U4, H22: an entry is readable once durable, not once received.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_waits_is_not_read() {
@@ -873,35 +840,4 @@ async fn a_read_of_a_fresh_position_waits_for_its_write_but_not_for_a_dead_write
     assert_eq!(unit(written.await.unwrap().0), missing(vec![]));
     assert_eq!(node.host.clock.now(), began);
     assert_eq!(unit(hole.await.unwrap().0), missing(spans(1)));
-}
-
-#[test]
-fn a_small_write_overtakes_the_large_ones_that_do_not_fit_a_commit() {
-    let recipient = RequestRecipient {
-        identity: Identity([1; 16]),
-        incarnation: Incarnation(1),
-    };
-    let mut queue = CommandQueue::default();
-    for bytes in [COMMIT_BYTES_MAX, COMMIT_BYTES_MAX + 1, 100] {
-        let write = UnitRequest::Write {
-            kind: WriteKind::Decide,
-            slices: vec![],
-        };
-        let command = QueuedCommand::new(
-            Term(0),
-            write,
-            Payload::new(),
-            recipient,
-            Responder::new(0, |_, _| {}),
-        );
-        queue.waiting.push_back(QueuedCommand { bytes, ..command });
-        queue.bytes += bytes;
-    }
-
-    let commits = [(); 2].map(|()| queue.take().iter().map(|it| it.bytes).collect::<Vec<_>>());
-
-    assert_eq!(
-        commits,
-        [vec![COMMIT_BYTES_MAX, 100], vec![COMMIT_BYTES_MAX + 1]]
-    );
 }

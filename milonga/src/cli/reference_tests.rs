@@ -49,7 +49,9 @@ const SERVERS: [(ServerRole, &str); 3] = [
 /// The error of a server that is started with the file `text`.
 fn refusal(server: ServerRole, text: &str) -> String {
     let settings = SettingsReader::new(Path::new(""), text.to_owned(), Table::new()).unwrap();
-    let started = runtime().unwrap().block_on(serve::start(server, settings));
+    let started = runtime()
+        .unwrap()
+        .block_on(serve::start(server, settings, None));
     started.err().unwrap().to_string()
 }
 

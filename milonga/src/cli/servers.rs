@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use milonga_host::SettingsReader;
+use milonga_host::{InlineJobs, SettingsReader};
 use milonga_layout::LayoutSettings;
 use milonga_logunit::UnitSettings;
 use milonga_sequencer::SequencerSettings;
 use sd_notify::NotifyState;
 use serde::Serialize;
 
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::settings::{CaretakerSettings, DirectorySetting, SharedSettings};
 use crate::serve::{self, ServerRole, runtime, systemd};
@@ -86,7 +86,14 @@ impl<S: Args + Serialize> ServerArguments<S> {
             serve::end_with(parent)?;
         }
         let settings = serve::settings(self.config.as_deref(), self.flags.0)?;
-        runtime()?.block_on(run_until_signal(role, settings))
+        if !matches!(role, ServerRole::LogUnit) {
+            return runtime()?.block_on(run_until_signal(role, settings, None));
+        }
+        let jobs = InlineJobs::new().map_err(Failure::failed)?;
+        let serving = run_until_signal(role, settings, Some(jobs.clone()));
+        runtime()?
+            .block_on_with(&jobs, serving)
+            .map_err(Failure::failed)?
     }
 }
 
@@ -125,9 +132,13 @@ impl<S: Args + Serialize> Args for GivenFlags<S> {
     }
 }
 
-async fn run_until_signal(role: ServerRole, settings: SettingsReader) -> Outcome {
+async fn run_until_signal(
+    role: ServerRole,
+    settings: SettingsReader,
+    inline: Option<InlineJobs>,
+) -> Outcome {
     let shutdown = serve::catch_signals()?;
-    let running = serve::start(role, settings).await?;
+    let running = serve::start(role, settings, inline).await?;
     let host = &running.node.host;
     // Stdout may be closed.
     let _ = writeln!(
@@ -137,11 +148,14 @@ async fn run_until_signal(role: ServerRole, settings: SettingsReader) -> Outcome
         running.address
     );
     systemd::report_started(host);
-    let signal = shutdown.requested(&host.tasks).await;
-    systemd::notify(&[NotifyState::Stopping]);
-    notice(format_args!("{}: {signal}, draining", running.name));
-    running.drain().await;
-    Ok(())
+    // A task, so that it goes on while a disk blocks this thread.
+    let stopped = tokio::spawn(async move {
+        let signal = shutdown.requested(&running.node.host.tasks).await;
+        systemd::notify(&[NotifyState::Stopping]);
+        notice(format_args!("{}: {signal}, draining", running.name));
+        running.drain().await;
+    });
+    stopped.await.map_err(Failure::failed)
 }
 
 #[cfg(test)]

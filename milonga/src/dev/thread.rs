@@ -91,7 +91,7 @@ fn run(
         Err(failure) => return drop(report.send(Err(failure))),
     };
     runtime.block_on(async {
-        match serve::start(role, settings).await {
+        match serve::start(role, settings, None).await {
             Ok(running) => {
                 let _ = report.send(Ok(running.address));
                 if stopped.await.is_ok() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use milonga_host::fs::FsDisk;
 use milonga_host::net::NetworkRequest;
-use milonga_host::{DiskThread, Network, Peer, SettingsReader, join_all};
+use milonga_host::{DiskThread, InlineJobs, Network, Peer, SettingsReader, join_all};
 use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
 use milonga_wire::{Address, ClusterId, HealthReport, LayoutRequest, Request, ServerKind, Term};
@@ -18,7 +18,10 @@ use crate::failure::{Failure, Outcome};
 /// Timeout for each layout server to receive the announcement.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
+pub(super) fn assemble(
+    settings: SettingsReader,
+    inline: Option<InlineJobs>,
+) -> Outcome<ServiceParts> {
     let (dir, config, settings) = settings.read(|keys| {
         let settings = ServerConfig::read(keys);
         let config = UnitConfig::new(
@@ -33,7 +36,8 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let disk = FsDisk::at(&dir).map_err(|why| Failure::file(&dir, why))?;
     let store = UnitStore::open(Arc::new(disk), config.store(cluster), &node.host.random)
         .map_err(|error| Failure::from(error).about(dir.display()))?;
-    let disk = DiskThread::start().map_err(Failure::failed)?;
+    let mut disk = DiskThread::start().map_err(Failure::failed)?;
+    disk.inline = inline;
     let service = UnitService::start(&node.host, Some(&disk), Box::new(store), cluster, config);
     let net = Arc::clone(&node.host.net);
     let layout = settings.layout.clone();

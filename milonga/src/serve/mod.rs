@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::quic::ServerHandle;
-use milonga_host::{BoxFuture, DiskThread, Runtime, SettingsReader, Shutdown};
+use milonga_host::{BoxFuture, DiskThread, InlineJobs, Runtime, SettingsReader, Shutdown};
 use milonga_wire::ServerName;
 
 use self::node::Node;
@@ -58,13 +58,18 @@ pub(crate) fn settings(file: Option<&Path>, flags: toml::Table) -> Outcome<Setti
     Ok(SettingsReader::new(path, text.unwrap_or_default(), flags)?)
 }
 
-/// Starts a server. Requires the runtime that is to run it.
-pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome<RunningServer> {
+/// Starts a server. Requires the runtime that is to run it, and takes its `inline` jobs if no other
+/// server shares it.
+pub(crate) async fn start(
+    role: ServerRole,
+    settings: SettingsReader,
+    inline: Option<InlineJobs>,
+) -> Outcome<RunningServer> {
     process::raise_descriptors();
     let parts = match role {
         ServerRole::Layout => layout::assemble(settings)?,
         ServerRole::Sequencer => sequencer::assemble(settings)?,
-        ServerRole::LogUnit => logunit::assemble(settings)?,
+        ServerRole::LogUnit => logunit::assemble(settings, inline)?,
     };
     let ServiceParts {
         node,
