@@ -141,6 +141,7 @@ pub struct TransactionBuilder {
     isolation: Isolation,
     once: Option<IdempotencyKey>,
     attempts: u32,
+    publishes_in_background: bool,
 }
 
 impl Objects {
@@ -168,6 +169,7 @@ impl Objects {
             isolation: Isolation::default(),
             once: None,
             attempts: u32::MAX,
+            publishes_in_background: false,
         }
     }
 
@@ -194,6 +196,14 @@ impl Objects {
     pub(crate) async fn commit(
         &self,
         encoded: &TransactionRecord,
+    ) -> Result<(Position, TransactionOutcome), DecideError> {
+        self.commit_and_publish(encoded, false).await
+    }
+
+    async fn commit_and_publish(
+        &self,
+        encoded: &TransactionRecord,
+        in_background: bool,
     ) -> Result<(Position, TransactionOutcome), DecideError> {
         let log = self.log_for(encoded.space);
         if encoded.is_wide(log.caller()) {
@@ -224,7 +234,14 @@ impl Objects {
                 of: position,
                 verdict: verdict.clone(),
             };
-            self.publish(&encoded.streams, decision).await;
+            let (objects, streams) = (self.clone(), encoded.streams.clone());
+            let publish: BoxFuture<'static, ()> =
+                Box::pin(async move { objects.publish(&streams, decision).await });
+            if in_background {
+                log.host().tasks.spawn(publish);
+            } else {
+                publish.await;
+            }
         }
         Ok((position, verdict))
     }
@@ -274,6 +291,17 @@ impl TransactionBuilder {
     #[must_use]
     pub fn once(mut self, once: IdempotencyKey) -> Self {
         self.once = Some(once);
+        self
+    }
+
+    /// Returns as soon as the outcome is final, and saves the wait for a second append.
+    ///
+    /// That append tells the outcome to replicas that have not opened the objects which were read.
+    /// If this process ends before it, they stall for about a second, and then decide by themselves
+    /// (X4). So this suits servers, and not commands that end after their transaction.
+    #[must_use]
+    pub fn publish_in_background(mut self) -> Self {
+        self.publishes_in_background = true;
         self
     }
 
@@ -330,7 +358,10 @@ impl TransactionBuilder {
                     repeats: None,
                 });
             };
-            let (position, verdict) = Box::pin(self.objects.commit(&attempt.encoded)).await?;
+            let committed = self
+                .objects
+                .commit_and_publish(&attempt.encoded, self.publishes_in_background);
+            let (position, verdict) = Box::pin(committed).await?;
             let repeats = match verdict {
                 TransactionOutcome::Committed => None,
                 TransactionOutcome::Aborted(AbortReason::Repeated(first)) => Some(first),

@@ -467,7 +467,8 @@ impl Transactions {
         };
         let transactions = &self.namespace.transactions;
         let catalog = &self.namespace.catalog;
-        let ended = catalog.objects().transact(|write| {
+        let decision = catalog.objects().transaction().publish_in_background();
+        let ended = decision.run(|write| {
             let same = |all: &TransactionTable| {
                 all.get(update.id())
                     .map_or(known == ProducerTransaction::default(), |now| *now == known)

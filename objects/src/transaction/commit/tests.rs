@@ -795,3 +795,26 @@ async fn a_body_may_fail_with_any_error() -> Result<(), Box<dyn std::error::Erro
     assert_eq!(objects.transact(body).await?.value, 7);
     Ok(())
 }
+
+/// X4.
+#[tokio::test(start_paused = true)]
+async fn an_outcome_is_published_in_the_background_before_any_replica_would_miss_it() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (objects, [a, b]) = process(&cluster, ["a", "b"]);
+    let transaction = objects.transaction().publish_in_background();
+    let committed = transaction.run(|txn| {
+        txn.put(&b, "k", "v");
+        txn.get(&a, b"k")
+    });
+
+    let at = committed.await.unwrap().position.unwrap();
+
+    assert!(cluster.slot("u-00", at.0 + 1).is_none());
+    objects
+        .log()
+        .host()
+        .clock
+        .sleep(Duration::from_millis(50))
+        .await;
+    assert!(cluster.slot("u-00", at.0 + 1).is_some());
+}
