@@ -265,3 +265,55 @@ async fn a_known_partition_is_not_added_together_with_an_unknown_one() {
     assert!(codes.eq([55, 3]));
     assert_eq!(end(&front, 1, producer, true).await, Err(48));
 }
+
+/// The batch would find no transaction, which its producer must not take for a reason to abort.
+#[tokio::test(start_paused = true)]
+async fn a_begin_that_is_not_written_is_reported_and_made_up_by_the_retry() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let producer = begin(&front, "p").await;
+    let sent = transactional((producer.id, producer.epoch, 0), &["a"]);
+    let batches = vec![(("t".to_owned(), 0), BatchHeader::parse(&sent).unwrap())];
+    let queued = front
+        .transactions()
+        .add_partitions_of(ANYONE, "p", batches)
+        .await
+        .unwrap();
+
+    cluster.rule(|_, request| {
+        (request.verb() == "take tokens").then_some(Fault::Refuse(milonga_wire::Refusal::DiskFull))
+    });
+    assert!(!queued.are_written().await);
+    cluster.heal();
+
+    assert_eq!(send(&front, "p", producer, 0).await, Ok(0));
+    end(&front, 5, producer, true).await.unwrap();
+    assert_eq!(stable_offset(&front).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_does_not_begin_in_a_topic_that_is_newer_than_its_entry() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    front.partitions().open("t", 0).await.unwrap();
+    let producer = begin(&front, "p").await;
+    let gate = miniature::Gate::new();
+    cluster.rule(miniature::once(
+        "u-01",
+        "write",
+        Fault::HoldReply(gate.clone()),
+    ));
+    let recreate = async {
+        gate.arrived().await;
+        front.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
+        create(&front, "t").await;
+        gate.open();
+    };
+
+    let (sent, ()) = tokio::join!(biased; send(&front, "p", producer, 0), recreate);
+
+    assert_eq!(sent, Err(KafkaError::NotWritten));
+    assert_eq!(send(&front, "p", producer, 0).await, Ok(0));
+}
