@@ -66,6 +66,15 @@ public class KafkaHistory {
         }
     }
 
+    /** True for the process that has outslept its sessions. Its consumers may learn that from a fetch of offsets. */
+    static boolean wasStopped() {
+        try {
+            return java.nio.file.Files.readAllLines(new File(folder, "history").toPath()).contains(name + " stopped");
+        } catch (IOException failure) {
+            throw new UncheckedIOException(failure);
+        }
+    }
+
     /** The time of an application's work, in which most pauses and kills hit it. */
     static void work() {
         LockSupport.parkNanos(POLL.toNanos());
@@ -173,6 +182,8 @@ public class KafkaHistory {
                 }
             } catch (CommitFailedException | org.apache.kafka.common.errors.RetriableException failure) {
                 failure.printStackTrace();
+            } catch (org.apache.kafka.common.errors.UnknownMemberIdException failure) {
+                if (!wasStopped()) throw failure;
             }
         }
     }
@@ -194,6 +205,8 @@ public class KafkaHistory {
                     if (!isCommitted) break;
                     offsets.forEach((it, next) -> note("saved", "copy", it.partition(), next.offset()));
                 }
+            } catch (org.apache.kafka.common.errors.UnknownMemberIdException failure) {
+                if (!wasStopped()) throw failure;
             }
         }
     }
