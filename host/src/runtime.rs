@@ -3,6 +3,7 @@
 //!
 //! A thread in `fdatasync` answers no requests, so with a single one, a server with a slow disk
 //! would look dead. Threads that share all tasks would wake each other for every request.
+//! Quick commits may run on the first thread, if a standby covers for it (`runtime/inline.rs`).
 
 mod inline;
 

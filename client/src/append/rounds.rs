@@ -7,6 +7,7 @@
 //! The transport sends all requests that are ready in one datagram, and a unit commits all writes
 //! that are waiting with one sync. Datagrams and syncs cost far more than the requests in them, so
 //! a round costs little more than its first batch. Each batch keeps its own token and outcome.
+//! The batches of a trusted client also share their writes (`chain/together.rs`).
 //!
 //! Callers that were answered together come back one after the other. So after a large round, the
 //! next one waits a moment for as many appends as were in progress.
