@@ -39,6 +39,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-objects",
         ],
     ),
+    ("admin/buckets", &["milonga-admin"]),
     ("admin/certs", &["milonga-host", "milonga-wire"]),
     // Without the front ends, since the simulator builds it.
     (
@@ -116,6 +117,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         &[
             "milonga-bench",
             "milonga-admin",
+            "milonga-buckets",
             "milonga-certs",
             "milonga-client",
             "milonga-dashboard",

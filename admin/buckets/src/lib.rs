@@ -1,0 +1,1 @@
+//! Places for backups: folders and buckets of S3.
