@@ -30,7 +30,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     // For certificates in tests.
     ("host", &["milonga-certs", "milonga-wire"]),
     (
-        "admin/dashboard",
+        "admin/console",
         &[
             "milonga-admin",
             "milonga-client",
@@ -120,7 +120,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-buckets",
             "milonga-certs",
             "milonga-client",
-            "milonga-dashboard",
+            "milonga-console",
             "milonga-etcd",
             "milonga-frontend-server",
             "milonga-host",

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_dashboard::{ClusterView, Watcher};
+use milonga_console::{ClusterView, Watcher};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -42,7 +42,7 @@ impl DashboardArguments {
         context.output.one(&printed! { url: &url }, text)?;
         tokio::select! {
             biased;
-            served = milonga_dashboard::serve(listener, views) => {
+            served = milonga_console::serve(listener, views) => {
                 served.map_err(|why| Failure::failed(format!("the dashboard's server failed: {why}")))
             }
             () = watcher.run(&newest, shown) => Ok(()),
