@@ -101,10 +101,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
+    // Its histories run the caretaker of `admin`.
     (
         "frontends/kafka",
         &[
             "miniature",
+            "milonga-admin",
             "milonga-client",
             "milonga-frontend-server",
             "milonga-host",

@@ -1,8 +1,10 @@
 //! Front ends and servers that are killed and paused, and the way of a client's requests to them.
 
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use milonga_client::control::{self, CheckOutcome, ClusterWatchdog, LayoutEdit};
+use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
+use milonga_client::control::{self, LayoutEdit};
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Clock, Moment, Network, Peer, Random, Tasks};
 use miniature::Gate;
@@ -41,7 +43,8 @@ pub(super) struct World {
     until: Moment,
     /// The front ends that are alive, by port.
     front_ends: Mutex<BTreeMap<u16, (Frontend, Arc<PausableNetwork>)>>,
-    late_requests: Tasks,
+    /// Late requests, and the caretaker.
+    background: Tasks,
     late_retries: AtomicU32,
 }
 
@@ -56,7 +59,7 @@ impl World {
             random: Random::seeded(seed),
             cluster,
             front_ends: Mutex::default(),
-            late_requests: Tasks::new(),
+            background: Tasks::new(),
             late_retries: AtomicU32::new(0),
         };
         for port in 0..FRONT_ENDS {
@@ -164,7 +167,7 @@ impl World {
         let delay = Duration::from_millis(self.random.below(1_000));
         let clock = self.clock.clone();
         if let Some(mut client) = self.connect(self.any_port()) {
-            self.late_requests.spawn(async move {
+            self.background.spawn(async move {
                 clock.sleep(delay).await;
                 let _ = exchange_over(&mut client, version, &request).await;
             });
@@ -287,12 +290,20 @@ impl World {
             }
         }
         self.cluster.heal();
-        // A lost message may have left the last term unfinished, which is a caretaker's work.
-        let mut watchdog = ClusterWatchdog::new(&control);
-        while !matches!(watchdog.check().await, CheckOutcome::Serving) {
-            self.back_off("the last term is not served".to_owned())
-                .await;
-        }
+        self.start_caretaker(&control);
+    }
+
+    /// Lost messages may have left a term unfinished, or a restarted unit without its recovery.
+    /// Front ends can only report that.
+    fn start_caretaker(&self, control: &Log) {
+        let health = CaretakerHealth {
+            status: watch::Sender::default(),
+            server: Weak::new(),
+            credentials: None,
+        };
+        let reports = self.cluster.report_lists().remove(0);
+        let caretaker = Caretaker::new(control, reports, health).unwrap();
+        self.background.spawn(caretaker.run());
     }
 }
 
