@@ -5,7 +5,7 @@
 //! | [`caretaker`] | keeps a cluster healthy, beside each layout server |
 //! | [`status`], [`probe`], [`history`] | describe a cluster, its issues and its earlier layouts |
 //! | [`repair`] | replaces damaged records from their replicas |
-//! | [`backup`], [`restore`] | copy the log into a directory, and from there into a new cluster |
+//! | [`backup`], [`restore`] | copy the log into a store, and from there into a new cluster |
 //! | [`stopped_cluster`] | opens and verifies the directories of servers that do not run |
 //! | [`mirror`] | keeps a second cluster up to date, and lets it take over |
 //!

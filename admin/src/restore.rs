@@ -2,7 +2,6 @@
 //! original.
 
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 
 use milonga_client::control::{self, Genesis, RestoreError, SavedLog};
@@ -15,8 +14,8 @@ use milonga_objects::{Cursors, Objects, UpdateError};
 use milonga_wire::DecidedLayout;
 
 use crate::Observer;
-use crate::backup::OpenBackupError;
 use crate::backup::stored::StoredBackup;
+use crate::backup::{OpenBackupError, RestoreTarget, SharedStore};
 use crate::mirror::remove_mirror_cursors;
 
 /// The cursor that keeps the histories of objects, and removed objects, in a restored log. No limit
@@ -51,6 +50,8 @@ pub enum RestoreNotice {
     ObjectsUnchecked(RetentionError),
     /// No space is freed until [`RESTORE_CURSOR`] is removed.
     TrimsBlocked,
+    /// An interrupted restore is continued up to this position, below the end of the backup.
+    EarlierEnd(Position),
 }
 
 impl fmt::Display for RestoreNotice {
@@ -60,6 +61,10 @@ impl fmt::Display for RestoreNotice {
                 write!(f, "`{name}` is not in the backup, and begins empty")
             }
             Self::ObjectsUnchecked(why) => write!(f, "the objects could not be checked: {why}"),
+            Self::EarlierEnd(end) => write!(
+                f,
+                "these servers have begun a restore up to position {end}, so the later records of the backup are left out"
+            ),
             Self::TrimsBlocked => write!(
                 f,
                 "a cursor keeps all records, so no space is freed until you run `milonga cursor delete {RESTORE_CURSOR}`"
@@ -80,24 +85,27 @@ pub struct RestoredLog {
 /// A checked backup, and the options of its restore.
 pub struct PendingRestore {
     saved: StoredBackup,
-    end: Position,
     keeps_all: bool,
 }
 
 impl PendingRestore {
-    /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`,
-    /// the new log has no retention limit, and gets the cursor [`RESTORE_CURSOR`].
+    /// Opens the backup in `store`, to restore it up to `target`. With `keeps_all`, the new log has
+    /// no retention limit, and gets the cursor [`RESTORE_CURSOR`].
     ///
     /// # Errors
     /// [`OpenBackupError`], after all records up to the end have been read and checked.
-    pub fn open(dir: &Path, to: Option<u64>, keeps_all: bool) -> Result<Self, OpenBackupError> {
-        let mut saved = StoredBackup::open(dir)?;
-        let end = saved.end(to)?;
-        Ok(Self {
-            saved,
-            end,
-            keeps_all,
-        })
+    pub async fn open(
+        store: &SharedStore,
+        target: RestoreTarget,
+        keeps_all: bool,
+    ) -> Result<Self, OpenBackupError> {
+        let saved = Box::pin(StoredBackup::open(store, target)).await?;
+        Ok(Self { saved, keeps_all })
+    }
+
+    /// The first position that is not restored.
+    pub fn end(&self) -> Position {
+        self.saved.end
     }
 
     /// True if the restored log is to keep all its records.
@@ -115,11 +123,30 @@ impl PendingRestore {
         genesis: &Genesis,
         observer: &Observer<'_, RestoreNotice>,
     ) -> Result<RestoredLog, RestoreBackupError> {
-        let saved = &mut self.saved;
-        let end = self.end;
+        let restored = Box::pin(self.copy(log, genesis, observer)).await;
+        // A continuous backup may have grown since the restore was interrupted.
+        if matches!(restored, Err(RestoreBackupError::Copy(RestoreError::Taken)))
+            && let Ok(decided) = log.layout().await
+            && let Some(awaited) = control::pending_restore(&decided.layout)
+            && self.saved.return_to(awaited.end)
+        {
+            observer.notify(RestoreNotice::EarlierEnd(awaited.end));
+            return Box::pin(self.copy(log, genesis, observer)).await;
+        }
+        restored
+    }
+
+    async fn copy(
+        &self,
+        log: &Log,
+        genesis: &Genesis,
+        observer: &Observer<'_, RestoreNotice>,
+    ) -> Result<RestoredLog, RestoreBackupError> {
+        let saved = &self.saved;
+        let end = self.end();
         // Only the cluster's id tells clients and front ends that their state is of another
         // history.
-        if saved.summary.cluster == log.caller().cluster {
+        if saved.cluster() == log.caller().cluster {
             return Err(RestoreBackupError::SameCluster);
         }
         if control::is_restored(log, saved.identity(), end).await {
@@ -140,7 +167,7 @@ impl PendingRestore {
 
     /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
     async fn finish(
-        &mut self,
+        &self,
         log: &Log,
         layout: Option<Arc<DecidedLayout>>,
         observer: &Observer<'_, RestoreNotice>,
@@ -158,7 +185,7 @@ impl PendingRestore {
             }
             Err(why) => observer.notify(RestoreNotice::ObjectsUnchecked(why)),
         }
-        remove_mirror_cursors(log, self.end).await;
+        remove_mirror_cursors(log, self.end()).await;
         if let Ok(Some(_)) = Cursors::of(policy.objects()).get(RESTORE_CURSOR).await {
             observer.notify(RestoreNotice::TrimsBlocked);
         }

@@ -45,7 +45,7 @@ use crate::cluster::calls::{Calls, unexpected};
 use crate::cluster::retry::Interruption;
 
 /// Approximate bytes of slice headers in one write, far below the limit of a frame's header.
-const PUSH_HEADS_MAX: usize = 1 << 20;
+pub(crate) const PUSH_HEADS_MAX: usize = 1 << 20;
 
 /// Checks whether a write with this error has stored nothing on its unit: it was refused, or not
 /// sent. A failed disk proves nothing, since the write may be found after a restart (H30).
@@ -483,7 +483,7 @@ impl<'a> ChainClient<'a> {
 
     /// Writes slices that must be stored afterwards: another entry at their positions is a
     /// divergence.
-    async fn put_all(
+    pub(crate) async fn put_all(
         &self,
         unit: &ServerEntry,
         kind: WriteKind,

@@ -76,7 +76,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: milonga-clients, instance: a}
             exp_annotations:
-              summary: "the front end or mirror at a does not answer"
+              summary: "the front end, mirror or backup at a does not answer"
               fix: "start it, or read its log"
   # A removed unit keeps its term and its failed disk.
   - interval: 1m

@@ -37,7 +37,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "the front end or mirror at {{ $labels.instance }} does not answer"
+          summary: "the front end, mirror or backup at {{ $labels.instance }} does not answer"
           fix: "start it, or read its log"
       - alert: MilongaClientFails
         # A failover causes errors for less than the range of the rate.
@@ -99,6 +99,13 @@ groups:
         annotations:
           summary: "the mirror kept by {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
           fix: "check the log of `milonga cluster mirror`, and the network between the clusters"
+      - alert: MilongaBackupBehind
+        expr: milonga_backup_lag_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the backup kept by {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          fix: "read the log of `milonga cluster backup --follow`, and check its store"
       - alert: MilongaRetentionBlocked
         expr: max(milonga_retention_blocked) > 0
         for: 30m

@@ -8,7 +8,7 @@ scrape_configs:
     scrape_interval: 10s
     static_configs:
       - targets: [10.0.0.1:9701, 10.0.0.1:9711, 10.0.0.1:9721, 10.0.0.2:9701, 10.0.0.2:9711, 10.0.0.2:9721, 10.0.0.3:9701, 10.0.0.3:9721]
-  # Front ends and mirrors, at their `--admin` addresses.
+  # Front ends, mirrors and continuous backups, at their `--admin` addresses.
   - job_name: milonga-clients
     scrape_interval: 10s
     static_configs:

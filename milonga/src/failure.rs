@@ -6,7 +6,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use milonga_admin::backup::{BackupError, BackupFileError, OfflineBackupError, OpenBackupError};
+use milonga_admin::backup::{BackupError, OfflineBackupError, OpenBackupError, StoreError};
 use milonga_admin::mirror::PromotionError;
 use milonga_admin::restore::RestoreBackupError;
 use milonga_admin::stopped_cluster::StoppedClusterError;
@@ -295,6 +295,7 @@ convert! {
         | Unavailable as "the restore was interrupted, repeat the command to continue it"
     {
         Conflict: Taken,
+        Unavailable: BackupUnavailable,
         Damage: Backup,
     }
     MirrorError wraps Change | Source as "the source" | Mirror as "the mirror" {
@@ -305,23 +306,25 @@ convert! {
     PromotionError wraps Unavailable | Handover {
         Conflict: NotMirror,
     }
-    BackupFileError {
-        Failed: Io | NotRegular | Store | Commit,
-        Damage: DamagedSummary,
+    StoreError {
+        Failed: Refused | Unfit | OtherFormat,
+        Conflict: ForeignObject | Superseded,
+        Unavailable: Unavailable,
+        Damage: DamagedIndex,
     }
-    BackupError wraps File | Unavailable | Play {
-        Conflict: ForeignFile | TrimmedBeyond | AboveEnd | OtherEntry,
+    BackupError wraps Store | Unavailable | Play {
+        Conflict: OtherCluster | TrimmedBeyond | AboveEnd | OtherEntry,
         Unavailable: TrimmedStreams | MirrorLacksSnapshots | MirrorLacksRecords,
         Damage: Irreparable | Unreadable,
     }
-    OfflineBackupError wraps File {
-        Conflict: NotEmpty | NotCreated | DifferentRecords,
+    OfflineBackupError wraps Store {
+        Conflict: NotEmpty | DifferentRecords,
         NotFound: NoListedUnit,
         Damage: Missing,
     }
-    OpenBackupError wraps File {
-        NotFound: Unfinished | OutOfRange | Inconsistent,
-        Damage: OtherSummary | Incomplete | NoTrims,
+    OpenBackupError wraps Store {
+        NotFound: Unfinished | OutOfRange | TimeOutOfRange | Inconsistent,
+        Damage: Incomplete,
     }
     RestoreBackupError wraps Copy | Update | Append {
         Conflict: SameCluster,

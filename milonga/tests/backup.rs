@@ -39,22 +39,17 @@ fn seen(dev: &Dev, from: &str) -> Vec<String> {
     .collect()
 }
 
-/// Truncates the last data file of the backup, as an interrupted copy would.
-fn cut_short(backup: &Path) {
-    let files = fs::read_dir(backup.join("log"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let data = |path: &std::path::PathBuf| path.extension().is_some_and(|end| end == "data");
-    // The next file may be prepared already.
-    let has_batch = |path: &std::path::PathBuf| fs::read(path).unwrap()[4_096..4_104] != [0; 8];
-    let path = files.filter(data).filter(has_batch).max().unwrap();
-    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.set_len(16 << 10).unwrap();
+/// Truncates the files in `folder`, as an interrupted copy would.
+fn cut_short(folder: &Path) {
+    for entry in fs::read_dir(folder).unwrap() {
+        let file = fs::File::options().write(true).open(entry.unwrap().path());
+        file.unwrap().set_len(100).unwrap();
+    }
 }
 
 /// Flips one bit of the record `text` in the backup.
 fn spoil(backup: &Path, text: &str) {
-    let files = fs::read_dir(backup.join("log")).unwrap();
+    let files = fs::read_dir(backup.join("chunks")).unwrap();
     for path in files.map(|entry| entry.unwrap().path()) {
         let mut bytes = fs::read(&path).unwrap();
         let found = bytes
@@ -86,21 +81,27 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
 
     let new = home.path().join("new");
     let restore = ["dev", "--restore", backup, "--dir", new.to_str().unwrap()];
-    run(&restore).refused(10, &["position 400 is missing", "`--to 400` restores"]);
-    let past = restored(backup, &["--to", "400"]);
-    let read = past.run(&["log", "read", "0..400"]).done().out;
+    run(&restore).refused(10, &["position 300 is missing", "`--to 300` restores"]);
+    let past = restored(backup, &["--to", "300"]);
+    let read = past.run(&["log", "read", "0..300"]).done().out;
     assert!(whole.starts_with(&read), "{read}");
     drop(past);
 
-    dev.run(&["cluster", "backup", backup]).done();
+    dev.run(&["cluster", "backup", backup, "--verify"]).done();
     let read = restored(backup, &[]).run(&["log", "read", "0..900"]);
     assert_eq!(read.done().out, whole);
 
     // Records that the log has trimmed since exist only in the damaged backup.
     spoil(&path, "line 400");
     dev.run(&["log", "trim", "500"]).done();
-    dev.run(&["cluster", "backup", backup])
-        .refused(10, &["400..", "trimmed", "an empty directory"]);
+    dev.run(&["cluster", "backup", backup, "--verify"])
+        .refused(10, &["300..", "trimmed", "an empty directory"]);
+    dev.run(&["cluster", "backup", backup, "--verify", "--drop-trimmed"])
+        .done();
+    assert_eq!(
+        run(&["inspect", backup, "-o", "json"]).done().json()["from"],
+        500
+    );
 }
 
 /// Regression: only the newest file was read, and the restore failed after it had taken the
@@ -121,7 +122,9 @@ fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
 
     let new = dev.file("new");
     run(&["dev", "--restore", &backup, "--dir", &new])
-        .refused(10, &["position 4 is missing", "--verify"]);
+        .refused(10, &["position 0 is missing", "--verify"]);
+    run(&["inspect", &backup, "--quick"]).done();
+    assert_eq!(run(&["inspect", &backup]).code, 10);
 
     dev.run(&["cluster", "backup", &backup, "--verify"]).done();
     let read = restored(&backup, &[]).run(&["log", "read", "0..10", "--raw"]);
@@ -191,28 +194,6 @@ fn a_backup_is_not_continued_by_another_history_of_its_cluster() {
         .refused(4, &["differs from the log at position 1"]);
 }
 
-/// Regression: the advice for a missing summary replaced the only copy of trimmed records.
-#[test]
-fn a_backup_that_lost_its_summary_gets_it_back() {
-    let dev = Dev::start(&SMALL);
-    let backup = dev.file("backup");
-    let append = ["log", "append", "--lines", "-"];
-    dev.feed(&append, lines(0..10).as_bytes()).done();
-    dev.run(&["cluster", "backup", &backup]).done();
-    dev.feed(&append, lines(10..20).as_bytes()).done();
-    dev.run(&["log", "trim", "15"]).done();
-    dev.run(&["cluster", "backup", &dev.file("other")]).done();
-    let summary = dev.file("backup/backup.json");
-
-    fs::remove_file(&summary).unwrap();
-    assert_eq!(dev.run(&["cluster", "backup", &backup]).code, 4);
-    fs::copy(dev.file("other/backup.json"), summary).unwrap();
-    assert_eq!(dev.run(&["cluster", "backup", &backup]).code, 4);
-
-    let read = restored(&backup, &[]).run(&["log", "read", "0..10", "--raw"]);
-    assert_eq!(read.done().out, lines(0..10));
-}
-
 /// A restored cluster has the same records at the same positions, in the same streams and objects,
 /// and continues from there.
 #[test]
@@ -275,7 +256,7 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
 /// BACKUP-1. Regression: it deleted the earlier backup first, if the log had been trimmed beyond
 /// that.
 #[test]
-fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
+fn a_backup_that_the_log_was_trimmed_beyond_is_replaced_only_on_request() {
     let dev = Dev::start(&SHAPE);
     let append = ["log", "append", "--lines", "-", "--stream", "s"];
     dev.feed(&append, lines(0..10).as_bytes()).done();
@@ -292,25 +273,8 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
 
     dev.run(&take[..5]).refused(4, &["was kept"]);
 
-    // It fails after copying all records.
-    let obstacle = home.path().join("backup.json.new");
-    fs::create_dir(&obstacle).unwrap();
-    assert_ne!(dev.run(&take).code, 0);
     assert_eq!(seen(&restored(backup, &[]), "0.."), then);
 
-    // This directory gets the state of a run that stops after its first summary.
-    let stopped = tempfile::tempdir().unwrap();
-    fs::create_dir(stopped.path().join("log")).unwrap();
-    for file in fs::read_dir(home.path().join("log")).unwrap() {
-        let file = file.unwrap();
-        fs::copy(
-            file.path(),
-            stopped.path().join("log").join(file.file_name()),
-        )
-        .unwrap();
-    }
-    fs::remove_dir(&obstacle).unwrap();
-    std::os::unix::fs::symlink(stopped.path().join("backup.json"), &obstacle).unwrap();
     let repeated = dev.run(&take).done().json();
     assert_eq!(repeated["from"], 50);
     assert_eq!(repeated["restorable_from"], repeated["end"]);
@@ -319,20 +283,10 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
         let ran = dev.run(&["log", "read", "0..", "--stream", "old"]);
         (ran.code, ran.out, ran.err)
     };
-    for backup in [backup, stopped.path().to_str().unwrap()] {
-        let new = restored(backup, &[]);
-        assert_eq!(seen(&new, "50.."), seen(&dev, "50.."));
-        assert_eq!(old(&new), old(&dev));
-    }
-    run(&["inspect", &format!("{backup}/log")]).done();
-    // The last file of an interrupted copy.
-    fs::remove_file(home.path().join("log/streams")).unwrap();
-    assert_eq!(old(&restored(backup, &[])), old(&dev));
-
-    // Without its store, a backup starts over.
-    fs::remove_dir_all(home.path().join("log")).unwrap();
-    dev.run(&["log", "trim", "60", "--snapshots"]).done();
-    assert_eq!(dev.run(&take[..5]).done().json()["from"], 60);
+    let new = restored(backup, &[]);
+    assert_eq!(seen(&new, "50.."), seen(&dev, "50.."));
+    assert_eq!(old(&new), old(&dev));
+    run(&["inspect", backup]).done();
 }
 
 /// A truncated or missing backup and a directory in use are refused, with one clear message each.
@@ -364,10 +318,10 @@ fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
     dev.run(&["cluster", "backup", &there])
         .refused(4, &["expected an empty directory"]);
 
-    cut_short(&path);
+    cut_short(&path.join("chunks"));
     run(&restore).refused(10, &["cut short or damaged"]);
-    fs::write(path.join("backup.json"), "{").unwrap();
-    run(&restore).refused(10, &["backup.json", "take a new backup"]);
+    cut_short(&path.join("manifests"));
+    run(&restore).refused(10, &["manifests/", "take a new backup"]);
 }
 
 /// Regression: a regular backup outgrew the cluster that it should be restored to.

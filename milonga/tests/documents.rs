@@ -110,6 +110,11 @@ fn operations() {
 }
 
 #[test]
+fn backups() {
+    run("docs/backups.md", None, "milonga dev");
+}
+
+#[test]
 fn security() {
     run("docs/security.md", None, "milonga dev");
 }

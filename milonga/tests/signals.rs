@@ -30,17 +30,17 @@ fn a_url_is_not_taken_for_a_folder() {
     };
 
     for line in [
-        "cluster backup s3://backups/milonga",
+        "cluster backup gs://backups/milonga",
         "cluster backup ann@vault:/backups",
         "cluster restore gs://backups",
-        "dev --restore s3://backups/milonga",
+        "dev --restore gs://backups/milonga",
         "etcd --import s3://backups/etcd.db",
         "inspect file:///backups",
     ] {
         run_there(line).refused(2, &["not a URL"]);
     }
 
-    assert!(!dev.dir().join("s3:").exists());
+    assert!(!dev.dir().join("gs:").exists());
     run_there("cluster backup at-12:00/log").done();
 }
 
@@ -58,9 +58,14 @@ async fn a_fifo_in_place_of_a_file_is_an_error() {
         ("layout-1/identity", "inspect layout-1"),
         ("unit-1/identity", "cluster verify --dirs unit-1"),
         ("unit-1/identity", "cluster backup new --dirs unit-1"),
-        ("saved/log/identity", "dev --restore saved"),
-        ("saved/backup.json", "dev --restore saved"),
-        ("saved/backup.json", "etcd --import saved/backup.json"),
+        (
+            "saved/manifests/00000000000000000001",
+            "dev --restore saved",
+        ),
+        (
+            "saved/manifests/00000000000000000001",
+            "etcd --import saved/manifests/00000000000000000001",
+        ),
         ("certs/ca.pem", "log end"),
     ] {
         std::fs::remove_file(dev.file(file)).unwrap();

@@ -86,7 +86,7 @@ fn files_of_earlier_versions_are_read_as_they_were() {
         let files = tempfile::tempdir().unwrap();
         unpack(&version, files.path());
         let file = |name: &str| files.path().join(name).to_str().unwrap().to_owned();
-        for directory in ["unit-1", "layout-1", "backup/log"] {
+        for directory in ["unit-1", "layout-1", "backup"] {
             run(&["inspect", &file(directory)]).done();
         }
         let backup = file("backup");
@@ -118,7 +118,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     found
 }
 
-/// Files of format 1 are not damage. The program that wrote them must find them as they were.
+/// Files of an old format are not damage. The program that wrote them must find them as they were.
 #[test]
 fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
     let old = tempfile::tempdir().unwrap();
@@ -152,7 +152,12 @@ fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
             .collect();
         let ran = dev.run(&args.iter().map(String::as_str).collect::<Vec<_>>());
 
-        ran.refused(1, &["has format 1", "nothing was changed"]);
+        let format = if command.contains("OLD/backup") {
+            "has format 0"
+        } else {
+            "has format 1"
+        };
+        ran.refused(1, &[format, "nothing was changed"]);
         assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
         assert!(contents(old.path()) == before, "`{command}` changed files");
     }

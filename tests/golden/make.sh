@@ -49,6 +49,8 @@ head -c 2000 /dev/zero | tr '\0' x >large
 m kv put large --file large --map images
 timeout -s INT 2 "$milonga" log follow --from 0 --stream orders --cursor billing >/dev/null || true
 seq 3 | m log append --stream scratch --lines -
+m cluster backup backup
+m log append late --stream scratch
 m stream delete scratch
 m cluster backup backup
 stop
@@ -66,7 +68,7 @@ keep milonga-dev/layout-1 layout-1
 
 start --dir again --restore backup
 export MILONGA_CLUSTER=$work/again/milonga.toml
-end=$(grep -o '"end":[0-9]*' backup/backup.json | cut -d: -f2)
+end=$("$milonga" inspect backup -o json | grep -o '"end":[0-9]*' | cut -d: -f2)
 while read -r asked; do
     echo "\$ $asked"
     # shellcheck disable=SC2086

@@ -10,23 +10,20 @@
 //!   term. Directories that are all older than the log cannot be detected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
 
+use milonga_client::control::SavedEntries;
 use milonga_client::{Backpointers, Position, Span, StreamId, Term, TrimTable};
 use milonga_host::{Clock, Random};
-use milonga_logunit::storage::{SlotContent, Storage};
+use milonga_logunit::storage::SlotContent;
 use milonga_logunit::store::view::StoreView;
 use milonga_wire::{Chain, ClusterMode, EntryHead, Identity, Payload};
 
-use super::trims::{TRIMS, TrimHistory};
-use super::{
-    BackupSummary, MissingRecords, OfflineBackupError, OfflineBackupNotice, PendingBatch, STORE,
-    open_store, publish,
-};
+use super::chunk::CHUNK_BYTES;
+use super::draft::BackupDraft;
+use super::index::BackupSummary;
+use super::outcome::{MissingRecords, OfflineBackupError, OfflineBackupNotice};
+use super::store::{SharedStore, probe};
 use crate::Observer;
-use crate::history::format_seconds;
 use crate::stopped_cluster::StoppedCluster;
 
 /// Positions that are searched for a unit's newest record.
@@ -35,38 +32,32 @@ const SEARCHED_MAX: usize = 1 << 16;
 /// load.
 const RECENT_MS: u64 = 10_000;
 
-/// Writes a backup of `stopped` into the empty `dir`. With `loses_data`, positions that may have
+/// Writes a backup of `stopped` into the empty `store`. With `loses_data`, positions that may have
 /// had an acknowledged record, and that no directory holds, become junk.
 ///
 /// # Errors
 /// [`OfflineBackupError`].
-pub fn take(
+pub async fn take(
     mut stopped: StoppedCluster,
-    dir: &Path,
+    store: &SharedStore,
     loses_data: bool,
     observer: &Observer<'_, OfflineBackupNotice>,
 ) -> Result<BackupSummary, OfflineBackupError> {
-    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    if entries.any(|entry| entry.file_name() != "lost+found" && entry.file_name() != STORE) {
-        return Err(OfflineBackupError::NotEmpty(dir.to_owned()));
-    }
     stopped.choose_units(observer)?;
-    // Only the run that creates the store may delete it.
-    let store = dir.join(STORE);
-    let mut builder = DirBuilder::new();
-    let created = builder
-        .mode(0o700)
-        .recursive(true)
-        .create(dir)
-        .and_then(|()| builder.recursive(false).create(&store));
-    created.map_err(|why| OfflineBackupError::NotCreated(store.clone(), why))?;
-    let taken = stopped.copy_to(dir, loses_data, observer);
-    if taken.is_err() {
-        // The next attempt needs an empty directory.
-        let _ = fs::remove_dir_all(store);
-        let _ = fs::remove_file(dir.join(TRIMS));
+    let random = Random::real();
+    let cluster = stopped.units[0].cluster;
+    probe(&**store, &random).await?;
+    let mut draft = BackupDraft::open(store, cluster, &random, CHUNK_BYTES).await?;
+    if draft.index.head.taken_ms.is_some() || !draft.index.chunks.is_empty() {
+        return Err(OfflineBackupError::NotEmpty);
     }
-    taken
+    draft.index.head.cluster = cluster;
+    if let Err(error) = stopped.copy_to(&mut draft, loses_data, observer).await {
+        draft.discard().await;
+        return Err(error);
+    }
+    draft.commit().await?;
+    Ok(draft.index.summary())
 }
 
 impl StoppedCluster {
@@ -95,12 +86,12 @@ impl StoppedCluster {
         Ok(())
     }
 
-    fn copy_to(
+    async fn copy_to(
         &mut self,
-        dir: &Path,
+        draft: &mut BackupDraft,
         loses_data: bool,
         observer: &Observer<'_, OfflineBackupNotice>,
-    ) -> Result<BackupSummary, OfflineBackupError> {
+    ) -> Result<(), OfflineBackupError> {
         let highest =
             |of: fn(&StoreView) -> Position| self.units.iter().map(of).max().unwrap_or_default();
         let open = self.layout.as_ref().map(|it| it.open_segment().start);
@@ -126,9 +117,9 @@ impl StoppedCluster {
         if consistent_from > end {
             give_up(MissingRecords::UpTo(consistent_from))?;
         }
-        let cluster = self.units[0].cluster;
-        let mut store = open_store(dir, cluster, &Random::real())?;
-        let mut batch = PendingBatch::default();
+        draft
+            .index
+            .start_at(all.start, self.streams_below(all.start));
         let mut missing = Vec::<Span>::new();
         let recent = self.report_times(observer);
         let mut first_tombstone = None;
@@ -138,45 +129,36 @@ impl StoppedCluster {
             let tombstones = self.tombstones_at(rest);
             rest.start = position.next();
             match (self.entry_at(position)?, tombstones) {
-                (Some(Some((head, payload))), _) => batch.push_record(head, payload),
+                (Some(Some((head, payload))), _) => {
+                    draft.chunk.push_record(head, payload.into_bytes())
+                }
                 (_, Some(tombstones)) => {
                     first_tombstone.get_or_insert(position);
-                    batch.push_tombstones(tombstones);
+                    draft.chunk.push(SavedEntries::Tombstones(tombstones));
                     rest.start = tombstones.end;
                 }
                 (found, None) => {
-                    batch.push_junk(position);
+                    draft.chunk.push(SavedEntries::Junk(Span::one(position)));
                     if found.is_none() && !self.is_hole(position, &recent) {
                         Span::one(position).add_to(&mut missing);
                     }
                 }
             }
-            if batch.is_full() {
-                batch.commit(&mut store)?;
+            if draft.is_chunk_full() {
+                draft.close_chunk().await?;
                 (observer.progress)(position.since(all.start), all.len());
             }
         }
-        batch.commit(&mut store)?;
+        draft.close_chunk().await?;
         if !missing.is_empty() {
             give_up(MissingRecords::At(missing))?;
         }
-        let summary = BackupSummary {
-            cluster,
-            identity: store.identity(),
-            from: all.start.0,
-            end: end.0,
-            restorable_from: if all.start > Position::FIRST {
-                end.0
-            } else {
-                0
-            },
-            taken: format_seconds(Clock::real().wall_ms()),
-            stream_names: self.stream_names.iter().cloned().collect(),
-            trimmed_streams: self.streams_below(all.start),
-        };
-        let mut history = TrimHistory::new(store.identity());
-        history.note(trims, first_tombstone, end);
-        Ok(publish(dir, &mut store, summary, history, 0)?)
+        let index = &mut draft.index;
+        index.names.extend(self.stream_names.iter().cloned());
+        index.trims.note(trims.with_tails(), first_tombstone);
+        index.finish(Clock::real().wall_ms());
+        index.expire(0);
+        Ok(())
     }
 
     /// The highest trim points of the streams, cut at `end` so that they spare later records. Also
@@ -321,165 +303,4 @@ impl StoppedCluster {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::path::PathBuf;
-
-    use milonga_client::control::SavedLog;
-    use milonga_logunit::storage::StorageChange;
-    use milonga_wire::{ClusterId, Session, Stamp};
-
-    use super::*;
-    use crate::backup::commit;
-    use crate::backup::stored::StoredBackup;
-
-    fn record(position: u64, term: u64, text: &'static str) -> StorageChange {
-        let session = Session([text.as_bytes()[0]; 16]);
-        let head = EntryHead {
-            position: Position(position),
-            term: Term(term),
-            stamp: Stamp {
-                session,
-                request: position,
-                record: 0,
-            },
-            time_ms: position * 3_000,
-            streams: vec![],
-            len: text.len() as u32,
-        };
-        let payload = bytes::Bytes::from(text).into();
-        StorageChange::Entry { head, payload }
-    }
-
-    /// Opens a directory for each list of changes. A layout of term 1 has the first `listed` in its
-    /// chain.
-    fn stopped(home: &Path, units: &[&[StorageChange]], listed: usize) -> StoppedCluster {
-        let dirs = units.iter().enumerate().map(|(number, changes)| {
-            let dir = home.join(number.to_string());
-            let mut store = open_store(&dir, ClusterId([9; 16]), &Random::real()).unwrap();
-            commit(&mut store, changes).unwrap();
-            dir.join(STORE)
-        });
-        let mut stopped = StoppedCluster::open(&dirs.collect::<Vec<PathBuf>>()).unwrap();
-        if listed > 0 {
-            let layout = crate::testing::layout(&[], &["s"], &["a", "b"][..listed], &[]);
-            for (unit, listed) in stopped.units.iter_mut().zip(&layout.units) {
-                unit.identity = listed.identity;
-            }
-            stopped.layout = Some(layout);
-        }
-        stopped
-    }
-
-    /// The records of the backup, with `-` for junk; or its error.
-    fn taken(
-        units: &[&[StorageChange]],
-        listed: usize,
-        loses_data: bool,
-    ) -> Result<String, String> {
-        let home = tempfile::tempdir().unwrap();
-        let stopped = stopped(home.path(), units, listed);
-        let dir = home.path().join("backup");
-        let summary = take(stopped, &dir, loses_data, &Observer::silent()).map_err(|error| {
-            assert!(!dir.join(STORE).exists(), "it can be repeated");
-            error.to_string()
-        })?;
-        let all = Span::new(Position::FIRST, Position(summary.end));
-        let entries = StoredBackup::open(&dir).unwrap().read(all).unwrap();
-        let texts = entries
-            .iter()
-            .map(|entry| entry.payload().map_or(&b"-"[..], |it| it));
-        Ok(texts.map(String::from_utf8_lossy).collect())
-    }
-
-    #[test]
-    fn a_removed_unit_overrules_no_later_term() {
-        let span = Span::one(Position(1));
-        let term = Term(1);
-        let junk = StorageChange::Junk { span, term };
-        let member = [record(0, 0, "a"), junk, record(2, 1, "c")];
-        let removed = [
-            record(0, 0, "a"),
-            record(1, 0, "x"),
-            record(2, 0, "y"),
-            record(3, 0, "z"),
-        ];
-
-        assert_eq!(taken(&[&member, &removed], 0, false).unwrap(), "a-cz");
-        assert_eq!(taken(&[&removed, &member], 0, false).unwrap(), "a-cz");
-        assert_eq!(taken(&[&member, &removed], 1, false).unwrap(), "a-c");
-        let other = taken(&[&member, &[record(0, 0, "b")]], 0, false).unwrap_err();
-        assert!(other.contains("different records at position 0"), "{other}");
-    }
-
-    /// Found by review: the record that was never acknowledged took the place of the damaged one.
-    #[test]
-    fn a_removed_unit_does_not_stand_in_for_a_damaged_record() {
-        let home = tempfile::tempdir().unwrap();
-        let member = [record(0, 1, "a"), StorageChange::Term(Term(1))];
-        let mut stopped = stopped(home.path(), &[&member, &[record(1, 0, "x")]], 0);
-        assert!(stopped.entry_at(Position(1)).unwrap().is_some());
-
-        stopped.units[0].lacks = true;
-
-        assert_eq!(stopped.entry_at(Position(1)).unwrap(), None);
-        let refused = take(
-            stopped,
-            &home.path().join("backup"),
-            false,
-            &Observer::silent(),
-        );
-        assert!(refused.unwrap_err().to_string().contains("is incomplete"));
-    }
-
-    /// Found by review: all later records of an older copy's chain counted as holes.
-    #[test]
-    fn a_unit_far_behind_the_others_proves_no_hole_above_its_end() {
-        for (last, is_hole) in [(3, true), (5, false)] {
-            let home = tempfile::tempdir().unwrap();
-            let mut stopped = stopped(
-                home.path(),
-                &[&[record(0, 1, "a")], &[record(last, 1, "b")]],
-                1,
-            );
-
-            let recent = stopped.report_times(&Observer::silent());
-
-            assert_eq!(stopped.is_hole(Position(1), &recent), is_hole);
-        }
-    }
-
-    /// BACKUP-1: the cleanup after a failure must not hit a run that began at the same time.
-    #[test]
-    fn the_store_of_another_run_is_left_alone() {
-        let home = tempfile::tempdir().unwrap();
-        let stopped = stopped(home.path(), &[&[record(0, 1, "a")]], 1);
-        let dir = home.path().join("backup");
-        let _other = open_store(&dir, ClusterId([9; 16]), &Random::real()).unwrap();
-
-        take(stopped, &dir, false, &Observer::silent()).unwrap_err();
-
-        assert!(dir.join(STORE).exists());
-    }
-
-    /// BACKUP-3.
-    #[test]
-    fn a_gap_is_a_hole_only_if_a_unit_of_its_chain_proves_that() {
-        let around = [record(0, 1, "a"), record(2, 1, "c")];
-        assert_eq!(taken(&[&around], 2, false).unwrap(), "a-c");
-        assert_eq!(
-            taken(&[&around, &[record(1, 1, "b")]], 2, false).unwrap(),
-            "abc"
-        );
-
-        let with = |change| [&around[..], &[change]].concat();
-        for (changes, listed) in [
-            (around.to_vec(), 0),
-            (with(StorageChange::Term(Term(2))), 2),
-            (with(StorageChange::Watermark(Position(2))), 2),
-        ] {
-            let error = taken(&[&changes], listed, false).unwrap_err();
-            assert!(error.contains("first 1..2"), "{error}");
-            assert_eq!(taken(&[&changes], listed, true).unwrap(), "a-c");
-        }
-    }
-}
+mod tests;

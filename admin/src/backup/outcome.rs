@@ -1,82 +1,80 @@
 //! Errors and notices of backups.
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::fmt;
 
 use milonga_client::control::ChangeError;
 use milonga_client::{Position, Span, Term, Unavailable};
-use milonga_logunit::storage::CommitError;
-use milonga_logunit::store::OpenError;
 use milonga_objects::PlayError;
+use milonga_wire::ClusterId;
 
-use crate::history::format_seconds;
+use crate::history::{format_millis, format_seconds};
 use crate::mirror::IncompleteObject;
 
 /// Missing spans that a message lists.
 const SHOWN_MAX: usize = 8;
 const OTHER_LOG_FIX: &str =
-    "expected a backup of this log; keep it, and back up into an empty directory";
-const DAMAGE_FIX: &str = "copy the whole directory again, or repeat the backup with --verify";
+    "expected a backup of this log; keep it, and back up into an empty directory or prefix";
+const DAMAGE_FIX: &str = "copy the whole backup again, or repeat the backup with --verify";
 
-/// A file of a backup cannot be read or written.
-#[derive(Debug, thiserror::Error)]
-pub enum BackupFileError {
-    /// The operating system refused access to this path.
-    #[error("cannot use {0}: {1}")]
-    Io(PathBuf, io::Error),
-    /// Something else than a file has the name under which the summary is written.
-    #[error("{0}: not a regular file; remove it")]
-    NotRegular(PathBuf),
-    /// The summary cannot be parsed.
-    #[error("{0}: {1}; take a new backup")]
-    DamagedSummary(PathBuf, serde_json::Error),
-    /// The store of the records cannot be opened, for example since another backup uses it.
-    #[error("{0}: {1}")]
-    Store(PathBuf, OpenError),
-    /// The disk is full, or has failed.
-    #[error("{fix} ({0})", fix = commit_fix(.0))]
-    Commit(#[from] CommitError),
+/// The objects of a backup cannot be read or written.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum StoreError {
+    /// The store does not answer, or has failed. A write may still take effect.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The store refuses the request, for example because of its credentials.
+    #[error("{0}")]
+    Refused(String),
+    /// The store lacks a property on which backups depend.
+    #[error(
+        "this store is unfit for backups: {0}; use one with conditional writes and consistent listings, or a folder"
+    )]
+    Unfit(&'static str),
+    /// The place has an entry of this name, which belongs to no backup.
+    #[error(
+        "it contains `{0}`; expected an empty directory or prefix, or an earlier backup of this cluster"
+    )]
+    ForeignObject(String),
+    /// The backup is intact, and has a format that this program does not read.
+    #[error(
+        "the backup has format {0}, which this program does not read; nothing was changed; use the program that wrote it"
+    )]
+    OtherFormat(u32),
+    /// No copy of this manifest or index is intact.
+    #[error(
+        "`{0}` and its copy are missing or damaged; bring one of them back, or take a new backup in another place"
+    )]
+    DamagedIndex(String),
+    /// Another process has changed the backup since this one read it.
+    #[error("another process is writing this backup; repeat the command, or stop that process")]
+    Superseded,
 }
 
-impl BackupFileError {
-    pub(super) fn io(path: &Path, why: io::Error) -> Self {
-        Self::Io(path.to_owned(), why)
-    }
-}
-
-fn commit_fix(error: &CommitError) -> &'static str {
-    match error {
-        CommitError::Full => "the disk is full; free some space and repeat the backup",
-        CommitError::Failed(_) => "the backup cannot be written; check its disk",
-    }
-}
-
-/// A backup of a running cluster did not finish. An earlier one in its directory can be restored
+/// A backup of a running cluster did not finish. An earlier one in its place can be restored
 /// as before (BACKUP-1).
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The backup's own files cannot be used.
+    /// The backup's objects cannot be used.
     #[error(transparent)]
-    File(#[from] BackupFileError),
+    Store(#[from] StoreError),
     /// The log cannot be read now. The next backup continues this one.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
     /// The objects of a mirror could not be checked.
     #[error(transparent)]
     Play(#[from] PlayError),
-    /// The directory has an entry of this name, which belongs to no backup.
-    #[error("{0} contains `{name}`; expected an empty directory, or an earlier backup of this cluster", name = .1.display())]
-    ForeignFile(PathBuf, OsString),
+    /// The earlier backup is of the cluster with this id.
+    #[error("the backup is of another cluster, {0}; {OTHER_LOG_FIX}")]
+    OtherCluster(ClusterId),
     /// The log has trimmed this span, which follows the earlier backup.
-    #[error("the log was trimmed to position {to}, beyond the end {end} of the backup in {0}, which was kept; back up into an empty directory, or replace it with --drop-trimmed", to = .1.end, end = .1.start)]
-    TrimmedBeyond(PathBuf, Span),
+    #[error("the log was trimmed to position {to}, beyond the end {end} of the backup, which was kept; back up into an empty directory, or replace it with --drop-trimmed", to = .0.end, end = .0.start)]
+    TrimmedBeyond(Span),
     /// The earlier backup holds this span above the log's end, so it is of another log (BACKUP-2).
-    #[error("the backup in {0} ends at position {above}, above the end {end} of the log; {OTHER_LOG_FIX}", above = .1.end, end = .1.start)]
-    AboveEnd(PathBuf, Span),
+    #[error("the backup ends at position {above}, above the end {end} of the log; {OTHER_LOG_FIX}", above = .0.end, end = .0.start)]
+    AboveEnd(Span),
     /// The earlier backup has another entry at this position, so it is of another log (BACKUP-2).
-    #[error("the backup in {0} differs from the log at position {1}; {OTHER_LOG_FIX}")]
-    OtherEntry(PathBuf, Position),
+    #[error("the backup differs from the log at position {0}; {OTHER_LOG_FIX}")]
+    OtherEntry(Position),
     /// A log unit did not list the streams of its trimmed records.
     #[error(
         "{0}; a backup of a trimmed log needs all listed units; start or remove it, as `milonga cluster status` says"
@@ -93,8 +91,8 @@ pub enum BackupError {
     )]
     MirrorLacksRecords,
     /// This span of the earlier backup is damaged, and the log no longer has it.
-    #[error("{0}: positions {1} of the earlier backup are damaged, and already trimmed from the log; use an empty directory, and keep this one: `--to {start}` restores the part below", start = .1.start)]
-    Irreparable(PathBuf, Span),
+    #[error("positions {0} of the earlier backup are damaged, and already trimmed from the log; use an empty directory, and keep this one: `--to {start}` restores the part below", start = .0.start)]
+    Irreparable(Span),
     /// All replicas have lost this position.
     #[error(
         "no log unit can read position {0}; try `milonga cluster repair`, or `milonga cluster declare-lost`"
@@ -105,8 +103,12 @@ pub enum BackupError {
 /// A finding during the backup of a running cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BackupNotice {
-    /// The earlier backup of these positions had lost its summary, and has a new one.
-    SummaryRecovered(Span),
+    /// These positions were damaged in the backup, and have been copied again.
+    Repaired(Span),
+    /// A continuous backup has failed for this reason, and tries again.
+    Interrupted(String),
+    /// A continuous backup works again, and has all positions below this one.
+    Resumed(Position),
     /// The cluster is a mirror that lacks records of an object, and so will the backup.
     IncompleteObject(IncompleteObject),
 }
@@ -114,10 +116,14 @@ pub enum BackupNotice {
 impl fmt::Display for BackupNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::SummaryRecovered(span) => write!(
+            Self::Repaired(span) => write!(
                 f,
-                "backup.json was missing or of another backup, and is written again for positions {span}"
+                "positions {span} were damaged in the backup, and are copied again"
             ),
+            Self::Interrupted(why) => {
+                write!(f, "the backup is interrupted, and keeps trying: {why}")
+            }
+            Self::Resumed(end) => write!(f, "the backup has caught up, at position {end}"),
             Self::IncompleteObject(object) => object.fmt(f),
         }
     }
@@ -126,15 +132,12 @@ impl fmt::Display for BackupNotice {
 /// A backup from the directories of a stopped cluster failed, and has left no records behind.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineBackupError {
-    /// The backup's own files cannot be used.
+    /// The backup's objects cannot be used.
     #[error(transparent)]
-    File(#[from] BackupFileError),
-    /// The backup's directory has files already.
-    #[error("{0} is not empty; a backup from directories needs an empty one")]
-    NotEmpty(PathBuf),
-    /// The store of the records cannot be created, usually since another backup has done so.
-    #[error("{0}: {1}; expected an empty directory that no other backup uses")]
-    NotCreated(PathBuf, io::Error),
+    Store(#[from] StoreError),
+    /// The place holds a backup already.
+    #[error("it is not empty; a backup from directories needs an empty directory or prefix")]
+    NotEmpty,
     /// None of the directories belongs to a unit of the newest layout.
     #[error(
         "the layout lists none of these units; add those that it lists, or leave out the layout servers"
@@ -249,22 +252,17 @@ impl fmt::Display for OfflineBackupNotice {
 /// A backup cannot be restored as requested. No server has been contacted.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenBackupError {
-    /// The backup's files cannot be used.
+    /// The backup's objects cannot be used.
     #[error(transparent)]
-    File(#[from] BackupFileError),
-    /// No backup into this directory has finished.
-    #[error(
-        "there is no finished backup in {0}; check the path, or repeat `milonga cluster backup` with this directory"
-    )]
-    Unfinished(PathBuf),
-    /// The summary describes another store than this one.
-    #[error("{0}: summary and data belong to different backups; {DAMAGE_FIX}")]
-    OtherSummary(PathBuf),
+    Store(#[from] StoreError),
+    /// No backup into this place has finished.
+    #[error("there is no finished backup; check the path, or repeat `milonga cluster backup`")]
+    Unfinished,
     /// A position is missing or damaged.
-    #[error("{path}: the backup is cut short or damaged: position {position} is missing, of {wanted}{hint}; {DAMAGE_FIX}", hint = partial_hint(*.position, *.is_restorable_below))]
+    #[error("`{object}` is missing, cut short or damaged: position {position} is missing, of {wanted}{hint}; {DAMAGE_FIX}", hint = partial_hint(*.position, *.is_restorable_below))]
     Incomplete {
-        /// The store of the records.
-        path: PathBuf,
+        /// The name of its chunk.
+        object: String,
         /// The first position that cannot be read.
         position: Position,
         /// The positions that were to be restored.
@@ -272,9 +270,9 @@ pub enum OpenBackupError {
         /// A restore that ends at `position` is possible.
         is_restorable_below: bool,
     },
-    /// The backup has tombstones, but not the file with their trim points (BACKUP-4).
-    #[error("{0} is missing, damaged, or of another backup; {DAMAGE_FIX}")]
-    NoTrims(PathBuf),
+    /// The backup lacks the state of this time, in milliseconds since 1970.
+    #[error("cannot restore the state of {}; `milonga inspect` with this backup lists the times and positions that can be restored", format_millis(*.0))]
+    TimeOutOfRange(u64),
     /// Within this span, the backup lacks trimmed records and the snapshots that replace them.
     #[error("cannot restore up to a position between {start} and {end}: streams were trimmed before those records were copied; expected one of these two, or one outside", start = .0.start, end = .0.end)]
     Inconsistent(Span),

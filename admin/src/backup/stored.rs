@@ -1,194 +1,264 @@
-//! A finished backup, as a restore checks and reads it.
+//! A finished backup, as a restore checks and reads it while writers go on (BACKUP-7).
 
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use milonga_client::control::SavedLog;
-use milonga_client::{Backpointers, Entry, EntryKind, Position, Span, StreamId, TrimTable};
-use milonga_logunit::storage::SlotContent;
-use milonga_logunit::store::view::StoreView;
-use milonga_wire::Identity;
+use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
+use milonga_client::control::{RestoreError, SavedEntries, SavedLog};
+use milonga_client::{Backpointers, Position, Span, StreamId, TrimTable};
+use milonga_wire::{ClusterId, Identity};
 
-use super::mapped::MappedDisk;
-use super::trims::{TRIMS, TrimHistory};
-use super::{BATCH_BYTES, BATCH_ENTRIES, BackupFileError, BackupSummary, OpenBackupError, STORE};
+use super::chunk::ChunkRef;
+use super::index::BackupIndex;
+use super::outcome::{OpenBackupError, StoreError};
+use super::store::{SharedStore, StoreFuture};
+use super::version::{ATTEMPTS, BackupVersion, TRANSFERS, list_objects, read_chunk};
 
-/// A complete backup, opened to be restored.
+/// The moment at which a restored log ends.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum RestoreTarget {
+    /// The end of the backup.
+    End,
+    /// This position, which is the first that is left out.
+    Position(Position),
+    /// The first record after this time, in milliseconds since 1970.
+    Time(u64),
+}
+
+/// A chunk, and its entries unless it is damaged.
+type ChunkContent = (ChunkRef, Option<Vec<SavedEntries>>);
+
+/// Reads chunks in order, several at once, and follows a writer that replaces them.
+pub(super) struct ChunkReader {
+    store: SharedStore,
+    pub(super) index: Arc<BackupIndex>,
+    rest: Span,
+    /// The reads of the first chunks of `rest`.
+    reads: FuturesOrdered<StoreFuture<'static, ChunkContent>>,
+}
+
+impl ChunkReader {
+    /// A reader of all chunks, if `store` has a backup.
+    pub(super) async fn open(store: &SharedStore) -> Result<Option<Self>, StoreError> {
+        let listed = list_objects(&**store).await?;
+        let Some(version) = BackupVersion::read(&**store, &listed).await? else {
+            return Ok(None);
+        };
+        let index = Arc::new(version.index()?);
+        Ok(Some(Self::new(store, &index, index.copied())))
+    }
+
+    pub(super) fn new(store: &SharedStore, index: &Arc<BackupIndex>, span: Span) -> Self {
+        Self {
+            store: store.clone(),
+            index: Arc::clone(index),
+            rest: span,
+            reads: FuturesOrdered::new(),
+        }
+    }
+
+    /// The next chunk. It skips positions that a writer has pruned from the start of the backup.
+    pub(super) async fn next(&mut self) -> Result<Option<ChunkContent>, StoreError> {
+        for _ in 0..ATTEMPTS {
+            let ahead = self.index.overlapping(self.rest).take(TRANSFERS);
+            for at in ahead.skip(self.reads.len()) {
+                let (store, chunk) = (self.store.clone(), self.index.chunks[at]);
+                self.reads.push_back(Box::pin(async move {
+                    Ok((chunk, read_chunk(&*store, chunk).await?))
+                }));
+            }
+            let Some((chunk, entries)) = self.reads.next().await.transpose()? else {
+                return Ok(None);
+            };
+            if entries.is_some() || !self.replace_index(chunk).await? {
+                self.rest.start = chunk.span.end.min(self.rest.end);
+                return Ok(Some((chunk, entries)));
+            }
+        }
+        Err(StoreError::Superseded)
+    }
+
+    /// Changes to the newest index, if that no longer has `chunk`.
+    async fn replace_index(&mut self, chunk: ChunkRef) -> Result<bool, StoreError> {
+        let Some(version) = BackupVersion::read(&*self.store, &[].into()).await? else {
+            return Ok(false);
+        };
+        let index = version.index()?;
+        let is_replaced = index.head.identity == self.index.head.identity
+            && index.chunks.iter().all(|it| it.object != chunk.object);
+        if is_replaced {
+            *self = Self::new(&self.store, &Arc::new(index), self.rest);
+        }
+        Ok(is_replaced)
+    }
+
+    /// Reads all chunks, and returns the damaged ones.
+    pub(super) async fn find_damaged(
+        &mut self,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
+    ) -> Result<Vec<ChunkRef>, StoreError> {
+        let total = self.rest.len();
+        let mut damaged = vec![];
+        while let Some((chunk, entries)) = self.next().await? {
+            damaged.extend(entries.is_none().then_some(chunk));
+            progress(total - self.rest.len(), total);
+        }
+        Ok(damaged)
+    }
+}
+
+/// A backup that is complete up to `end`, opened to be restored.
 pub(crate) struct StoredBackup {
-    pub(crate) summary: BackupSummary,
-    path: PathBuf,
-    view: StoreView,
-    history: Option<TrimHistory>,
-    /// Keeps the directory locked.
-    _disk: MappedDisk,
+    store: SharedStore,
+    index: Arc<BackupIndex>,
+    target: RestoreTarget,
+    pub(crate) end: Position,
 }
 
 impl StoredBackup {
-    pub(crate) fn open(dir: &Path) -> Result<Self, OpenBackupError> {
-        let Some(summary) = BackupSummary::read(dir)? else {
-            return Err(OpenBackupError::Unfinished(dir.to_owned()));
+    /// Opens the backup, and checks every chunk below `target`.
+    pub(crate) async fn open(
+        store: &SharedStore,
+        target: RestoreTarget,
+    ) -> Result<Self, OpenBackupError> {
+        let index = ChunkReader::open(store)
+            .await?
+            .ok_or(OpenBackupError::Unfinished)?
+            .index;
+        let mut saved = Self {
+            store: store.clone(),
+            end: index.head.end,
+            index,
+            target,
         };
-        let path = dir.join(STORE);
-        let disk = MappedDisk::at(&path).map_err(|why| BackupFileError::io(&path, why))?;
-        let view =
-            StoreView::open(&disk).map_err(|why| BackupFileError::Store(path.clone(), why))?;
-        let saved = Self {
-            history: TrimHistory::read(dir, view.identity, Position(summary.end))?,
-            summary,
-            path,
-            view,
-            _disk: disk,
-        };
-        if saved.summary.identity != saved.view.identity {
-            return Err(OpenBackupError::OtherSummary(saved.path));
+        match target {
+            RestoreTarget::End => {}
+            RestoreTarget::Position(end) => saved.end = end,
+            RestoreTarget::Time(time_ms) => saved.end = saved.first_after(time_ms).await?,
         }
+        saved.index.check_end(saved.end, saved.time_ms())?;
+        let mut reader = saved.reader(Span::new(saved.trimmed(), saved.end));
+        while saved.read_next(&mut reader).await?.is_some() {}
         Ok(saved)
     }
 
-    /// Checks that every position up to `end` is present and readable.
-    fn check(&mut self, end: Position) -> Result<(), OpenBackupError> {
-        let BackupSummary {
-            from,
-            restorable_from,
-            ..
-        } = self.summary;
-        let mut rest = Span::new(Position(from), end);
-        while !rest.is_empty() {
-            let (slot, run) = self.view.run(rest);
-            let missing = match slot {
-                SlotContent::Data => run.positions().find(|it| self.view.read(*it).is_err()),
-                SlotContent::Collected if self.history.is_none() => {
-                    return Err(OpenBackupError::NoTrims(self.path.with_file_name(TRIMS)));
-                }
-                SlotContent::Junk(_) | SlotContent::Collected => None,
-                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
-                    Some(run.start)
-                }
-            };
-            if let Some(position) = missing {
-                return Err(OpenBackupError::Incomplete {
-                    path: self.path.clone(),
-                    position,
-                    wanted: Span::new(Position(from), end),
-                    is_restorable_below: position.0 > restorable_from
-                        && self.gap_around(position).is_none(),
-                });
-            }
-            rest.start = run.end;
-        }
-        Ok(())
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.index.head.cluster
     }
 
-    fn gap_around(&self, end: Position) -> Option<Span> {
-        self.history.as_ref()?.gap_around(end)
+    /// Lowers the end to an earlier one of the backup, unless the caller has chosen it.
+    pub(crate) fn return_to(&mut self, end: Position) -> bool {
+        let is_possible = self.target == RestoreTarget::End
+            && end < self.end
+            && self.index.check_end(end, None).is_ok();
+        if is_possible {
+            self.end = end;
+        }
+        is_possible
     }
 
-    /// The end of the restored log: `wanted`, or that of the backup. Everything below has been
-    /// checked.
-    pub(crate) fn end(&mut self, wanted: Option<u64>) -> Result<Position, OpenBackupError> {
-        let BackupSummary {
-            restorable_from,
-            end,
-            ..
-        } = self.summary;
-        let wanted = wanted.unwrap_or(end);
-        if (restorable_from..=end).contains(&wanted) {
-            if let Some(gap) = self.gap_around(Position(wanted)) {
-                return Err(OpenBackupError::Inconsistent(gap));
-            }
-            self.check(Position(wanted))?;
-            return Ok(Position(wanted));
+    fn time_ms(&self) -> Option<u64> {
+        match self.target {
+            RestoreTarget::Time(time_ms) => Some(time_ms),
+            RestoreTarget::End | RestoreTarget::Position(_) => None,
         }
-        Err(OpenBackupError::OutOfRange {
-            wanted,
-            lowest: restorable_from,
-            highest: end,
-        })
+    }
+
+    fn reader(&self, span: Span) -> ChunkReader {
+        ChunkReader::new(&self.store, &self.index, span)
+    }
+
+    /// The position of the first record after `time_ms`, or the end.
+    async fn first_after(&self, time_ms: u64) -> Result<Position, OpenBackupError> {
+        let mut chunks = self.index.chunks.iter();
+        let Some(chunk) = chunks.find(|it| it.times_ms.is_some_and(|(_, last)| last > time_ms))
+        else {
+            return Ok(self.end);
+        };
+        let start = chunk.span.start.clamp(self.trimmed(), self.end);
+        let mut reader = self.reader(Span::new(start, self.end));
+        while let Some(entries) = self.read_next(&mut reader).await? {
+            let is_later = |it: &&SavedEntries| matches!(it, SavedEntries::Records(slice, _) if slice.time_ms > time_ms);
+            if let Some(later) = entries.iter().find(is_later) {
+                return Ok(later.span().start);
+            }
+        }
+        Ok(self.end)
+    }
+
+    /// The next entries of `reader`, which are explained by the trim points of this restore.
+    async fn read_next(
+        &self,
+        reader: &mut ChunkReader,
+    ) -> Result<Option<Vec<SavedEntries>>, OpenBackupError> {
+        let (rest, index) = (reader.rest, Arc::clone(&reader.index));
+        let next = reader.next().await?;
+        if !Arc::ptr_eq(&index, &reader.index) && !self.is_served_by(&reader.index, rest) {
+            return Err(StoreError::Superseded.into());
+        }
+        match next {
+            None => Ok(None),
+            Some((_, Some(entries))) => Ok(Some(
+                entries
+                    .into_iter()
+                    .filter_map(|it| it.within(rest))
+                    .collect(),
+            )),
+            Some((chunk, None)) => Err(OpenBackupError::Incomplete {
+                object: chunk.name(),
+                position: rest.start,
+                wanted: Span::new(self.trimmed(), self.end),
+                is_restorable_below: rest.start > self.trimmed()
+                    && self.index.check_end(rest.start, None).is_ok(),
+            }),
+        }
+    }
+
+    /// True if the chunks of a `later` index have all that this restore needs of `rest`.
+    fn is_served_by(&self, later: &BackupIndex, rest: Span) -> bool {
+        let own = self.stream_trims(self.end);
+        let theirs = later.trims.trims_at(self.end, self.time_ms());
+        // A stream that is missing there may have been trimmed, pruned and forgotten meanwhile.
+        let is_kept = |(_, stream): &(Position, StreamId)| later.streams.contains_key(stream);
+        later.head.from <= rest.start
+            && later.check_end(self.end, self.time_ms()).is_ok()
+            && !theirs.points().any(|trim| own.is_raised_by(trim))
+            && self.index.last_records(&own).iter().all(is_kept)
     }
 }
 
 impl SavedLog for StoredBackup {
     fn identity(&self) -> Identity {
-        self.view.identity
+        self.index.head.identity
     }
 
     fn trimmed(&self) -> Position {
-        Position(self.summary.from)
+        self.index.head.from
     }
 
-    fn read(&mut self, span: Span) -> Result<Vec<Entry>, String> {
-        let mut entries = vec![];
-        let mut bytes = 0;
-        let mut rest = span;
-        while !rest.is_empty() && entries.len() < BATCH_ENTRIES && bytes < BATCH_BYTES {
-            let (slot, run) = self.view.run(rest);
-            let position = rest.start;
-            let missing = |why: &str| {
-                let path = self.path.display();
-                format!("{path}: position {position} cannot be read: {why}")
-            };
-            match slot {
-                SlotContent::Data => {
-                    let read = self.view.read(position);
-                    let (head, payload) = read.map_err(|why| missing(&why.to_string()))?;
-                    bytes += payload.len();
-                    let kind = EntryKind::Data {
-                        term: head.term,
-                        stamp: head.stamp,
-                        time_ms: head.time_ms,
-                        streams: head.streams,
-                        payload: payload.into_bytes(),
-                    };
-                    entries.push(Entry { position, kind });
-                    rest.start = position.next();
+    fn read(&self, span: Span) -> BoxStream<'_, Result<Vec<SavedEntries>, RestoreError>> {
+        Box::pin(stream::try_unfold(
+            self.reader(span),
+            move |mut reader| async move {
+                match self.read_next(&mut reader).await {
+                    Ok(entries) => Ok(entries.map(|it| (it, reader))),
+                    Err(OpenBackupError::Store(why)) => {
+                        Err(RestoreError::BackupUnavailable(why.to_string()))
+                    }
+                    Err(why) => Err(RestoreError::Backup(why.to_string())),
                 }
-                SlotContent::Junk(_) | SlotContent::Collected => {
-                    let kind = match slot {
-                        SlotContent::Junk(term) => EntryKind::Junk { term },
-                        _ => EntryKind::Collected,
-                    };
-                    let room = BATCH_ENTRIES - entries.len();
-                    let empty = run.positions().take(room);
-                    entries.extend(empty.map(|position| Entry {
-                        position,
-                        kind: kind.clone(),
-                    }));
-                    rest.start = entries.last().map_or(run.end, |last| last.position.next());
-                }
-                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
-                    return Err(missing("it is missing"));
-                }
-            }
-        }
-        Ok(entries)
-    }
-
-    fn tombstones_end(&self, from: Position) -> Position {
-        if self.view.run(Span::one(from)).0 != SlotContent::Collected {
-            return from;
-        }
-        self.view.run(Span::new(from, Position(u64::MAX))).1.end
+            },
+        ))
     }
 
     fn stream_trims(&self, end: Position) -> TrimTable {
-        let mut trims = self
-            .history
-            .as_ref()
-            .map(|it| it.trims_at(end))
-            .unwrap_or_default();
-        trims.extend(self.view.all_stream_trims());
-        trims
+        self.index.trims.trims_at(end, self.time_ms())
     }
 
     fn stream_names(&self) -> Vec<String> {
-        self.summary.stream_names.clone()
+        self.index.names.iter().cloned().collect()
     }
 
     fn streams(&self) -> Vec<(StreamId, Backpointers)> {
-        // A unit merges the tails that it gets for one stream.
-        [
-            self.summary.trimmed_streams.clone(),
-            self.view.all_stream_tails(),
-        ]
-        .concat()
+        self.index.trimmed_streams()
     }
 }

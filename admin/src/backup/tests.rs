@@ -3,48 +3,49 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use milonga_client::control::Genesis;
-use milonga_client::{Options, Role, StreamTrim, WriteMode};
-use milonga_objects::retention::RetentionTask;
+use milonga_client::control::{self, Genesis};
+use milonga_client::{
+    EntryKind, Log, Options, Position, Role, Span, StreamId, StreamTrim, WriteMode,
+};
+use milonga_objects::retention::{RetentionPolicy, RetentionTask};
 use milonga_objects::{Map, Objects};
 use milonga_wire::{Request, Spread, UnitRequest};
 use miniature::{Cluster, Fault, Gate, once};
-use tempfile::TempDir;
 
 use super::stored::StoredBackup;
 use super::*;
+use crate::Observer;
 use crate::restore::PendingRestore;
-use crate::stopped_cluster::StoppedCluster;
 
-const SHORT: StreamId = StreamId([1; 16]);
-const KEPT: StreamId = StreamId([2; 16]);
+pub(super) const SHORT: StreamId = StreamId([1; 16]);
+pub(super) const KEPT: StreamId = StreamId([2; 16]);
 
-fn client(cluster: &Cluster) -> Log {
+pub(super) fn client(cluster: &Cluster) -> Log {
     let (host, caller) = cluster.connect(Role::Admin);
     Log::new(host, caller, vec![cluster.address()], Options::default())
 }
 
-/// A log, and the directory of its backup.
-struct SavedCluster {
+/// A log, and the store of its backup.
+pub(super) struct SavedCluster {
     cluster: Cluster,
-    log: Log,
-    dir: TempDir,
+    pub(super) log: Log,
+    pub(super) store: MemoryStore,
 }
 
 impl SavedCluster {
-    async fn new(records: &str) -> Self {
+    pub(super) async fn new(records: &str) -> Self {
         let cluster = Cluster::new(1, 1, 1, 1);
         let saved = Self {
             log: client(&cluster),
             cluster,
-            dir: tempfile::tempdir().unwrap(),
+            store: MemoryStore::default(),
         };
         saved.append(records).await;
         saved
     }
 
     /// Appends a record of [`SHORT`] for each `s`, and one of [`KEPT`] for each `k`.
-    async fn append(&self, records: &str) {
+    pub(super) async fn append(&self, records: &str) {
         for record in records.chars() {
             let stream = if record == 's' { SHORT } else { KEPT };
             self.log
@@ -54,7 +55,7 @@ impl SavedCluster {
         }
     }
 
-    async fn trim(&self, to: u64) -> StreamTrim {
+    pub(super) async fn trim(&self, to: u64) -> StreamTrim {
         let trim = StreamTrim {
             stream: SHORT,
             to: Position(to),
@@ -63,23 +64,31 @@ impl SavedCluster {
         trim
     }
 
-    async fn back_up(&self, drop_trimmed: bool) -> BackupSummary {
-        let options = BackupOptions {
+    pub(super) async fn back_up(&self, drop_trimmed: bool) -> BackupSummary {
+        self.take(BackupOptions {
             drop_trimmed,
-            verify: false,
-            read_only: false,
-        };
-        take(&self.log, self.dir.path(), options, &Observer::silent())
-            .await
-            .unwrap()
+            ..BackupOptions::default()
+        })
+        .await
+        .unwrap()
     }
 
-    async fn restored(&self, to: u64) -> Result<String, OpenBackupError> {
-        restored(self.dir.path(), to).await
+    pub(super) async fn take(&self, options: BackupOptions) -> Result<BackupSummary, BackupError> {
+        take(
+            &self.log,
+            &self.store.client(),
+            options,
+            &Observer::silent(),
+        )
+        .await
+    }
+
+    pub(super) async fn restored(&self, to: u64) -> Result<String, OpenBackupError> {
+        restored(&self.store, to).await
     }
 }
 
-fn blank_servers(cluster: &Cluster) -> Genesis {
+pub(super) fn blank_servers(cluster: &Cluster) -> Genesis {
     cluster.wipe_layout_server("l-0");
     Genesis {
         layout_servers: vec![cluster.address()],
@@ -96,21 +105,25 @@ fn blank_servers(cluster: &Cluster) -> Genesis {
 }
 
 /// Restores onto two new chains.
-async fn restore_onto(cluster: &Cluster, dir: &Path, to: u64) -> Result<Log, OpenBackupError> {
-    let mut backup = StoredBackup::open(dir)?;
-    let end = backup.end(Some(to))?;
+pub(super) async fn restore_onto(
+    cluster: &Cluster,
+    store: &MemoryStore,
+    to: u64,
+) -> Result<Log, OpenBackupError> {
+    let end = Position(to);
+    let backup = StoredBackup::open(&store.client(), RestoreTarget::Position(end)).await?;
     let genesis = blank_servers(cluster);
     let log = client(cluster);
-    control::init_from_backup(&log, &genesis, &mut backup, end, &|_, _| ())
+    control::init_from_backup(&log, &genesis, &backup, end, &|_, _| ())
         .await
         .unwrap();
     Ok(log)
 }
 
 /// The records of a restored log, with `x` for a tombstone, and the trim point.
-async fn restored(dir: &Path, to: u64) -> Result<String, OpenBackupError> {
+pub(super) async fn restored(store: &MemoryStore, to: u64) -> Result<String, OpenBackupError> {
     let cluster = Cluster::third();
-    let log = restore_onto(&cluster, dir, to).await?;
+    let log = restore_onto(&cluster, store, to).await?;
     let entries = log
         .read_range(Span::new(Position::FIRST, Position(to)))
         .await
@@ -165,28 +178,8 @@ async fn a_backup_that_drops_dead_records_frees_their_space_and_goes_back_no_fur
         saved.restored(42).await.unwrap(),
         format!("k{}k 41", "x".repeat(40))
     );
-    let store = open_store(
-        saved.dir.path(),
-        saved.log.caller().cluster,
-        &saved.log.host().random,
-    )
-    .unwrap();
-    assert!(store.bytes() < FILE_BYTES, "{}", store.bytes());
-}
-
-#[test]
-fn dead_records_expire_after_a_number_of_runs() {
-    let mut history = TrimHistory::new(Identity([1; 16]));
-    for to in (1..=5).map(Position) {
-        let trims = [(StreamTrim { stream: SHORT, to }, Backpointers::Unknown)];
-        history.note(trims.into_iter().collect(), None, to.next());
-        history.finish(to.next());
-    }
-
-    let (trims, end) = history.take_oldest(3);
-
-    assert_eq!((trims.point_of(SHORT), end), (Position(2), Position(3)));
-    assert_eq!(history.take_oldest(3).0, TrimTable::default());
+    let bytes: usize = saved.store.objects().values().map(bytes::Bytes::len).sum();
+    assert!(bytes < 2_000, "{bytes}");
 }
 
 /// GC-13: the last record stands for the snapshot, and lies above the end that the run began with.
@@ -219,24 +212,6 @@ async fn a_backup_that_a_trim_overtakes_goes_on_to_the_snapshots() {
     assert_eq!(policy.read(|it| it.pins().count()).await.unwrap(), 0);
 }
 
-#[tokio::test(start_paused = true)]
-async fn tombstones_are_not_restored_without_their_trim_points() {
-    let saved = SavedCluster::new("sk").await;
-    saved.trim(1).await;
-    saved.back_up(false).await;
-    fs::remove_file(saved.dir.path().join(TRIMS)).unwrap();
-
-    let refused = saved.restored(2).await;
-
-    assert!(
-        matches!(refused, Err(OpenBackupError::NoTrims(_))),
-        "{refused:?}"
-    );
-    saved.back_up(false).await;
-    assert_eq!(saved.restored(2).await.unwrap(), "xk 1");
-    assert!(saved.restored(1).await.is_err());
-}
-
 /// GC-10: otherwise the first half of the stream would come back, and pass for all of it.
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_was_forgotten_between_two_runs_stays_deleted() {
@@ -266,7 +241,7 @@ async fn another_log_is_recognised_below_a_dead_last_record() {
 
     let refused = take(
         &other.log,
-        saved.dir.path(),
+        &saved.store.client(),
         BackupOptions::default(),
         &Observer::silent(),
     )
@@ -278,31 +253,6 @@ async fn another_log_is_recognised_below_a_dead_last_record() {
     );
 }
 
-/// The stores of two backups stand for replicas, of which the trim has reached one.
-#[tokio::test(start_paused = true)]
-async fn directories_with_a_dead_record_and_its_tombstone_are_verified_and_saved() {
-    let mut saved = SavedCluster::new("sskss").await;
-    saved.back_up(false).await;
-    let older = std::mem::replace(&mut saved.dir, tempfile::tempdir().unwrap());
-    saved.trim(4).await;
-    saved.back_up(true).await;
-    let both = [saved.dir.path().join(STORE), older.path().join(STORE)];
-
-    for dirs in [&both[..], &both[..1]] {
-        let found = StoppedCluster::open(dirs).unwrap().verify();
-        assert!(!found.is_bad() && found.checked == 5, "{found:?}");
-        let dir = tempfile::tempdir().unwrap();
-        offline::take(
-            StoppedCluster::open(dirs).unwrap(),
-            dir.path(),
-            false,
-            &Observer::silent(),
-        )
-        .unwrap();
-        assert_eq!(restored(dir.path(), 5).await.unwrap(), "xxkxs 4");
-    }
-}
-
 /// BACKUP-2: the log was restored to position 1, went on otherwise, and has trimmed since. The
 /// backup would lack a record of it, or take a live stream for a deleted one.
 #[tokio::test(start_paused = true)]
@@ -311,17 +261,21 @@ async fn another_history_is_recognised_among_tombstones() {
         let mut saved = SavedCluster::new(first).await;
         saved.back_up(false).await;
         saved.cluster = Cluster::new(1, 1, 1, 1);
-        saved.log = restore_onto(&saved.cluster, saved.dir.path(), 1)
-            .await
-            .unwrap();
+        saved.log = restore_onto(&saved.cluster, &saved.store, 1).await.unwrap();
         saved.append(second).await;
         saved.trim(first.len() as u64).await;
 
         let options = BackupOptions::default();
-        let refused = take(&saved.log, saved.dir.path(), options, &Observer::silent()).await;
+        let refused = take(
+            &saved.log,
+            &saved.store.client(),
+            options,
+            &Observer::silent(),
+        )
+        .await;
 
         assert!(
-            matches!(refused, Err(BackupError::OtherEntry(_, Position(1)))),
+            matches!(refused, Err(BackupError::OtherEntry(Position(1)))),
             "{refused:?}"
         );
     }
@@ -350,31 +304,6 @@ async fn a_stream_that_is_forgotten_during_a_run_is_not_saved_in_part() {
     });
 
     assert_eq!(saved.restored(summary.end).await.unwrap(), "kxxk 2");
-}
-
-/// GC-13: the store stands for an inconsistent mirror, whose source is lost.
-#[tokio::test(start_paused = true)]
-async fn directories_with_a_trim_point_above_their_end_are_saved_only_on_request() {
-    let saved = SavedCluster::new("sk").await;
-    saved.back_up(false).await;
-    let path = saved.dir.path();
-    let mut store = open_store(path, saved.log.caller().cluster, &saved.log.host().random).unwrap();
-    let ahead = StreamTrim {
-        stream: SHORT,
-        to: Position(9),
-    };
-    let ahead = StreamChange::Trim(ahead, Backpointers::Known(vec![Position(8)]));
-    commit(&mut store, &[StorageChange::Streams(ahead)]).unwrap();
-    drop(store);
-    let dir = tempfile::tempdir().unwrap();
-
-    for loses_data in [false, true] {
-        let stopped = StoppedCluster::open(&[path.join(STORE)]).unwrap();
-        let taken = offline::take(stopped, dir.path(), loses_data, &Observer::silent());
-        assert_eq!(taken.is_ok(), loses_data, "{taken:?}");
-    }
-
-    assert_eq!(restored(dir.path(), 2).await.unwrap(), "xk 2");
 }
 
 /// Regression: the caretakers deleted the history that the log was restored for.
@@ -406,7 +335,10 @@ async fn keeps_histories_on_request(saved: SavedCluster) {
         let cluster = Cluster::third();
         let genesis = blank_servers(&cluster);
         let log = client(&cluster);
-        let mut restore = PendingRestore::open(saved.dir.path(), None, keeps_all).unwrap();
+        let mut restore =
+            PendingRestore::open(&saved.store.client(), RestoreTarget::End, keeps_all)
+                .await
+                .unwrap();
         Box::pin(restore.run(&log, &genesis, &Observer::silent()))
             .await
             .unwrap();

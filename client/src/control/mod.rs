@@ -39,6 +39,7 @@ pub use copy::heal::{MissingCopy, gaps, heal, needs_healing};
 pub use copy::mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 pub use copy::repair::{RepairError, RepairResult, repair};
 pub use copy::reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};
+pub use copy::saved::SavedEntries;
 pub use copy::sole_copies::{ReappendError, find_sole_copies, reappend_records};
 pub use copy::source::{SourceBatch, SourceReader, SourceTrims};
 pub use health::appendable::{AppendObstacle, check_appendable};

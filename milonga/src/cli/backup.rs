@@ -1,38 +1,61 @@
-//! `milonga cluster backup` and `restore`.
+//! `milonga cluster backup` and `restore`, and `milonga inspect` for a backup.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use milonga_admin::Observer;
-use milonga_admin::backup::{self, BackupOptions};
-use milonga_admin::restore::PendingRestore;
+use milonga_admin::backup::{
+    self, BackupOptions, BackupReport, BackupSummary, BackupWriter, RestoreTarget, SharedStore,
+    VerifyDepth,
+};
 use milonga_admin::stopped_cluster::StoppedCluster;
+use milonga_buckets::BackupLocation;
 
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
-use crate::failure::{Failure, Outcome};
-use crate::output::{notice, progress, show_on};
-use crate::serve::front_ends::restore::restore_with_topics;
-use crate::serve::local_path::local_path;
+use crate::failure::{Failure, FailureKind, Outcome};
+use crate::output::{counted, notice, progress, show_on, table};
+use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::front_ends::restore::{open_restore, parse_target, restore_with_topics};
+use crate::serve::local_path::{local_path, path_or_bucket};
+
+/// Time for the last round of a continuous backup, after a signal.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(super) struct BackupArguments {
-    /// Backup directory: empty, or with an earlier backup to continue.
-    #[arg(value_parser = local_path())]
-    dir: PathBuf,
-    /// Deletes the records that the log has trimmed from the backup, too. Without this, those of
-    /// trimmed streams stay for 32 more runs. Those below the log's own trim point stay forever,
-    /// and a backup is refused once that has passed its end. After a deletion, `restore --to`
-    /// cannot go back before this backup.
+    /// A directory or `s3://BUCKET/PREFIX`: empty, or with an earlier backup to continue. S3 takes
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and `AWS_ENDPOINT_URL`.
+    #[arg(value_name = "BACKUP", value_parser = path_or_bucket())]
+    location: BackupLocation,
+    /// Keeps copying new records until stopped, and waits through outages of the cluster and the
+    /// store.
+    #[arg(long, conflicts_with = "drop_trimmed")]
+    follow: bool,
+    /// Time between two copies with `--follow`.
+    #[arg(long, value_name = "TIME", default_value = "10s", requires = "follow", value_parser = parse_interval)]
+    interval: Duration,
+    /// Address for `/metrics`, `/livez` and `/readyz`, with `--follow`.
+    #[arg(long, value_name = "ADDR", requires = "follow")]
+    admin: Option<SocketAddr>,
+    /// Keeps the moments of this last period restorable, e.g. `7d`. Records that the log trimmed
+    /// earlier are deleted; live ones always stay. The backup remembers it; a new one has 30 days.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    keep: Option<Duration>,
+    /// Deletes all records that the log has trimmed, however recently, so `restore --to` cannot go
+    /// back before those trims. Replaces the backup if the whole log was trimmed beyond its end.
     #[arg(long)]
     drop_trimmed: bool,
     /// Reads all records of the earlier backup, and copies damaged ones again. Without this, only
-    /// its newest file is read.
+    /// its newest chunk is read, and the sizes of the others.
     #[arg(long)]
     verify: bool,
     /// Reads the directories of stopped servers, for a cluster that has lost most of its layout
     /// servers. Name at least one log unit of each chain, and all surviving layout servers. An
     /// outdated copy of a directory is not detected, so check the times that are printed.
-    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with_all = ["drop_trimmed", "verify"], value_parser = local_path())]
+    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with_all = ["drop_trimmed", "verify", "follow", "keep"], value_parser = local_path())]
     dirs: Vec<PathBuf>,
     /// Treats positions that are missing from all `--dirs` as lost. Appends
     /// in flight during a failover can leave a few.
@@ -42,12 +65,13 @@ pub(super) struct BackupArguments {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreArguments {
-    /// Directory of the backup.
-    #[arg(value_parser = local_path())]
-    dir: PathBuf,
-    /// Restores only positions below this one.
-    #[arg(long, value_name = "POSITION")]
-    to: Option<u64>,
+    /// The backup: a directory, or `s3://BUCKET/PREFIX`.
+    #[arg(value_name = "BACKUP", value_parser = path_or_bucket())]
+    location: BackupLocation,
+    /// Restores only the positions below this one, or the state of a time: in UTC, e.g.
+    /// `2026-11-23T12:00:00`, or how long ago, e.g. `2h`. `milonga inspect BACKUP` lists both.
+    #[arg(long, value_name = "POSITION|TIME", value_parser = parse_target)]
+    to: Option<RestoreTarget>,
     /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
     /// Otherwise records that have become too old since the backup are deleted at once. No space is
     /// freed until you delete the cursor `milonga/restore`.
@@ -57,44 +81,189 @@ pub(super) struct RestoreArguments {
     servers: InitialServers,
 }
 
+fn parse_interval(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(86_400);
+    let interval = humantime::parse_duration(text).ok();
+    interval
+        .filter(|it| allowed.contains(it))
+        .ok_or("expected a time from `100ms` to `1d`")
+}
+
 impl BackupArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
+        let store = self.location.open()?;
+        let summary = if self.follow {
+            Box::pin(self.follow_until_signal(context, &store)).await?
+        } else {
+            Box::pin(self.take_once(context, &store)).await?
+        };
+        let text = || {
+            format!(
+                "positions {}..{} are in {}",
+                summary.from, summary.end, self.location
+            )
+        };
+        context.output.one(&summary, text)
+    }
+
+    fn options(&self) -> BackupOptions {
+        BackupOptions {
+            keep: self.keep,
+            drop_trimmed: self.drop_trimmed,
+            verify: self.verify,
+            ..BackupOptions::default()
+        }
+    }
+
+    fn failure(&self, error: impl Into<Failure>) -> Failure {
+        error.into().about(&self.location)
+    }
+
+    async fn take_once(
+        &self,
+        context: &CommandContext,
+        store: &SharedStore,
+    ) -> Outcome<BackupSummary> {
         let bar = progress(Some(0), "positions");
-        let summary = if self.dirs.is_empty() {
+        let progress = &show_on(&bar);
+        let taken = if self.dirs.is_empty() {
             let log = context.cluster.connect()?;
-            let options = BackupOptions {
-                drop_trimmed: self.drop_trimmed,
-                verify: self.verify,
-                read_only: false,
-            };
             let observer = Observer {
-                progress: &show_on(&bar),
+                progress,
                 notice: &notice,
             };
-            backup::take(&log, &self.dir, options, &observer).await?
+            backup::take(&log, store, self.options(), &observer)
+                .await
+                .map_err(|why| self.failure(why))
         } else {
             let stopped = StoppedCluster::open(&self.dirs)?;
             let observer = Observer {
-                progress: &show_on(&bar),
+                progress,
                 notice: &notice,
             };
-            backup::offline::take(stopped, &self.dir, self.force_lose_data, &observer)?
+            backup::offline::take(stopped, store, self.force_lose_data, &observer)
+                .await
+                .map_err(|why| self.failure(why))
         };
         bar.finish_and_clear();
-        context.output.one(&summary, || {
-            format!(
-                "positions {}..{} are in {}",
-                summary.from,
-                summary.end,
-                self.dir.display()
-            )
-        })
+        taken
     }
+
+    async fn follow_until_signal(
+        &self,
+        context: &CommandContext,
+        store: &SharedStore,
+    ) -> Outcome<BackupSummary> {
+        let registry = MetricsRegistry::install()?;
+        let log = context.cluster.connect()?;
+        let host = log.host();
+        let mut writer = BackupWriter::open(&log, store, self.options())
+            .await
+            .map_err(|why| self.failure(why))?;
+        let shutdown = crate::serve::catch_signals()?;
+        if let Some(address) = self.admin {
+            let ready = admin::local_check(|| Ok(()));
+            admin::serve(address, registry, ready, host.clock.clone(), &host.tasks).await?;
+        }
+        let interval = humantime::format_duration(self.interval);
+        notice(format_args!(
+            "copies the log to {} every {interval}, until stopped",
+            self.location
+        ));
+        let observer = Observer {
+            notice: &notice,
+            ..Observer::silent()
+        };
+        tokio::select! {
+            biased;
+            _ = shutdown.requested(&host.tasks) => {}
+            why = backup::follow(&mut writer, self.interval, &observer) => return Err(self.failure(why)),
+        }
+        match host
+            .clock
+            .within(
+                LAST_ROUND_TIMEOUT,
+                writer.run_round(Duration::ZERO, &observer),
+            )
+            .await
+        {
+            Ok(last) => last.map_err(|why| self.failure(why)),
+            Err(_) => Err(Failure::new(
+                FailureKind::Unavailable,
+                "stopped before the newest records were copied; the next backup continues this one",
+            )),
+        }
+    }
+}
+
+/// Verifies the backup at `location`, and prints what can be restored.
+pub(super) async fn inspect(
+    context: &CommandContext,
+    location: &BackupLocation,
+    depth: VerifyDepth,
+) -> Outcome {
+    let bar = progress(Some(0), "positions");
+    let report = backup::verify(&location.open()?, depth, &show_on(&bar)).await;
+    bar.finish_and_clear();
+    let report = report.map_err(|why| Failure::from(why).about(location))?;
+    context
+        .output
+        .one(&report, || format_report(&report, depth))?;
+    if report.damaged.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "{}; repair the backup with `milonga cluster backup {location} --verify`",
+        counted(report.damaged.len(), "damaged chunk")
+    );
+    Err(Failure::new(FailureKind::Damage, text))
+}
+
+fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
+    let BackupSummary {
+        cluster,
+        from,
+        end,
+        taken,
+        keep_ms,
+        chunks,
+        bytes,
+        ..
+    } = &report.summary;
+    let keep = humantime::format_duration(Duration::from_millis(*keep_ms));
+    let ranges = report.restorable.iter().map(|it| {
+        vec![
+            format!("{} to {}", it.lowest, it.highest),
+            format!("{} to {}", it.since, it.until),
+        ]
+    });
+    let mut lines = vec![
+        format!("backup of cluster {cluster}, taken {taken}"),
+        format!(
+            "positions {from}..{end} in {}, {bytes} bytes; trimmed records stay for {keep}",
+            counted(chunks, "chunk")
+        ),
+        table(&["restorable positions", "times"], ranges),
+    ];
+    lines.extend(report.bad_copies.iter().map(|name| {
+        format!("{name} cannot be read; its other copy serves, and the next backup replaces it")
+    }));
+    lines.extend(
+        report
+            .damaged
+            .iter()
+            .map(|it| format!("{} is missing or damaged: positions {}", it.name, it.span)),
+    );
+    lines.extend(report.damaged.is_empty().then(|| match depth {
+        VerifyDepth::Sizes => "all chunks are there; their records were not read".to_owned(),
+        VerifyDepth::Contents => "all records are intact".to_owned(),
+    }));
+    lines.join("\n")
 }
 
 impl RestoreArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let mut restore = PendingRestore::open(&self.dir, self.to, self.keep_all)?;
+        let mut restore = open_restore(&self.location, self.to, self.keep_all).await?;
         let log = context.cluster.connect()?;
         let bar = progress(Some(0), "positions");
         let genesis = self.servers.into();

@@ -60,19 +60,21 @@ The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`
   milonga cluster repair
   milonga cluster repair unit-2")]
     Repair(verify::RepairArguments),
-    /// Copies the log to a directory.
+    /// Copies the log to a directory or to S3, once or continuously.
     ///
-    /// The backup holds every record acknowledged before it started.
+    /// The backup holds every record acknowledged before it started. `milonga inspect` verifies it.
     #[command(after_help = "Example:
   milonga cluster backup /backup/milonga
   milonga cluster backup /backup/milonga     # later: new records only
+  milonga cluster backup s3://backups/milonga --follow --keep 7d
   milonga cluster backup rescued --dirs unit-1 unit-4 layout-1    # of a cluster that cannot start")]
     Backup(backup::BackupArguments),
     /// Forms a new cluster from a backup, on running servers with empty directories.
     #[command(after_help = "Example:
   milonga cluster restore /backup/milonga --layout 10.0.0.1:7001 --sequencer 10.0.0.1:7011 \\
     --chain 10.0.0.1:7021,10.0.0.2:7021
-  milonga cluster restore /backup/milonga --to 4711 --layout …     # as of a position")]
+  milonga cluster restore /backup/milonga --to 4711 --layout …     # as of a position
+  milonga cluster restore s3://backups/milonga --to 2026-11-23T12:00:00 --layout …")]
     Restore(backup::RestoreArguments),
     /// Copies the log to another cluster as it grows, until stopped.
     ///

@@ -2,9 +2,11 @@
 
 use std::fmt::Write;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::Path;
 
 use indicatif::BinaryBytes;
+use milonga_admin::backup::{CHUNKS, MANIFESTS, VerifyDepth};
+use milonga_buckets::BackupLocation;
 use milonga_host::fs::FsDisk;
 use milonga_layout::{Acceptor, LayoutStore, OpenError as LayoutError, StoreOwner};
 use milonga_logunit::store::OpenError;
@@ -12,20 +14,24 @@ use milonga_logunit::store::inspect::{self, FileReport, InspectionReport, StoreV
 use milonga_wire::{ClusterId, Identity, Term};
 use serde::Serialize;
 
-use super::context::CommandContext;
+use super::context::{CommandContext, block_on};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{counted, json, line, or_dash, table};
 use crate::serve::ServerRole;
-use crate::serve::local_path::local_path;
+use crate::serve::local_path::path_or_bucket;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   milonga inspect milonga-dev/unit-1
-  milonga inspect --records -o json /var/lib/milonga/unit-1")]
+  milonga inspect --records -o json /var/lib/milonga/unit-1
+  milonga inspect s3://backups/milonga")]
 pub(super) struct InspectArguments {
-    /// Directory of the server.
-    #[arg(value_parser = local_path())]
-    dir: PathBuf,
+    /// Directory of the server or the backup, or `s3://BUCKET/PREFIX`.
+    #[arg(value_parser = path_or_bucket())]
+    dir: BackupLocation,
+    /// Checks only the index of a backup and the sizes of its chunks, and reads no records.
+    #[arg(long, conflicts_with_all = ["records", "repair"])]
+    quick: bool,
     /// Also prints position, kind, stamp and length of each record of a log unit.
     #[arg(long)]
     records: bool,
@@ -62,15 +68,35 @@ struct PrintedLayoutServer {
 impl InspectArguments {
     pub(super) fn run(&self, context: &CommandContext) -> Outcome {
         crate::output::ignore_closed_stdout();
+        let is_backup = |dir: &Path| [MANIFESTS, CHUNKS].iter().any(|it| dir.join(it).is_dir());
+        match &self.dir {
+            BackupLocation::Folder(dir) if !self.quick && !is_backup(dir) => {
+                self.inspect_server(context, dir)
+            }
+            _ if self.records || self.repair => Err(Failure::usage(
+                "--records and --repair are for log units; `milonga cluster backup --verify` repairs a backup",
+            )),
+            backup => {
+                let depth = if self.quick {
+                    VerifyDepth::Sizes
+                } else {
+                    VerifyDepth::Contents
+                };
+                block_on(context, super::backup::inspect(context, backup, depth))
+            }
+        }
+    }
+
+    fn inspect_server(&self, context: &CommandContext, dir: &Path) -> Outcome {
         let open = if self.repair {
             FsDisk::existing
         } else {
             FsDisk::read_only
         };
-        let disk = open(&self.dir).map_err(|why| {
+        let disk = open(dir).map_err(|why| {
             let text = format!(
                 "cannot use {}: {why}; expected a server's directory",
-                self.dir.display()
+                self.dir
             );
             match why.kind() {
                 ErrorKind::NotFound => Failure::not_found(text),
@@ -87,7 +113,7 @@ impl InspectArguments {
                 OpenError::Empty => FailureKind::NotFound,
                 _ => FailureKind::Failed,
             };
-            Failure::new(code, error).about(self.dir.display())
+            Failure::new(code, error).about(&self.dir)
         })?;
         let unit = PrintedUnit {
             role: ServerRole::LogUnit,
@@ -96,7 +122,7 @@ impl InspectArguments {
         context.output.one(&unit, || format_unit(&report))?;
         self.check_violations(
             report.violations.len(),
-            "repair a log unit with `milonga cluster repair`, a backup with `milonga cluster backup --verify`",
+            "repair a log unit with `milonga cluster repair`",
         )
     }
 
@@ -116,7 +142,7 @@ impl InspectArguments {
 
     /// The attempt to read the directory as a log unit's has locked it already.
     fn inspect_layout_server(&self, context: &CommandContext, disk: &FsDisk) -> Outcome {
-        let about = |error| Failure::from(error).about(self.dir.display());
+        let about = |error| Failure::from(error).about(&self.dir);
         let report = match read_layout_server(disk) {
             Ok(report) => report,
             Err(error @ (LayoutError::Damaged { .. } | LayoutError::History(_))) => {
@@ -130,7 +156,7 @@ impl InspectArguments {
     }
 
     fn check_violations(&self, violations: usize, hint: &str) -> Outcome {
-        let dir = self.dir.display();
+        let dir = &self.dir;
         match violations {
             0 => Ok(()),
             count => Err(Failure::damage(format!(

@@ -267,7 +267,7 @@ enum Command {
   milonga bench baseline -o json"
     )]
     Bench(bench::Benchmark),
-    /// Prints and checks the directory of a stopped server.
+    /// Prints and checks the directory of a stopped server, or a backup.
     Inspect(inspect::InspectArguments),
     /// Exits 0 if a server is ready, and 3 if not: a health check for containers.
     Ready(ready::ReadyArguments),

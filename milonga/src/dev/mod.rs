@@ -59,9 +59,9 @@ pub(crate) struct DevOptions {
 impl DevOptions {
     /// Runs the cluster in `dir` until a signal ends it.
     pub(crate) async fn run_until_signal(self, dir: &Path) -> Outcome {
-        let shutdown = crate::serve::catch_signals()?;
         // A backup that is refused must leave no new directory behind.
-        let backup = self.backup.open()?;
+        let backup = self.backup.open().await?;
+        let shutdown = crate::serve::catch_signals()?;
         let mut supervisor = DevSupervisor::open(
             dir,
             self.in_process,

@@ -223,7 +223,6 @@ impl DevSupervisor {
                 }
                 None => drop(control::init(log, &genesis).await?),
             }
-            // Unlock the backup.
             self.backup = None;
             self.plan.initialised = true;
             self.plan.save(&self.dir)?;

@@ -94,7 +94,7 @@ pub(super) async fn prepare(
 
 /// Opens the backup that a new cluster begins with. A log that is partly restored is never served,
 /// and `--restore` never passes without effect.
-pub(super) fn open_backup(
+pub(super) async fn open_backup(
     settings: &MachineSettings,
     directory: &MachineDirectory,
 ) -> Outcome<Option<PendingRestore>> {
@@ -118,7 +118,7 @@ pub(super) fn open_backup(
             "{path} belongs to a cluster already; start it without `--restore`, or restore into an empty directory"
         )));
     }
-    settings.backup.open()
+    settings.backup.open().await
 }
 
 /// Refuses flags that contradict the directory.

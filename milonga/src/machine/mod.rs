@@ -74,7 +74,7 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let front_ends = FrontendThreads::plan(&settings, &address)?;
     let metrics = MetricsRegistry::install()?;
     let mut directory = MachineDirectory::open(&settings.dir)?;
-    let backup = first_start::open_backup(&settings, &directory)?;
+    let backup = first_start::open_backup(&settings, &directory).await?;
     let files = first_start::prepare(&settings, &address, &front_ends, &mut directory).await?;
     // Until here a signal ends the process at once: nothing is served yet.
     let shutdown = serve::catch_signals()?;

@@ -1,11 +1,12 @@
 //! Paths on the command line that users may expect to take a URL.
 //!
-//! To the file system, `s3://backups/milonga` is a folder below one named `s3:`. A backup there
+//! To the file system, `gs://backups/milonga` is a folder below one named `gs:`. A backup there
 //! would succeed, and be lost with the machine.
 
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use milonga_buckets::BackupLocation;
 
 /// Parses a path on this machine, and refuses one that looks like `s3://bucket` or `host:/folder`.
 pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
@@ -17,6 +18,20 @@ pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
             );
         }
         Ok(path)
+    })
+}
+
+/// Parses a path on this machine, or `s3://BUCKET/PREFIX`.
+pub(crate) fn path_or_bucket() -> impl TypedValueParser<Value = BackupLocation> {
+    PathBufValueParser::new().try_map(|path| match &*path.to_string_lossy() {
+        url if url.starts_with("s3:/") => {
+            BackupLocation::from_url(url).map_err(|why| why.to_string())
+        }
+        url if looks_remote(url) => Err(
+            "expected a path on this machine or s3://BUCKET/PREFIX, not a URL of another kind"
+                .to_owned(),
+        ),
+        _ => Ok(BackupLocation::Folder(path.clone())),
     })
 }
 

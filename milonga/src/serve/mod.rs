@@ -19,6 +19,7 @@ mod sequencer;
 pub(crate) mod settings;
 pub(crate) mod size;
 pub(crate) mod systemd;
+pub(crate) mod time;
 
 use std::net::SocketAddr;
 use std::path::Path;

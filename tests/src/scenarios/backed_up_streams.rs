@@ -3,20 +3,22 @@
 //! or an earlier position (I23). If that has all records, it passes the audit in place of the
 //! original (I1 to I21).
 //!
-//! The backup is the real one, in a temporary directory whose disk never fails.
+//! The backup is the real one, in a store in memory that is slow, and loses requests and replies.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_admin::Observer;
-use milonga_admin::backup::{self, BackupError, BackupOptions, BackupSummary, OpenBackupError};
+use milonga_admin::backup::{
+    self, BackupError, BackupOptions, BackupSummary, MemoryStore, OpenBackupError, RestoreTarget,
+    SharedStore, StoreError, StoreFault,
+};
 use milonga_admin::restore::PendingRestore;
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamTrim, Unavailable,
 };
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::Role;
-use tempfile::TempDir;
 
 use super::audit::audit;
 use super::churn::add_churn;
@@ -84,7 +86,7 @@ async fn run(world: &World, profile: &Profile) -> Result<(), String> {
 pub(super) struct BackupOperator<K> {
     workload: Workload,
     random: Random,
-    dir: TempDir,
+    store: MemoryStore,
     /// Returns all that clients have been told by now.
     knowledge: Box<dyn Fn() -> K + Send + Sync>,
     /// The finished runs, each with the knowledge from before its start.
@@ -101,7 +103,7 @@ pub(super) struct RestoredCluster<K> {
     has_all: bool,
 }
 
-impl<K> BackupOperator<K> {
+impl<K: Sync> BackupOperator<K> {
     pub(super) fn new(
         workload: &Workload,
         knowledge: impl Fn() -> K + Send + Sync + 'static,
@@ -109,7 +111,7 @@ impl<K> BackupOperator<K> {
         Self {
             workload: workload.clone(),
             random: workload.world.random("backups"),
-            dir: tempfile::tempdir().expect("a temporary directory"),
+            store: MemoryStore::default(),
             knowledge: Box::new(knowledge),
             runs: vec![],
         }
@@ -136,7 +138,11 @@ impl<K> BackupOperator<K> {
             });
             let timeout = self.draw_time(&[500, 5_000, 15_000]);
             let drop_trimmed = drops_often && flip(&self.random);
-            match clock.within(timeout, self.take(&log, drop_trimmed)).await {
+            let store = self.faulty_store();
+            match clock
+                .within(timeout, self.take(&log, &store, drop_trimmed))
+                .await
+            {
                 Ok(Ok(())) => world.count("backup finished under faults"),
                 Err(_) => world.count("backup killed"),
                 Ok(Err(BackupError::TrimmedBeyond(..))) => {
@@ -144,6 +150,7 @@ impl<K> BackupOperator<K> {
                 }
                 Ok(Err(
                     BackupError::Unavailable(_)
+                    | BackupError::Store(StoreError::Unavailable(_))
                     | BackupError::TrimmedStreams(_)
                     | BackupError::Unreadable(_),
                 )) => world.count("backup failed"),
@@ -151,11 +158,30 @@ impl<K> BackupOperator<K> {
             }
             world.crash(node);
             if !self.runs.is_empty()
-                && let Err(why) = PendingRestore::open(self.dir.path(), None, false)
+                && let Err(why) =
+                    PendingRestore::open(&self.store.client(), RestoreTarget::End, false).await
             {
                 world.violation(format!("BACKUP-1: {why}"));
             }
         }
+    }
+
+    fn faulty_store(&self) -> SharedStore {
+        let (world, random) = (self.workload.world.clone(), self.random.clone());
+        let faults = [
+            StoreFault::LostRequest,
+            StoreFault::LostReply,
+            StoreFault::Repeated,
+        ];
+        self.store.faulty_client(move || {
+            let delay = Duration::from_millis(random.below(4));
+            let fault = (random.below(300) == 0).then(|| *pick(&random, &faults));
+            let world = world.clone();
+            Box::pin(async move {
+                world.clock().sleep(delay).await;
+                fault
+            })
+        })
     }
 
     fn draw_time(&self, limits_ms: &[u64]) -> Duration {
@@ -178,24 +204,26 @@ impl<K> BackupOperator<K> {
         (node, log(world, node, role, layout, options))
     }
 
-    async fn take(&mut self, log: &Log, drop_trimmed: bool) -> Result<(), BackupError> {
+    async fn take(
+        &mut self,
+        log: &Log,
+        store: &SharedStore,
+        drop_trimmed: bool,
+    ) -> Result<(), BackupError> {
         let known = (self.knowledge)();
         let options = BackupOptions {
             drop_trimmed,
             verify: false,
+            keep: Some(Duration::from_secs(*pick(&self.random, &[5, 3_600]))),
+            chunk_bytes: *pick(&self.random, &[2 << 10, 64 << 10, 4 << 20]),
             read_only: !log.caller().may(Role::Control),
         };
-        let summary = Box::pin(backup::take(
-            log,
-            self.dir.path(),
-            options,
-            &Observer::silent(),
-        ))
-        .await?;
+        let summary = Box::pin(backup::take(log, store, options, &Observer::silent())).await?;
         let world = &self.workload.world;
         world.note(&format!("backup: {summary:?}"));
         if !self.runs.is_empty()
-            && let Err(OpenBackupError::Inconsistent(_)) = self.open(summary.end.saturating_sub(1))
+            && let Err(OpenBackupError::Inconsistent(_)) =
+                self.open(summary.end.saturating_sub(1)).await
         {
             world.count("continued backup overtaken by a trim");
         }
@@ -203,19 +231,24 @@ impl<K> BackupOperator<K> {
         Ok(())
     }
 
-    fn open(&self, end: u64) -> Result<PendingRestore, OpenBackupError> {
-        PendingRestore::open(self.dir.path(), Some(end), false)
+    async fn open(&self, end: u64) -> Result<PendingRestore, OpenBackupError> {
+        PendingRestore::open(
+            &self.store.client(),
+            RestoreTarget::Position(Position(end)),
+            false,
+        )
+        .await
     }
 
     /// Draws the end of the backup, that of an earlier run, or any position that it allows.
-    fn draw_end(&self, last: u64) -> u64 {
+    async fn draw_end(&self, last: u64) -> u64 {
         let wanted = match self.random.below(4) {
             0 => pick(&self.random, &self.runs).0.end,
             1 => self.random.below(last + 1),
             _ => last,
         };
-        match self.open(wanted) {
-            Err(OpenBackupError::Inconsistent(gap)) if self.open(gap.start.0).is_ok() => {
+        match self.open(wanted).await {
+            Err(OpenBackupError::Inconsistent(gap)) if self.open(gap.start.0).await.is_ok() => {
                 gap.start.0
             }
             Err(OpenBackupError::Inconsistent(_) | OpenBackupError::OutOfRange { .. }) => last,
@@ -230,12 +263,12 @@ impl<K> BackupOperator<K> {
         let is_current = self.runs.last().is_none_or(|(it, _)| it.end == 0) || flip(&self.random);
         if is_current {
             let is_trimmed = source.trimmed().await.is_ok_and(|to| to > Position::FIRST);
-            self.take(&source, is_trimmed)
+            self.take(&source, &self.store.client(), is_trimmed)
                 .await
                 .map_err(|why| format!("I23: no backup of a quiet cluster: {why}"))?;
         }
         let last = self.runs.last().map_or(0, |(it, _)| it.end);
-        let end = Some(self.draw_end(last))
+        let end = Some(self.draw_end(last).await)
             .filter(|end| *end > 0)
             .unwrap_or(last);
         world.note(&format!("backup: restoring up to {end}"));
@@ -244,7 +277,10 @@ impl<K> BackupOperator<K> {
         } else {
             "restore to the end"
         });
-        let pending = self.open(end).map_err(|why| format!("BACKUP-1: {why}"))?;
+        let pending = self
+            .open(end)
+            .await
+            .map_err(|why| format!("BACKUP-1: {why}"))?;
         let (cluster, genesis) =
             Cluster::blank_as(MIRROR, world, profile, &Shape::draw(&self.random)).await?;
         let log = restore_under_faults(

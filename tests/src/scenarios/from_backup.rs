@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
 use milonga_admin::restore::RestoreBackupError;
-use milonga_client::control::{RestoreError, SavedLog, init_from_backup};
+use milonga_client::control::{RestoreError, SavedEntries, SavedLog, init_from_backup};
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamId, Term, TrimTable,
 };
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Identity, Role, Session, Stamp, StreamLink};
+use milonga_wire::{BatchSlice, EntryHead, Identity, Role, Session, Stamp, StreamLink};
 
 use super::cluster::{Cluster, Shape, log};
 use super::liveness::check_liveness;
@@ -97,14 +98,32 @@ impl SavedLog for Saved {
         Position(self.trimmed)
     }
 
-    fn read(&mut self, span: Span) -> Result<Vec<Entry>, String> {
-        let from = &self.entries[span.start.0 as usize..span.end.0 as usize];
-        let step = 1 + self.random.below(100) as usize;
-        Ok(from.iter().take(step).cloned().collect())
-    }
-
-    fn tombstones_end(&self, from: Position) -> Position {
-        from
+    fn read(&self, span: Span) -> BoxStream<'_, Result<Vec<SavedEntries>, RestoreError>> {
+        let saved = |entry: &Entry| match entry.kind.clone() {
+            EntryKind::Data {
+                stamp,
+                time_ms,
+                streams,
+                payload,
+                ..
+            } => {
+                let head = EntryHead {
+                    position: entry.position,
+                    term: Term::GENESIS,
+                    stamp,
+                    time_ms,
+                    streams,
+                    len: payload.len() as u32,
+                };
+                SavedEntries::Records(BatchSlice::one(head), payload)
+            }
+            _ => SavedEntries::Junk(Span::one(entry.position)),
+        };
+        let wanted = &self.entries[span.start.0 as usize..span.end.0 as usize];
+        let steps = wanted.chunks(1 + self.random.below(100) as usize);
+        Box::pin(stream::iter(
+            steps.map(move |step| Ok(step.iter().map(saved).collect())),
+        ))
     }
 
     fn stream_trims(&self, _: Position) -> TrimTable {

@@ -10,14 +10,15 @@
 
 use std::sync::Arc;
 
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Backpointers, Chain, ClusterId, DecidedLayout, EntryHead, Identity, Incarnation, Layout,
     Position, Segment, ServerEntry, Span, StreamId, Term, WriteKind,
 };
 
-use crate::chain::tombstones::{STEP_TOMBSTONES_MAX, send_trims};
-use crate::chain::{UnitContent, closed_end, spans};
+use crate::chain::tombstones::send_trims;
+use crate::chain::{UnitContent, closed_end};
 use crate::cluster::layouts::LayoutsError;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::drive::make_layout;
@@ -27,6 +28,7 @@ use crate::control::change::genesis::{Genesis, InitError, init, init_with};
 use crate::control::change::plan::LayoutEdit;
 use crate::control::change::stream_names;
 use crate::control::change::stream_tails::{reaches_below, send_streams, tail_below};
+use crate::control::copy::saved::{RestoreStep, SavedEntries};
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 use crate::trim::table::TrimTable;
@@ -38,24 +40,20 @@ const NO_ADDRESS: &str = "127.0.0.1:9";
 /// Terms that listing may take: one lists the units beside the placeholders, the next removes
 /// these, and other clients' terms may come between.
 const TERMS: u32 = 8;
+/// Steps that are sent at once, so that the network and the disks work at the same time.
+const STEPS_IN_FLIGHT: usize = 3;
 
 /// A saved log.
-pub trait SavedLog: Send {
+pub trait SavedLog: Send + Sync {
     /// The identity of the backup. Only the same one can continue an interrupted restore.
     fn identity(&self) -> Identity;
 
     /// The first position that it holds. Lower ones were trimmed.
     fn trimmed(&self) -> Position;
 
-    /// Reads `span` from its start on without a gap: at least one record, junk or tombstone, and no
-    /// more than one step of a copy.
-    ///
-    /// # Errors
-    /// The reason for which it cannot be read.
-    fn read(&mut self, span: Span) -> Result<Vec<Entry>, String>;
-
-    /// The end of the tombstones that begin at `from`; `from` if there is none.
-    fn tombstones_end(&self, from: Position) -> Position;
+    /// Reads all of `span` in order and without a gap, a few megabytes at a time. Slices keep to
+    /// the limits of [`milonga_wire::BatchSlice::check`].
+    fn read(&self, span: Span) -> BoxStream<'_, Result<Vec<SavedEntries>, RestoreError>>;
 
     /// The trim points of a log that is restored up to `end`. They explain all tombstones below it,
     /// and do not pass it.
@@ -80,9 +78,12 @@ pub enum RestoreError {
         "these servers belong to a cluster with a log; expected blank ones, or those of an interrupted restore of this backup to this position; repeat that restore as it was begun, or use empty directories"
     )]
     Taken,
-    /// The backup cannot be read.
+    /// The backup is damaged.
     #[error("{0}")]
     Backup(String),
+    /// The backup cannot be read now.
+    #[error("the restore was interrupted, repeat the command to continue it: {0}")]
+    BackupUnavailable(String),
     /// The units could not be written to.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
@@ -207,7 +208,7 @@ pub fn is_restored(log: &Log, backup: Identity, end: Position) -> BoxFuture<'_, 
 pub fn init_from_backup<'a>(
     log: &'a Log,
     genesis: &'a Genesis,
-    backup: &'a mut dyn SavedLog,
+    backup: &'a dyn SavedLog,
     end: Position,
     progress: &'a (dyn Fn(u64, u64) + Send + Sync),
 ) -> BoxFuture<'a, Result<Arc<DecidedLayout>, RestoreError>> {
@@ -237,6 +238,7 @@ pub fn init_from_backup<'a>(
             end,
             progress,
             steps: 0,
+            steps_in_flight: STEPS_IN_FLIGHT,
         };
         copy.run().await?;
         stream_names::name_streams(log, &copy.backup.stream_names()).await;
@@ -291,16 +293,17 @@ fn copy_targets(layout: &Layout) -> Vec<CopyTarget<'_>> {
 /// A copy from a backup to the units.
 struct BackupCopy<'a> {
     log: &'a Log,
-    backup: &'a mut dyn SavedLog,
+    backup: &'a dyn SavedLog,
     end: Position,
     progress: &'a (dyn Fn(u64, u64) + Send + Sync),
     /// Steps made so far.
     steps: u64,
+    steps_in_flight: usize,
 }
 
 /// The error of one pass.
 enum PassError {
-    Backup(String),
+    Backup(RestoreError),
     Cluster(Interruption),
 }
 
@@ -319,11 +322,13 @@ impl BackupCopy<'_> {
             let before = self.steps;
             match self.run_once(&decided.layout).await {
                 Ok(()) => return Ok(()),
-                Err(PassError::Backup(why)) => return Err(RestoreError::Backup(why)),
+                Err(PassError::Backup(why)) => return Err(why),
                 Err(PassError::Cluster(trouble)) => {
                     if self.steps > before {
                         backoff = self.log.backoff();
                     }
+                    // On a slow link, steps that wait behind others miss their timeouts.
+                    self.steps_in_flight = (self.steps_in_flight - 1).max(1);
                     let term = decided.layout.term;
                     self.log.on_error(&mut backoff, term, trouble).await?;
                 }
@@ -337,7 +342,8 @@ impl BackupCopy<'_> {
         let restored = &layout.segments[0];
         let targets = copy_targets(layout);
         let trimmed = self.backup.trimmed().min(self.end);
-        let trims: &Vec<_> = &self.backup.stream_trims(self.end).with_tails().collect();
+        let table = &self.backup.stream_trims(self.end);
+        let trims: &Vec<_> = &table.with_tails().collect();
         let gaps = join_all(targets.iter().map(|target| async move {
             send_trims(&log.calls, target.unit, layout.term, trims).await?;
             if trimmed > Position::FIRST {
@@ -350,35 +356,18 @@ impl BackupCopy<'_> {
         .await
         .into_iter()
         .collect::<Result<Vec<_>, _>>()?;
-        let mut at = gaps.into_iter().min().unwrap_or(trimmed).max(trimmed);
-        let fence = closed_end(layout);
-        while at < self.end {
-            let entries = self
-                .backup
-                .read(Span::new(at, self.end))
-                .map_err(PassError::Backup)?;
-            let Some(last) = entries.last() else {
-                let why = format!("position {at} is missing from the backup");
-                return Err(PassError::Backup(why));
-            };
-            let after = last.position.next();
-            let limit = self.end.min(after.plus(STEP_TOMBSTONES_MAX));
-            at = self.backup.tombstones_end(after).min(limit);
-            let groups = &group_by_chain(restored, &entries);
-            let pushed = join_all(targets.iter().map(|target| async move {
-                let chain = log.chain(layout, target.chain);
-                let group = &groups[target.number];
-                chain
-                    .push(target.unit, WriteKind::Copy, group, fence)
-                    .await?;
-                let stripes = restored.stripes(target.number);
-                let tombstones = spans::of_stripes(stripes, Span::new(after, at));
-                Ok(chain.store_tombstones(target.unit, &tombstones).await?)
-            }));
-            pushed
-                .await
-                .into_iter()
-                .collect::<Result<(), Interruption>>()?;
+        let at = gaps.into_iter().min().unwrap_or(trimmed).max(trimmed);
+        let targets = &targets;
+        let mut pushed = self
+            .backup
+            .read(Span::new(at.min(self.end), self.end))
+            .map_err(PassError::Backup)
+            .map_ok(|entries| stream::iter(RestoreStep::divide(restored, table, entries).map(Ok)))
+            .try_flatten()
+            .map_ok(|step| push_step(log, layout, targets, step))
+            .try_buffered(self.steps_in_flight)
+            .boxed();
+        while let Some(at) = pushed.try_next().await? {
             self.steps += 1;
             (self.progress)(at.since(trimmed), self.end.since(trimmed));
         }
@@ -394,6 +383,33 @@ impl BackupCopy<'_> {
         }
         Ok(())
     }
+}
+
+/// Writes `step` to all `targets`, and returns its end.
+async fn push_step(
+    log: &Log,
+    layout: &Layout,
+    targets: &[CopyTarget<'_>],
+    step: RestoreStep,
+) -> Result<Position, PassError> {
+    let pushed = join_all(targets.iter().map(|target| async {
+        let chain = log.chain(layout, target.chain);
+        let writes = &step.chains[target.number];
+        let (slices, payload) = (writes.slices.clone(), writes.payload.clone());
+        chain
+            .put_all(target.unit, WriteKind::Copy, slices, payload)
+            .await?;
+        chain
+            .push(
+                target.unit,
+                WriteKind::Copy,
+                &writes.others,
+                closed_end(layout),
+            )
+            .await
+    }));
+    pushed.await.into_iter().collect::<Result<(), _>>()?;
+    Ok(step.end)
 }
 
 /// The head of a record from another cluster, as one of term 0: the terms there mean nothing here.

@@ -3,7 +3,7 @@
 //! Within a cluster, `heal.rs` copies closed segments to new units, and `repair.rs` replaces
 //! damaged records. `reset.rs` empties a removed unit, once `sole_copies.rs` has shown that it
 //! holds no last copy; `rewind.rs` lets it keep what `outlines.rs` finds in the log.
-//! Between clusters, `backup.rs` restores a log and `mirror.rs` follows one.
+//! Between clusters, `backup.rs` restores a log from `saved.rs`, and `mirror.rs` follows one.
 //! `source.rs` reads a log for both. `moved_segments.rs` empties the units of a removed chain.
 
 pub(crate) mod backup;
@@ -14,6 +14,7 @@ mod outlines;
 pub(crate) mod repair;
 pub(crate) mod reset;
 pub(crate) mod rewind;
+pub(crate) mod saved;
 pub(crate) mod sole_copies;
 pub(crate) mod source;
 mod step;

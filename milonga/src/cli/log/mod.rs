@@ -15,10 +15,10 @@ use milonga_objects::Objects;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
 
-use super::arguments::{TimeArgument, parse_time};
 use super::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{counted, printed};
+use crate::serve::time::{TimeArgument, parse_time};
 
 pub(super) use retention::{SNAPSHOTS_HINT, deleted_records, parse_age, print_trim, report_lost};
 

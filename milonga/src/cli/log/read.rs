@@ -15,10 +15,11 @@ use milonga_objects::cursors::{CursorCondition, CursorOutcome as Moved};
 use milonga_objects::{ChangeSignal, Cursors, Objects, kind_of_record};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
-use crate::cli::arguments::{StreamArgument, TimeArgument, parse_cursor_name, parse_time};
+use crate::cli::arguments::{StreamArgument, parse_cursor_name};
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{ended, json, notice, one_line, sanitize, stdout_closed};
+use crate::serve::time::{TimeArgument, parse_time};
 
 /// After this many trimmed positions in a row, one line stands for the rest.
 const TRIMMED_MAX: u64 = 16;

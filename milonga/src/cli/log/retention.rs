@@ -16,13 +16,14 @@ use milonga_objects::users::UsersState;
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
 
-use crate::cli::arguments::{TimeArgument, is_feed_cursor};
+use crate::cli::arguments::is_feed_cursor;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::front_ends::with_keyspaces;
 use crate::serve::size::{parse_size, parse_size_with_unit};
+use crate::serve::time::TimeArgument;
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;

@@ -1,31 +1,36 @@
 //! Combines the restore of a log with that of Kafka's topics, which have a retention of their own.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use milonga_admin::Observer;
+use milonga_admin::backup::RestoreTarget;
+use milonga_admin::history::format_millis;
 use milonga_admin::restore::PendingRestore;
-use milonga_client::Log;
+use milonga_buckets::BackupLocation;
 use milonga_client::control::Genesis;
+use milonga_client::{Log, Position};
+use milonga_host::Clock;
 use milonga_objects::Objects;
 use milonga_wire::DecidedLayout;
 
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::front_ends::topics::namespace_admin;
-use crate::serve::local_path::local_path;
+use crate::serve::local_path::path_or_bucket;
+use crate::serve::time::parse_time;
 
 /// The flags with which a new cluster begins with a backup.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BackupToRestore {
-    /// Starts a new cluster with the log of this backup.
-    #[arg(long, value_name = "BACKUP", value_parser = local_path())]
+    /// Starts a new cluster with the log of this backup: a directory, or `s3://BUCKET/PREFIX`.
+    #[arg(long, value_name = "BACKUP", value_parser = path_or_bucket())]
     #[arg(help_heading = "Starting from a backup")]
-    restore: Option<PathBuf>,
-    /// Restores only positions below this one.
-    #[arg(long, value_name = "POSITION", requires = "restore")]
+    restore: Option<BackupLocation>,
+    /// Restores only the positions below this one, or the state of a time: in UTC, e.g.
+    /// `2026-11-23T12:00:00`, or how long ago, e.g. `2h`. `milonga inspect BACKUP` lists both.
+    #[arg(long, value_name = "POSITION|TIME", value_parser = parse_target, requires = "restore")]
     #[arg(help_heading = "Starting from a backup")]
-    to: Option<u64>,
+    to: Option<RestoreTarget>,
     /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
     /// Otherwise records that have become too old since the backup are deleted at once. No space is
     /// freed until you delete the cursor `milonga/restore`.
@@ -40,10 +45,47 @@ impl BackupToRestore {
     }
 
     /// Reads and checks the backup, if one is given.
-    pub(crate) fn open(&self) -> Outcome<Option<PendingRestore>> {
-        let open = |dir: &PathBuf| PendingRestore::open(dir, self.to, self.keep_all);
-        Ok(self.restore.as_ref().map(open).transpose()?)
+    pub(crate) async fn open(&self) -> Outcome<Option<PendingRestore>> {
+        match &self.restore {
+            Some(location) => open_restore(location, self.to, self.keep_all)
+                .await
+                .map(Some),
+            None => Ok(None),
+        }
     }
+}
+
+pub(crate) fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
+    if let Ok(position) = text.parse() {
+        return Ok(RestoreTarget::Position(Position(position)));
+    }
+    let time = parse_time(text).map_err(|_| "expected a position, a time in UTC, e.g. `2026-11-23T12:00:00`, or how long ago, e.g. `2h`")?;
+    Ok(RestoreTarget::Time(
+        time.wall_ms_from(Clock::real().wall_ms()),
+    ))
+}
+
+/// Reads and checks the backup at `location`.
+pub(crate) async fn open_restore(
+    location: &BackupLocation,
+    to: Option<RestoreTarget>,
+    keeps_all: bool,
+) -> Outcome<PendingRestore> {
+    let pending = PendingRestore::open(
+        &location.open()?,
+        to.unwrap_or(RestoreTarget::End),
+        keeps_all,
+    )
+    .await;
+    let pending = pending.map_err(|why| Failure::from(why).about(location))?;
+    if let Some(RestoreTarget::Time(time_ms)) = to {
+        notice(format_args!(
+            "the state of {} is that of `--to {}`",
+            format_millis(time_ms),
+            pending.end()
+        ));
+    }
+    Ok(pending)
 }
 
 /// Runs `pending`, and prints its notices. Returns `None` if an earlier run had copied all records.

@@ -1,0 +1,144 @@
+//! A folder as a store. Each file is synced, then linked to its name, which fails if that exists.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::time::Duration;
+use std::{fs, io};
+
+use bytes::Bytes;
+use milonga_admin::backup::{BackupStore, CHUNKS, Creation, INDEX, StoreError, StoreFuture};
+use object_store::local::LocalFileSystem;
+
+use crate::objects::{PrefixedObjects, root_cause};
+
+/// The age at which a partly written file is deleted. If its writer lives, only that write fails.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+
+pub(crate) struct FolderStore {
+    root: PathBuf,
+    objects: PrefixedObjects,
+    cleaned: Once,
+}
+
+impl FolderStore {
+    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
+        let root = std::path::absolute(path)
+            .and_then(|it| resolve(&it))
+            .map_err(|why| refusal(&why))?;
+        let objects = PrefixedObjects {
+            store: Box::new(LocalFileSystem::new().with_fsync(true)),
+            prefix: object_store::path::Path::from_absolute_path(&root)
+                .map_err(|why| refusal(&why))?,
+            explain: Box::new(|why| refusal(&why)),
+        };
+        Ok(Self {
+            root,
+            objects,
+            cleaned: Once::new(),
+        })
+    }
+
+    /// Deletes the files `NAME#1` of killed writers, which listings leave out.
+    fn delete_abandoned(&self) {
+        let folders = [CHUNKS, INDEX].map(|it| fs::read_dir(self.root.join(it)));
+        for entry in folders.into_iter().flatten().flatten().flatten() {
+            if entry.file_name().to_string_lossy().ends_with("#1")
+                && let Ok(modified) = entry.metadata().and_then(|it| it.modified())
+                && modified.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
+            {
+                // It only takes space.
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+}
+
+impl BackupStore for FolderStore {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Creation> {
+        Box::pin(async move {
+            create_parents(&self.root.join(name)).map_err(|why| refusal(&why))?;
+            if name.starts_with(CHUNKS) {
+                self.cleaned.call_once(|| self.delete_abandoned());
+            }
+            self.objects.create(name, bytes).await
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        Box::pin(async move {
+            // A FIFO would block the read.
+            if fs::metadata(self.root.join(name)).is_ok_and(|it| !it.is_file()) {
+                return Err(StoreError::Refused(format!(
+                    "`{name}` is not a regular file; remove it"
+                )));
+            }
+            self.objects.get(name).await
+        })
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {
+        self.objects.list(folder)
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
+        self.objects.delete(name)
+    }
+}
+
+/// Resolves links and `..` in an absolute path whose last folders may not exist.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    match (path.canonicalize(), path.parent(), path.file_name()) {
+        (Err(why), Some(parent), Some(name)) if why.kind() == io::ErrorKind::NotFound => {
+            Ok(resolve(parent)?.join(name))
+        }
+        (resolved, ..) => resolved,
+    }
+}
+
+/// Creates the folders above `path` durably, for their owner alone: a backup has all secrets.
+fn create_parents(path: &Path) -> io::Result<()> {
+    let Some(folder) = path.parent().filter(|it| !it.exists()) else {
+        return Ok(());
+    };
+    create_parents(folder)?;
+    fs::DirBuilder::new()
+        .mode(0o700)
+        .recursive(true)
+        .create(folder)?;
+    fs::File::open(folder.join(".."))?.sync_all()
+}
+
+fn refusal(error: &dyn std::error::Error) -> StoreError {
+    StoreError::Refused(format!("the folder cannot be used: {}", root_cause(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_folder_is_private_and_keeps_the_first_object_of_a_name() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("new/50% [ü] #a");
+        let store = FolderStore::open(&path).unwrap();
+        assert!(store.list("").await.unwrap().is_empty() && !path.exists());
+
+        let first = store.create("chunks/a", "1".into()).await.unwrap();
+        let second = store.create("chunks/a", "22".into()).await.unwrap();
+
+        assert_eq!((first, second), (Creation::Created, Creation::Exists));
+        assert_eq!(fs::read(path.join("chunks/a")).unwrap(), b"1");
+        assert_eq!(
+            store.list(CHUNKS).await.unwrap(),
+            [("chunks/a".to_owned(), 1)].into()
+        );
+        assert_eq!(
+            path.join(CHUNKS).metadata().unwrap().permissions().mode() & 0o077,
+            0
+        );
+    }
+}

@@ -1,0 +1,327 @@
+//! Copies the log into a draft, up to an end at which it is consistent (GC-12, GC-13).
+
+use std::time::Duration;
+
+use milonga_client::control::{self, SavedEntries, SourceBatch, SourceReader, SourceTrims};
+use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, TrimTable, agreed_time};
+use milonga_host::clock::millis;
+use milonga_wire::EntryHead;
+
+use super::checks::{check_mirror, check_same_log, check_same_streams};
+use super::chunk::{CHUNK_BYTES, ChunkRef};
+use super::draft::BackupDraft;
+use super::outcome::{BackupError, BackupNotice};
+use super::pin::BackupPin;
+use crate::Observer;
+
+/// Chunks after which a long copy commits, so that the next one continues there.
+const CHECKPOINT_CHUNKS: usize = 32;
+
+/// The settings of a backup's writer.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupOptions {
+    /// The time for which records stay after the log has trimmed them. The backup remembers it.
+    pub keep: Option<Duration>,
+    /// Deletes all records that the log has trimmed, whatever their age. Replaces the backup if the
+    /// log was trimmed beyond it.
+    pub drop_trimmed: bool,
+    /// Reads all chunks of the earlier backup, not only the newest, and copies damaged ones again.
+    pub verify: bool,
+    /// Appends nothing to the log, not even the pin with which a slow backup holds trims back.
+    pub read_only: bool,
+    /// The size of a full chunk: 4 MiB by default, and at most.
+    pub chunk_bytes: u64,
+}
+
+impl Default for BackupOptions {
+    fn default() -> Self {
+        Self {
+            keep: None,
+            drop_trimmed: false,
+            verify: false,
+            read_only: false,
+            chunk_bytes: CHUNK_BYTES,
+        }
+    }
+}
+
+/// The copy that one round of a backup makes.
+pub(super) struct RoundCopy<'a> {
+    log: &'a Log,
+    draft: &'a mut BackupDraft,
+    options: BackupOptions,
+    observer: &'a Observer<'a, BackupNotice>,
+    /// All trim points of the draft.
+    known: TrimTable,
+    /// The end that the round has to reach. It moves if a trim overtakes the copy.
+    end: Position,
+    /// Set when a tombstone is copied.
+    has_new_tombstones: bool,
+    /// False once the draft has changed positions of the finished backup (BACKUP-1).
+    may_commit: bool,
+    pin: Option<BackupPin>,
+}
+
+impl<'a> RoundCopy<'a> {
+    pub(super) fn new(
+        log: &'a Log,
+        draft: &'a mut BackupDraft,
+        options: BackupOptions,
+        observer: &'a Observer<'a, BackupNotice>,
+    ) -> Self {
+        Self {
+            known: draft.index.trims.known(),
+            end: draft.index.head.end,
+            log,
+            draft,
+            options,
+            observer,
+            has_new_tombstones: false,
+            may_commit: true,
+            pin: None,
+        }
+    }
+
+    /// Copies the `damaged` chunks again, and all new entries. With `compares_streams`, or after a
+    /// tombstone, it reads the last record of each stream from the log.
+    pub(super) async fn run(
+        mut self,
+        damaged: &[ChunkRef],
+        compares_streams: bool,
+    ) -> Result<(), BackupError> {
+        let copied = self.catch_up(damaged, compares_streams).await;
+        if let Some(pin) = &mut self.pin {
+            pin.release().await;
+        }
+        copied
+    }
+
+    async fn catch_up(
+        &mut self,
+        damaged: &[ChunkRef],
+        mut compares_streams: bool,
+    ) -> Result<(), BackupError> {
+        let log = self.log;
+        let replaces = self.options.drop_trimmed && self.draft.index.head.taken_ms.is_some();
+        loop {
+            // Keep this order: the records below the end replace what was trimmed before, and
+            // include all up to that time.
+            let trimmed = log.trimmed().await?;
+            if trimmed > Position::FIRST {
+                check_mirror(log, replaces, self.observer).await?;
+            }
+            let time_ms = agreed_time(log)
+                .await
+                .unwrap_or_else(|| log.host().clock.wall_ms());
+            let trims = self.fetch_trims(compares_streams).await?;
+            if trimmed > self.draft.index.copied().end {
+                self.start_at(trimmed).await?;
+                continue;
+            }
+            self.draft.index.note_log_trim(trimmed);
+            self.aim_at(&trims);
+            // Repair only after the checks: the log may end below the backup, and reads above its
+            // end would wait.
+            for chunk in damaged {
+                self.repair(chunk, trimmed).await?;
+            }
+            let new = Span::new(self.draft.index.copied().end, Position(u64::MAX));
+            let is_copied = self.copy(new).await?;
+            // Tombstones may be of a stream that was deleted and forgotten after `trims` (GC-10).
+            compares_streams = std::mem::take(&mut self.has_new_tombstones);
+            if is_copied && !compares_streams {
+                self.finish(time_ms, &trims.table).await;
+                return Ok(());
+            }
+        }
+    }
+
+    /// Fetches the log's trim points and end, and checks that it is the log of the backup.
+    async fn fetch_trims(&self, compares_streams: bool) -> Result<SourceTrims, BackupError> {
+        let index = &self.draft.index;
+        let last_records = if compares_streams {
+            index.last_records(&self.known)
+        } else {
+            vec![]
+        };
+        let trims = SourceTrims::fetch(self.log, &last_records).await?;
+        check_same_log(self.log, index, trims.end).await?;
+        if compares_streams {
+            check_same_streams(self.log, self.draft, &last_records, &self.known).await?;
+        }
+        Ok(trims)
+    }
+
+    /// Begins again, since the log is trimmed beyond the chunks.
+    async fn start_at(&mut self, trimmed: Position) -> Result<(), BackupError> {
+        let head = self.draft.index.head;
+        // After a trim by mistake, it is the only copy.
+        if head.end > head.from && !self.options.drop_trimmed {
+            return Err(BackupError::TrimmedBeyond(Span::new(head.end, trimmed)));
+        }
+        let streams = control::streams_below(self.log, trimmed).await;
+        self.draft
+            .index
+            .start_at(trimmed, streams.map_err(BackupError::TrimmedStreams)?);
+        self.known = TrimTable::default();
+        self.may_commit &= head.taken_ms.is_none();
+        Ok(())
+    }
+
+    async fn finish(&mut self, time_ms: u64, source_trims: &TrimTable) {
+        let index = &mut self.draft.index;
+        // The layout servers may not answer, or have dropped a name that a restore needs.
+        index
+            .names
+            .retain(|name| index.streams.contains_key(&StreamId::of_name(name)));
+        index
+            .names
+            .extend(control::stream_names(self.log).await.into_values());
+        let keep_ms = self.options.keep.map_or(index.head.keep_ms, millis);
+        index.head.keep_ms = keep_ms;
+        index
+            .head
+            .clock
+            .advance(self.log.host().clock.wall_ms(), time_ms, keep_ms);
+        index.finish(time_ms);
+        index.note_forgotten(source_trims);
+        index.expire(if self.options.drop_trimmed {
+            0
+        } else {
+            keep_ms
+        });
+        index.drop_forgotten();
+    }
+
+    /// Takes over `trims`, and their end as that of the round.
+    fn aim_at(&mut self, trims: &SourceTrims) {
+        let raised = trims
+            .table
+            .with_tails()
+            .filter(|(trim, _)| self.known.is_raised_by(*trim));
+        self.draft.index.trims.note(raised, None);
+        self.known.extend(trims.table.with_tails());
+        self.end = trims.end;
+    }
+
+    /// Copies the positions of `chunk` again, if the draft still has it.
+    async fn repair(&mut self, chunk: &ChunkRef, trimmed: Position) -> Result<(), BackupError> {
+        if self
+            .draft
+            .index
+            .chunks
+            .iter()
+            .all(|it| it.object != chunk.object)
+        {
+            return Ok(());
+        }
+        self.may_commit = false;
+        let mut span = chunk.span.intersect(self.draft.index.copied());
+        if self.options.drop_trimmed {
+            // This round drops these positions, so any entry can stand for them.
+            let dropped = Span::new(span.start, trimmed.clamp(span.start, span.end));
+            self.draft.chunk.push(SavedEntries::Junk(dropped));
+            span.start = dropped.end;
+        }
+        if !self.copy(span).await? {
+            return Err(BackupError::Irreparable(span));
+        }
+        self.observer.notify(BackupNotice::Repaired(chunk.span));
+        Ok(())
+    }
+
+    /// Copies `span`, up to the end of the round. Returns false if the log's own trim point passed
+    /// some of it before it was read.
+    async fn copy(&mut self, span: Span) -> Result<bool, BackupError> {
+        let mut reader = SourceReader::new(self.log, span.start);
+        let mut is_held = true;
+        while is_held && reader.position() < span.end.min(self.end) {
+            let batch = reader.next_batch().await?;
+            self.explain_tombstones(&batch, span.end.min(self.end));
+            let wanted = Span::new(span.start, span.end.min(self.end));
+            is_held = self.add_batch(batch, wanted).await?;
+            (self.observer.progress)(
+                reader.position().min(wanted.end).since(span.start),
+                wanted.len(),
+            );
+            if let Some(pin) = &mut self.pin {
+                pin.renew(reader.position()).await;
+            }
+        }
+        self.draft.close_chunk().await?;
+        self.draft.upload().await?;
+        Ok(is_held)
+    }
+
+    /// Adds the `wanted` part of `batch`. Returns false if it lies below the log's trim point.
+    async fn add_batch(&mut self, batch: SourceBatch, wanted: Span) -> Result<bool, BackupError> {
+        for Entry { position, kind } in batch.entries {
+            let chunk = &mut self.draft.chunk;
+            match kind {
+                _ if !wanted.contains(position) => break,
+                EntryKind::Data {
+                    term,
+                    stamp,
+                    time_ms,
+                    streams,
+                    payload,
+                } => {
+                    let len = payload.len() as u32;
+                    chunk.push_record(
+                        EntryHead {
+                            position,
+                            term,
+                            stamp,
+                            time_ms,
+                            streams,
+                            len,
+                        },
+                        payload,
+                    );
+                }
+                EntryKind::Junk { .. } => chunk.push(SavedEntries::Junk(Span::one(position))),
+                EntryKind::Collected => chunk.push(SavedEntries::Tombstones(Span::one(position))),
+                EntryKind::Trimmed => return Ok(false),
+                EntryKind::Unwritten | EntryKind::Unknown | EntryKind::Withheld { .. } => {
+                    return Err(BackupError::Unreadable(position));
+                }
+            }
+            if self.draft.is_chunk_full() {
+                self.draft.close_chunk().await?;
+                if self.may_commit && self.draft.new_objects() >= CHECKPOINT_CHUNKS {
+                    self.draft.commit().await?;
+                }
+            }
+        }
+        self.draft
+            .chunk
+            .push(SavedEntries::Tombstones(batch.tombstones.intersect(wanted)));
+        Ok(true)
+    }
+
+    /// Notes the trim points that the tombstones of `batch` below `end` need (BACKUP-4).
+    fn explain_tombstones(&mut self, batch: &SourceBatch, end: Position) {
+        let first = batch
+            .entries
+            .iter()
+            .find(|it| it.kind == EntryKind::Collected && it.position < end);
+        let (Some(first), Some(trims)) = (first, &batch.trims) else {
+            return;
+        };
+        self.has_new_tombstones = true;
+        if trims
+            .table
+            .points()
+            .any(|trim| self.known.is_raised_by(trim))
+        {
+            self.aim_at(trims);
+            if !self.options.read_only && self.pin.is_none() {
+                self.pin = BackupPin::new(self.log);
+            }
+        }
+        self.draft
+            .index
+            .trims
+            .note(trims.table.with_tails(), Some(first.position));
+    }
+}

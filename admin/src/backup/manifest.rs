@@ -1,0 +1,133 @@
+//! The stored form of the index: a set of rows, as a stack of changes. Pure.
+//!
+//! A manifest holds the newest changes itself. Once they outgrow it, they become a layer, which
+//! absorbs the layers that are not much larger. So a commit writes about as much as it changes, and
+//! the number of layers is logarithmic.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use milonga_client::{Backpointers, Position, StreamId, StreamTrim};
+use serde::{Deserialize, Serialize};
+
+use super::chunk::ChunkRef;
+use super::index::{BackupIndex, CopiedStream, IndexHead};
+use super::object::ObjectRef;
+use super::trims::RoundTrims;
+
+/// One commit of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    /// Tells apart the manifests that two writers propose for one number.
+    pub(super) nonce: u64,
+    pub(super) head: IndexHead,
+    /// Oldest first.
+    pub(super) layers: Vec<ObjectRef>,
+    pub(super) changes: RowSet,
+}
+
+#[derive(Serialize, Deserialize)]
+enum IndexRow {
+    Chunk(ChunkRef),
+    Stream(StreamId, CopiedStream),
+    EarlierStream(StreamId, Backpointers),
+    ForgottenStream(StreamId, Position),
+    Name(String),
+    ExpiredTrim(StreamTrim, Backpointers),
+    Round(RoundTrims),
+    OpenRound(RoundTrims),
+}
+
+/// Encoded rows. As a change, it adds those that are absent, and removes those that are present.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(super) struct RowSet(BTreeSet<Bytes>);
+
+impl RowSet {
+    pub(super) fn of(index: &BackupIndex) -> Self {
+        let BackupIndex {
+            head: _,
+            chunks,
+            trims,
+            streams,
+            earlier_streams,
+            forgotten,
+            names,
+        } = index;
+        let rows = chunks
+            .iter()
+            .copied()
+            .map(IndexRow::Chunk)
+            .chain(
+                streams
+                    .iter()
+                    .map(|(id, it)| IndexRow::Stream(*id, it.clone())),
+            )
+            .chain(
+                earlier_streams
+                    .iter()
+                    .map(|(id, it)| IndexRow::EarlierStream(*id, it.clone())),
+            )
+            .chain(
+                forgotten
+                    .iter()
+                    .map(|(id, end)| IndexRow::ForgottenStream(*id, *end)),
+            )
+            .chain(names.iter().cloned().map(IndexRow::Name))
+            .chain(
+                trims
+                    .expired
+                    .with_tails()
+                    .map(|(trim, tail)| IndexRow::ExpiredTrim(trim, tail)),
+            )
+            .chain(trims.rounds.iter().cloned().map(IndexRow::Round))
+            .chain([IndexRow::OpenRound(trims.open.clone())]);
+        let encode = |row| {
+            postcard::to_stdvec(&row)
+                .expect("all lengths are known")
+                .into()
+        };
+        Self(rows.map(encode).collect())
+    }
+
+    /// The index of these rows; `None` if one is invalid, or positions of `head` have no chunk.
+    pub(super) fn to_index(&self, head: IndexHead) -> Option<BackupIndex> {
+        let mut index = BackupIndex::with_head(head);
+        for row in &self.0 {
+            match postcard::from_bytes(row).ok()? {
+                IndexRow::Chunk(chunk) => index.chunks.push(chunk),
+                IndexRow::Stream(id, copied) => _ = index.streams.insert(id, copied),
+                IndexRow::EarlierStream(id, tail) => index.earlier_streams.push((id, tail)),
+                IndexRow::ForgottenStream(id, end) => _ = index.forgotten.insert(id, end),
+                IndexRow::Name(name) => _ = index.names.insert(name),
+                IndexRow::ExpiredTrim(trim, tail) => index.trims.expired.extend([(trim, tail)]),
+                IndexRow::Round(round) => index.trims.rounds.push(round),
+                IndexRow::OpenRound(round) => index.trims.open = round,
+            }
+        }
+        index.chunks.sort_by_key(|it| it.span);
+        index.trims.rounds.sort_by_key(|it| it.number);
+        is_whole(&index).then_some(index)
+    }
+
+    /// Applies a change, or combines two.
+    pub(super) fn toggled(&self, change: &Self) -> Self {
+        Self(&self.0 ^ &change.0)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.iter().map(|row| row.len() as u64).sum()
+    }
+}
+
+/// True if each position of the backup is in exactly one chunk.
+pub(super) fn is_whole(index: &BackupIndex) -> bool {
+    index
+        .chunks
+        .first()
+        .is_none_or(|it| it.span.contains(index.head.from))
+        && index
+            .chunks
+            .windows(2)
+            .all(|it| it[0].span.end == it[1].span.start && !it[1].span.is_empty())
+        && (index.head.from..=index.copied().end).contains(&index.head.end)
+}

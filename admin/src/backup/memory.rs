@@ -1,0 +1,110 @@
+//! A store in memory whose calls fail as a test or a simulation decides.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use milonga_host::BoxFuture;
+
+use super::outcome::StoreError;
+use super::store::{BackupStore, Creation, SharedStore, StoreFuture};
+
+/// The fate of one call.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum StoreFault {
+    /// It fails without effect.
+    LostRequest,
+    /// It takes effect, and fails.
+    LostReply,
+    /// It is executed twice, and returns the second answer.
+    Repeated,
+    /// It ignores that the object exists.
+    Overwrite,
+}
+
+type StoredObjects = BTreeMap<String, Bytes>;
+type FaultRule = dyn Fn() -> BoxFuture<'static, Option<StoreFault>> + Send + Sync;
+
+/// Objects in memory. Clones share them.
+#[derive(Clone, Default)]
+pub struct MemoryStore {
+    objects: Arc<Mutex<StoredObjects>>,
+    rule: Option<Arc<FaultRule>>,
+}
+
+impl MemoryStore {
+    /// A client without faults.
+    pub fn client(&self) -> SharedStore {
+        Arc::new(self.clone())
+    }
+
+    /// A client that awaits `rule` before each call.
+    pub fn faulty_client(
+        &self,
+        rule: impl Fn() -> BoxFuture<'static, Option<StoreFault>> + Send + Sync + 'static,
+    ) -> SharedStore {
+        Arc::new(Self {
+            objects: Arc::clone(&self.objects),
+            rule: Some(Arc::new(rule)),
+        })
+    }
+
+    /// The objects by name, to count or damage them.
+    pub fn objects(&self) -> MutexGuard<'_, StoredObjects> {
+        self.objects.lock().expect("no call panics")
+    }
+
+    fn call<'a, T>(
+        &'a self,
+        effect: impl Fn(&mut StoredObjects, Option<StoreFault>) -> T + Send + 'a,
+    ) -> StoreFuture<'a, T> {
+        Box::pin(async move {
+            let fault = match &self.rule {
+                Some(rule) => rule().await,
+                None => None,
+            };
+            if matches!(fault, Some(StoreFault::LostReply | StoreFault::Repeated)) {
+                effect(&mut self.objects(), fault);
+            }
+            if matches!(fault, Some(StoreFault::LostReply | StoreFault::LostRequest)) {
+                return Err(StoreError::Unavailable(
+                    "the store does not answer".to_owned(),
+                ));
+            }
+            Ok(effect(&mut self.objects(), fault))
+        })
+    }
+}
+
+impl BackupStore for MemoryStore {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Creation> {
+        self.call(move |objects, fault| {
+            if objects.contains_key(name) && fault != Some(StoreFault::Overwrite) {
+                return Creation::Exists;
+            }
+            objects.insert(name.to_owned(), bytes.clone());
+            Creation::Created
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.call(move |objects, _| objects.get(name).cloned())
+    }
+
+    fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {
+        self.call(move |objects, _| {
+            let listed =
+                objects
+                    .iter()
+                    .filter_map(|(name, bytes)| match name.split('/').next()? {
+                        top if folder.is_empty() => Some((top.to_owned(), 0)),
+                        top => (top == folder).then(|| (name.clone(), bytes.len() as u64)),
+                    });
+            listed.collect()
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
+        self.call(move |objects, _| drop(objects.remove(name)))
+    }
+}

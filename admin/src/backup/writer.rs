@@ -1,0 +1,209 @@
+//! The writer of a backup. Each round brings it up to date, and then compacts its chunks.
+
+use std::time::Duration;
+
+use milonga_client::Log;
+use milonga_client::control::SourceReader;
+use milonga_host::{BoxFuture, Moment};
+
+use super::chunk::{CHUNK_BYTES, ChunkRef};
+use super::compaction::{next_rewrite, rewrite};
+use super::copy::{BackupOptions, RoundCopy};
+use super::draft::BackupDraft;
+use super::index::BackupSummary;
+use super::outcome::{BackupError, BackupNotice, StoreError};
+use super::store::{SharedStore, probe};
+use super::stored::ChunkReader;
+use super::version::ATTEMPTS;
+use crate::Observer;
+
+/// The time after which a writer lists the store again, and commits even if the log is idle.
+const REOPEN_AFTER: Duration = Duration::from_secs(3_600);
+/// The time between two rounds in which the log may have deleted and forgotten a stream.
+const COMPARE_AFTER: Duration = Duration::from_secs(60);
+/// Rewrites of chunks between two commits.
+const REWRITES_MAX: usize = 32;
+/// The pause after another writer has won.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(200);
+
+/// Backs up the log into `store`, which is empty or holds an earlier backup of this log.
+///
+/// # Errors
+/// [`BackupError`].
+pub async fn take(
+    log: &Log,
+    store: &SharedStore,
+    options: BackupOptions,
+    observer: &Observer<'_, BackupNotice>,
+) -> Result<BackupSummary, BackupError> {
+    let mut writer = BackupWriter::open(log, store, options).await?;
+    writer.run_round(Duration::MAX, observer).await
+}
+
+/// The state that a successful round leaves to the next.
+struct LastRound {
+    draft: BackupDraft,
+    opened: Moment,
+    began: Moment,
+}
+
+/// Writes a backup in rounds. Several writers may share one backup.
+pub struct BackupWriter {
+    pub(super) log: Log,
+    store: SharedStore,
+    options: BackupOptions,
+    last: Option<LastRound>,
+    /// Chunks that have to be copied again.
+    damaged: Vec<ChunkRef>,
+    /// The cluster's time at the end of the backup as this writer found it.
+    pub(super) found_ms: Option<u64>,
+}
+
+impl BackupWriter {
+    /// Tests `store`, and reads the earlier backup in it. It does not contact the cluster.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn open<'a>(
+        log: &'a Log,
+        store: &'a SharedStore,
+        options: BackupOptions,
+    ) -> BoxFuture<'a, Result<Self, BackupError>> {
+        Box::pin(async move {
+            SourceReader::check_role(log)?;
+            let earlier = ChunkReader::open(store).await?;
+            probe(&**store, &log.host().random).await?;
+            let found_ms = earlier.as_ref().and_then(|it| it.index.head.taken_ms);
+            let damaged = match earlier {
+                Some(mut earlier) if options.verify => earlier.find_damaged(&|_, _| ()).await?,
+                Some(_) | None => vec![],
+            };
+            Ok(Self {
+                log: log.clone(),
+                store: store.clone(),
+                options,
+                last: None,
+                damaged,
+                found_ms,
+            })
+        })
+    }
+
+    /// Commits all that was acknowledged before the call, then compacts chunks for about
+    /// `compaction_time` at most. It may be cancelled, and called again after any error.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn run_round<'a>(
+        &'a mut self,
+        compaction_time: Duration,
+        observer: &'a Observer<'a, BackupNotice>,
+    ) -> BoxFuture<'a, Result<BackupSummary, BackupError>> {
+        Box::pin(async move {
+            for _ in 0..ATTEMPTS {
+                match self.try_round(compaction_time, observer).await {
+                    Err(BackupError::Store(StoreError::Superseded)) => {}
+                    outcome => return outcome,
+                }
+                let host = self.log.host();
+                host.clock.sleep(host.random.jittered(CONFLICT_PAUSE)).await;
+            }
+            Err(StoreError::Superseded.into())
+        })
+    }
+
+    async fn try_round(
+        &mut self,
+        compaction_time: Duration,
+        observer: &Observer<'_, BackupNotice>,
+    ) -> Result<BackupSummary, BackupError> {
+        let began = self.log.host().clock.now();
+        let (mut draft, opened, pause) = match self.last.take() {
+            Some(last)
+                if began.since(last.opened) < REOPEN_AFTER && last.draft.is_current().await? =>
+            {
+                (last.draft, last.opened, Some(began.since(last.began)))
+            }
+            Some(_) | None => (self.open_draft().await?, began, None),
+        };
+        if let Err(error) = self
+            .update(&mut draft, pause, compaction_time, observer)
+            .await
+        {
+            draft.discard().await;
+            return Err(error);
+        }
+        let summary = draft.index.summary();
+        self.last = Some(LastRound {
+            draft,
+            opened,
+            began,
+        });
+        Ok(summary)
+    }
+
+    async fn open_draft(&mut self) -> Result<BackupDraft, BackupError> {
+        let cluster = self.log.caller().cluster;
+        let chunk_bytes = self.options.chunk_bytes.min(CHUNK_BYTES);
+        let draft =
+            BackupDraft::open(&self.store, cluster, &self.log.host().random, chunk_bytes).await?;
+        if draft.index.head.cluster != cluster {
+            return Err(BackupError::OtherCluster(draft.index.head.cluster));
+        }
+        for chunk in draft.suspects.iter().chain(draft.index.chunks.last()) {
+            if !self.damaged.contains(chunk) && draft.read(*chunk).await?.is_none() {
+                self.damaged.push(*chunk);
+            }
+        }
+        Ok(draft)
+    }
+
+    /// `pause` is the time since the last round of `draft`, if it had one.
+    async fn update(
+        &mut self,
+        draft: &mut BackupDraft,
+        pause: Option<Duration>,
+        compaction_time: Duration,
+        observer: &Observer<'_, BackupNotice>,
+    ) -> Result<(), BackupError> {
+        for _ in 0..ATTEMPTS {
+            let copy = RoundCopy::new(&self.log, draft, self.options, observer);
+            copy.run(&self.damaged, pause.is_none_or(|it| it > COMPARE_AFTER))
+                .await?;
+            if pause.is_none() || draft.has_changes() {
+                draft.commit().await?;
+            }
+            self.damaged.clear();
+            self.compact(draft, compaction_time).await?;
+            if self.damaged.is_empty() {
+                return Ok(());
+            }
+        }
+        let why = "many chunks of the backup are damaged; repeat it with --verify";
+        Err(StoreError::Unavailable(why.to_owned()).into())
+    }
+
+    /// Rewrites chunks until none is due, `time` has passed, or one is found damaged.
+    async fn compact(&mut self, draft: &mut BackupDraft, time: Duration) -> Result<(), StoreError> {
+        let clock = &self.log.host().clock;
+        let began = clock.now();
+        let mut rewrites = 0;
+        while self.damaged.is_empty()
+            && clock.now().since(began) < time
+            && let Some(chunks) =
+                next_rewrite(&draft.index.chunks, draft.chunk_bytes).map(<[_]>::to_vec)
+        {
+            if rewrites == REWRITES_MAX {
+                draft.commit().await?;
+                rewrites = 0;
+            }
+            self.damaged.extend(rewrite(draft, &chunks).await?);
+            rewrites += 1;
+        }
+        if rewrites > 0 {
+            draft.index.drop_forgotten();
+            draft.commit().await?;
+        }
+        Ok(())
+    }
+}
