@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use metrics::{describe_gauge, gauge};
-use milonga_client::control::{CheckOutcome, ClusterWatchdog, place_servers, replace_slow_units};
+use milonga_client::control::{
+    CheckOutcome, ClusterWatchdog, pending_restore, place_servers, replace_slow_units,
+};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
@@ -231,6 +233,14 @@ fn split_reports(
 
 /// Writes due snapshots, ends leases that are not renewed, and trims.
 async fn run_retention(log: &Log) {
+    // No stream has a known tail during a restore, so a read that began then would scan the log.
+    while !log
+        .layout()
+        .await
+        .is_ok_and(|it| pending_restore(&it.layout).is_none())
+    {
+        log.host().clock.sleep(Duration::from_secs(1)).await;
+    }
     RetentionTask::new(&Objects::new(log)).run().await;
 }
 
