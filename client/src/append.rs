@@ -24,7 +24,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::limits::{
     BATCH_RECORDS_MAX, ENTRY_BYTES_MAX, SLICE_BYTES_MAX, STREAMS_PER_ENTRY_MAX,
 };
-use milonga_wire::{Position, Refusal, Stamp, StreamId};
+use milonga_wire::{Position, Refusal, Role, Stamp, StreamId};
 
 use crate::append::batch::{write_batch, write_batch_as};
 use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedBatch};
@@ -89,6 +89,7 @@ impl Log {
         records: &[Bytes],
         streams: &[StreamId],
     ) -> Result<(Appended, Option<Box<SharedBatch>>), AppendError> {
+        self.check_appends()?;
         check_records(records, streams)?;
         if queue::is_small(records) && self.calls.trace.is_none() {
             return batcher::append_batched(self, records, streams).await;
@@ -109,8 +110,29 @@ impl Log {
         records: &[Bytes],
         streams: &[StreamId],
     ) -> Result<Appended, AppendError> {
+        self.check_appends()?;
         check_records(records, streams)?;
         append_alone(self, records, streams, RecordOrder::Kept).await
+    }
+
+    /// The same client, but it refuses new appends, whatever its role. Its reads still fill holes.
+    pub fn without_appends(&self) -> Self {
+        let mut log = self.clone();
+        log.refuses_appends = true;
+        log
+    }
+
+    fn check_appends(&self) -> Result<(), AppendError> {
+        if !self.refuses_appends {
+            return Ok(());
+        }
+        let refusal = Refusal::WrongRole {
+            has: Role::Reader,
+            needs: Role::Writer,
+            verb: "append".to_owned(),
+        };
+        let why = Unavailable::Refused("this client".to_owned(), refusal);
+        Err(AppendError::NotAppended { why })
     }
 
     /// Counts a caller whose records this program gathers itself, as for [`Log::next_round`].

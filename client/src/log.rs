@@ -68,6 +68,8 @@ pub struct Log {
     pub(crate) calls: Arc<Calls>,
     /// Set by [`Log::with_outdated_reads`].
     pub(crate) reads_outdated: bool,
+    /// Set by [`Log::without_appends`].
+    pub(crate) refuses_appends: bool,
     /// `None` in background tasks, which must not keep the client alive.
     _user: Option<Arc<DropGuard>>,
 }
@@ -144,6 +146,7 @@ impl Log {
             options: Arc::new(options),
             calls: Arc::new(calls),
             reads_outdated: false,
+            refuses_appends: false,
             _user: Some(user),
         }
     }
