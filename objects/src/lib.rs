@@ -57,6 +57,7 @@ mod follow;
 mod hostile_tests;
 mod idempotency;
 mod image;
+pub mod inspect;
 mod metrics;
 mod objects;
 mod reappend;

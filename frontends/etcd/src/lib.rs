@@ -19,6 +19,7 @@ pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};
 pub use service::config::{FrontendInfo, FrontendLimits};
 pub use service::frontend::Frontend;
 pub use service::routes::EtcdRoutes;
+pub use state::keyspace::browse;
 pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// The version of etcd whose API this is. Kubernetes trusts progress responses from 3.5.13 on, and

@@ -13,6 +13,7 @@
 //! the decisions. Both are pure. `service/` has the connections, handlers and background work.
 //! `ARCHITECTURE.md` lists the steps by which a request is added.
 
+pub mod browse;
 mod listener;
 mod protocol;
 mod service;

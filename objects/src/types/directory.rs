@@ -146,6 +146,11 @@ impl DirectoryState {
         self.removed.values()
     }
 
+    /// The former names and the entries of the removed objects that may still have records.
+    pub fn former(&self) -> impl Iterator<Item = (&str, &DirectoryEntry)> {
+        self.removed().map(|it| (it.name.as_str(), &it.entry))
+    }
+
     fn open(
         &mut self,
         since: Position,

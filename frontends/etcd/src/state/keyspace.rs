@@ -11,7 +11,9 @@
 //!
 //! Source: the documentation of etcd's API, and its servers' answers.
 
+pub mod browse;
 mod copy;
+mod effects;
 mod history;
 mod image;
 mod import;

@@ -84,6 +84,13 @@ impl BatchHeader {
         self.attributes & COMPRESSION != 0
     }
 
+    /// Kafka's name for its compression.
+    pub(crate) fn compression_name(&self) -> &'static str {
+        let names = ["none", "gzip", "snappy", "lz4", "zstd"];
+        let method = (self.attributes & COMPRESSION).cast_unsigned();
+        names.get(usize::from(method)).unwrap_or(&"unknown")
+    }
+
     fn has_append_time(&self) -> bool {
         self.attributes & APPEND_TIME != 0
     }
@@ -269,9 +276,21 @@ pub(crate) struct KeyedRecord<'a> {
     body_bytes: usize,
     /// Offset delta within the batch.
     pub(crate) number: u32,
-    time_ms: i64,
+    pub(crate) time_ms: i64,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: Option<&'a [u8]>,
+    /// Their number, then each name and value.
+    headers: &'a [u8],
+}
+
+impl<'a> KeyedRecord<'a> {
+    /// The names and values of its headers, up to the first malformed one.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
+        let mut rest = self.headers;
+        let count = varint(&mut rest).unwrap_or(0);
+        (0..count)
+            .map_while(move |_| Some((take_bytes(&mut rest).ok()??, take_bytes(&mut rest).ok()?)))
+    }
 }
 
 /// The records of a batch, decompressed; `None` if that fails.
@@ -312,6 +331,7 @@ pub(crate) fn keyed_records<'a>(
             time_ms,
             key: take_bytes(&mut record).ok()?,
             value: take_bytes(&mut record).ok()?,
+            headers: record,
         });
     }
     (all.len() == header.count as usize).then_some(all)

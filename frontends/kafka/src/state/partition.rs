@@ -317,6 +317,13 @@ impl Partition {
             .collect()
     }
 
+    /// The offset of the first record in the open transaction of each producer.
+    pub(crate) fn open_offsets(&self) -> BTreeMap<i64, u64> {
+        let open = self.open.iter();
+        open.filter_map(|(producer, it)| Some((*producer, it.first?)))
+            .collect()
+    }
+
     pub(crate) fn describe_producers(&self) -> Vec<ActiveProducer> {
         let first_open = |id| self.open.get(id).and_then(|it| it.first);
         let states = self.producers.states().iter();

@@ -134,6 +134,14 @@ impl Rights {
         }
     }
 
+    /// The rights of the same client at a front end for other data.
+    pub fn serving(&self, served: ServedData) -> Self {
+        Self {
+            served: Arc::new(served),
+            ..self.clone()
+        }
+    }
+
     /// Decides whether the client may do something.
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.is_admitted

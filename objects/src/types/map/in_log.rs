@@ -137,7 +137,7 @@ impl StoredValue {
     }
 }
 
-async fn read_values(
+pub(crate) async fn read_values(
     log: &Log,
     stream: StreamId,
     wanted: &[ValueRef],

@@ -1,0 +1,214 @@
+//! The updates in a record, for readers that replay no object.
+
+use bytes::Bytes;
+use milonga_client::{Entry, Log};
+use milonga_host::BoxFuture;
+use milonga_wire::{Position, StreamId};
+
+use crate::codec::{
+    CommitRecord, EncodedChange, ObjectRecord, PartHead, TransactionOutcome, WideId, WideRecord,
+    kind_of_record,
+};
+use crate::error::PlayError;
+use crate::map::StoredValue;
+use crate::map::in_log::read_values;
+use crate::wide::lookahead::{Lookahead, StreamRecord, find_decision};
+use crate::wide::parts;
+use crate::wide::read_back::whole_record;
+
+/// A write to the object of a stream.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RecordedWrite {
+    /// The stream.
+    pub stream: StreamId,
+    /// The encoded update; `None` for a roll-back.
+    pub update: Option<Bytes>,
+}
+
+/// The request in a record of objects.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct RecordContent {
+    /// See [`kind_of_record`].
+    pub kind: &'static str,
+    /// Its writes, whether they took place or not.
+    pub writes: Vec<RecordedWrite>,
+    /// Its idempotency key, which the object of the first write remembers.
+    pub once: Option<Bytes>,
+    /// Its outcome, if that is known without replay. An object may still reject its update.
+    pub outcome: Option<TransactionOutcome>,
+    /// True for a transaction.
+    pub is_transaction: bool,
+    has_decision: bool,
+}
+
+impl RecordContent {
+    /// Parses one record; `None` if it is none of objects. Parts of larger ones have no writes.
+    pub fn parse(entry: &Entry) -> Option<Self> {
+        let record = StreamRecord::of(entry)?;
+        Self::of(record.position, &record.streams, &record.payload)
+    }
+
+    /// Like [`RecordContent::parse`], but reads all of a large update or a wide transaction that
+    /// has its place at this entry.
+    ///
+    /// # Errors
+    /// [`PlayError`] if its other records cannot be read; [`PlayError::Undecided`] if they are not
+    /// written yet.
+    pub fn read<'a>(
+        log: &'a Log,
+        entry: &'a Entry,
+    ) -> BoxFuture<'a, Result<Option<Self>, PlayError>> {
+        Box::pin(async move {
+            let Some(record) = StreamRecord::of(entry).filter(|it| !it.streams.is_empty()) else {
+                return Ok(None);
+            };
+            let whole = match WideRecord::peek(&record.payload) {
+                Some(WideRecord::Hold(id)) => Self::read_wide(log, id, record.position).await?,
+                None if PartHead::of_first(&record.payload).is_some() => {
+                    let whole = parts::read(log, record.streams[0], &record).await?;
+                    let whole = whole.ok_or_else(|| incomplete(record.position))?;
+                    Self::of(record.position, &record.streams, &whole)
+                }
+                Some(_) | None => None,
+            };
+            Ok(whole.or_else(|| Self::parse(entry)))
+        })
+    }
+
+    /// Searches for the published outcome of this transaction, which is that of `entry`.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub fn find_outcome<'a>(
+        &'a self,
+        log: &'a Log,
+        entry: &'a Entry,
+    ) -> BoxFuture<'a, Result<Option<TransactionOutcome>, PlayError>> {
+        Box::pin(async move {
+            let Some(record) = StreamRecord::of(entry).filter(|_| self.has_decision) else {
+                return Ok(None);
+            };
+            for stream in &record.streams {
+                match find_decision(log, *stream, record.position, &record.streams).await {
+                    Err(PlayError::Trimmed(_)) => {}
+                    found => return found,
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    fn of(position: Position, streams: &[StreamId], record: &Bytes) -> Option<Self> {
+        let (once, update) = match ObjectRecord::parse(record).ok()? {
+            ObjectRecord::Update(update) => (None, Some(update)),
+            ObjectRecord::Once(once, update) => (Some(once.key), Some(update)),
+            // AUTH-42.
+            ObjectRecord::Commit(commit) => {
+                return commit
+                    .is_within(streams)
+                    .then(|| Self::of_commit(position, &commit));
+            }
+            _ => (None, None),
+        };
+        let write = |stream: &StreamId| {
+            Some(RecordedWrite {
+                stream: *stream,
+                update: Some(record.slice_ref(update?)),
+            })
+        };
+        Some(Self {
+            kind: kind_of_record(record).ok()?,
+            writes: streams.iter().filter_map(write).collect(),
+            outcome: once.is_none().then_some(TransactionOutcome::Committed),
+            once,
+            ..Self::default()
+        })
+    }
+
+    fn of_commit(position: Position, commit: &CommitRecord) -> Self {
+        let writes = commit.writes.iter().map(|write| RecordedWrite {
+            stream: commit.object(write.object).stream,
+            update: match &write.change {
+                EncodedChange::Update(update) => Some(update.clone()),
+                EncodedChange::Reset(_) => None,
+            },
+        });
+        let is_certain = commit.decided_by().is_empty() && !commit.is_late(position);
+        Self {
+            kind: "transaction",
+            writes: writes.collect(),
+            once: commit.once.as_ref().map(|it| it.key.clone()),
+            outcome: is_certain.then_some(TransactionOutcome::Committed),
+            is_transaction: true,
+            has_decision: !commit.needs_no_decision(),
+        }
+    }
+
+    /// The wide transaction, if its first vote places it at `position` (WIDE-3).
+    async fn read_wide(
+        log: &Log,
+        id: WideId,
+        position: Position,
+    ) -> Result<Option<Self>, PlayError> {
+        let mut home = Lookahead::new(log, id.home, id.begin);
+        let Some(first) = home.next().await?.filter(|it| it.position == id.begin) else {
+            return Ok(None);
+        };
+        while let Some(record) = home.next().await? {
+            if let Some((WideRecord::Vote(vote), _)) = WideRecord::parse(&record.payload)
+                && vote.begin == id.begin
+            {
+                if record.session != first.session || !vote.is_at(position) {
+                    return Ok(None);
+                }
+                let begin = parts::read(log, id.home, &first).await?;
+                let commit = begin.and_then(|it| CommitRecord::parse(WideRecord::parse(&it)?.1));
+                return Ok(commit.map(|it| Self {
+                    outcome: Some(vote.verdict),
+                    ..Self::of_commit(position, &it)
+                }));
+            }
+        }
+        Err(incomplete(position))
+    }
+}
+
+fn incomplete(position: Position) -> PlayError {
+    let why = "its writer has not finished it".to_owned();
+    PlayError::Undecided { position, why }
+}
+
+/// Like [`View::updates_at`](crate::View::updates_at), without a view. The updates are encoded,
+/// and trimmed ones are left out.
+///
+/// # Errors
+/// [`PlayError`].
+pub async fn read_updates(
+    log: &Log,
+    stream: StreamId,
+    entry: &Entry,
+) -> Result<Vec<Bytes>, PlayError> {
+    let record = whole_record(log, stream, entry).await?.unwrap_or_default();
+    let content = match CommitRecord::parse(&record) {
+        Some(commit) => RecordContent::of_commit(entry.position, &commit),
+        None => RecordContent::of(entry.position, &[stream], &record).unwrap_or_default(),
+    };
+    let own = content.writes.into_iter().filter(|it| it.stream == stream);
+    Ok(own.filter_map(|it| it.update).collect())
+}
+
+/// Reads a value that the map of `stream` keeps in the log.
+///
+/// # Errors
+/// [`PlayError`].
+pub fn read_value(
+    log: &Log,
+    stream: StreamId,
+    key: Bytes,
+    value: StoredValue,
+) -> BoxFuture<'_, Result<Bytes, PlayError>> {
+    Box::pin(async move {
+        let mut values = read_values(log, stream, &[(key, value)]).await?;
+        values.pop().ok_or(PlayError::ValueTrimmed(value.at))
+    })
+}
