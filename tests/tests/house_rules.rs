@@ -40,6 +40,18 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         ],
     ),
     ("admin/buckets", &["milonga-admin"]),
+    (
+        "admin/explorer",
+        &[
+            "milonga-client",
+            "milonga-etcd",
+            "milonga-frontend-server",
+            "milonga-host",
+            "milonga-kafka",
+            "milonga-objects",
+            "milonga-wire",
+        ],
+    ),
     ("admin/certs", &["milonga-host", "milonga-wire"]),
     // Without the front ends, since the simulator builds it.
     (
@@ -569,7 +581,11 @@ fn things_have_one_name(file: &File) -> Vec<String> {
     }
     let code = file.code();
     // Kafka's protocol has its own words.
-    let is_foreign = file.path.starts_with("frontends/kafka/src/");
+    let is_foreign = file.lies_in(&[
+        "frontends/kafka/src/",
+        "admin/explorer/src/api/kafka.rs",
+        "admin/explorer/src/kafka/",
+    ]);
     let mut findings = vec![];
     for (index, line) in code.lines().enumerate().filter(|_| !is_foreign) {
         // The Unix epoch is called nothing else.

@@ -1,0 +1,60 @@
+//! The parts that all queries and pages share. Pure.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+
+/// A part of a list.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+pub struct Page<T> {
+    /// The items. A page may have none, and still have a `next`.
+    pub items: Vec<T>,
+    /// The cursor of the next page; `None` after the last one.
+    pub next: Option<String>,
+}
+
+/// The direction of a list.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Order {
+    /// Backward, by default from the end.
+    #[default]
+    Newest,
+    /// Forward, by default from the beginning.
+    Oldest,
+}
+
+/// Stored bytes, or their beginning. Either `text` or `base64` is present.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+pub struct Blob {
+    /// The bytes, if they are UTF-8. It may have control characters and markup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// Any other bytes, in standard base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base64: Option<String>,
+    /// The size of the whole.
+    pub size: usize,
+    /// True if this is only the beginning. A query with `whole` returns all.
+    pub is_cut: bool,
+}
+
+impl Blob {
+    /// At most `bytes_max` of `whole`. Text is cut between characters.
+    pub(crate) fn new(whole: &[u8], bytes_max: usize) -> Self {
+        let shown = &whole[..whole.len().min(bytes_max)];
+        let is_cut = shown.len() < whole.len();
+        let text = match str::from_utf8(shown) {
+            Err(error) if is_cut && error.error_len().is_none() => {
+                str::from_utf8(&shown[..error.valid_up_to()]).ok()
+            }
+            text => text.ok(),
+        };
+        Self {
+            base64: text.is_none().then(|| STANDARD.encode(shown)),
+            text: text.map(str::to_owned),
+            size: whole.len(),
+            is_cut,
+        }
+    }
+}

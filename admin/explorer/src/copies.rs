@@ -1,0 +1,222 @@
+//! The copies of objects that queries share (EXPLORE-4).
+//!
+//! An object has at most two: one that follows the present, and one for the past. A copy moves only
+//! forward, and only for a query. Its load outlasts that query, so a repeated one finds it done.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use milonga_client::Log;
+use milonga_host::sync::Mutex;
+use milonga_host::{Clock, Moment};
+use milonga_objects::directory::DirectoryEntry;
+use milonga_objects::inspect::{Inspector, ObjectCopy};
+use milonga_objects::{Objects, PlayError};
+use milonga_wire::{Position, Span, StreamId, Term};
+use tokio::sync::{OwnedMappedMutexGuard, OwnedMutexGuard, Semaphore, oneshot};
+
+/// Copies of keyspaces, maps and the like, of the present and of the past.
+const PRESENT_COPIES_MAX: usize = 8;
+const PAST_COPIES_MAX: usize = 3;
+/// Copies of partitions, locks and the like, of each of the two.
+const SMALL_COPIES_MAX: usize = 512;
+/// Concurrent loads of large objects, and concurrent replays of all others.
+const LOADS_MAX: usize = 2;
+pub(crate) const REPLAYS_MAX: usize = 16;
+/// An unused copy is dropped after this time, or up to twice as long.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+
+/// A copy for one reader. Drop it before the next one is opened.
+pub(crate) type OpenCopy = OwnedMappedMutexGuard<Option<ObjectCopy>, ObjectCopy>;
+type CopySlot = Arc<tokio::sync::Mutex<Option<ObjectCopy>>>;
+
+/// The copy that a query needs.
+#[derive(Clone)]
+pub(crate) struct CopyRequest {
+    pub(crate) entry: DirectoryEntry,
+    pub(crate) inspector: Inspector,
+    /// The copy has all updates below its end, and has observed those within it.
+    pub(crate) span: Span,
+    pub(crate) term: Term,
+    /// True if it must have no later update.
+    pub(crate) is_exact: bool,
+    /// True if the span is so near the end that a new copy should go on to follow the present.
+    pub(crate) is_recent: bool,
+}
+
+impl CopyRequest {
+    fn is_served_by(&self, copy: &ObjectCopy) -> bool {
+        (!self.is_exact || copy.changed() < Some(self.span.end))
+            && (self.span.is_empty() || copy.observed_from() <= self.span.start)
+    }
+
+    async fn replay(
+        &self,
+        objects: &Objects,
+        known: Option<ObjectCopy>,
+    ) -> Result<ObjectCopy, PlayError> {
+        let is_present = self.span.is_empty() && !self.is_exact;
+        let limit = if is_present {
+            Position(u64::MAX)
+        } else {
+            self.span.start
+        };
+        let mut copy = match known {
+            Some(copy) => copy,
+            None => ObjectCopy::load(objects, self.inspector, &self.entry, limit).await?,
+        };
+        copy.advance(self.span, self.term).await?;
+        Ok(copy)
+    }
+}
+
+/// A set of copies with a limit of its own.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct CopyClass {
+    is_small: bool,
+    is_past: bool,
+}
+
+#[derive(Default)]
+struct CopyTable {
+    slots: BTreeMap<CopyClass, BTreeMap<StreamId, (Moment, CopySlot)>>,
+    /// The declared losses that the copies reflect (O12).
+    lost: Vec<Span>,
+    has_sweeper: bool,
+}
+
+pub(crate) struct CopyCache {
+    objects: Objects,
+    table: Arc<Mutex<CopyTable>>,
+    loads: Arc<Semaphore>,
+    replays: Arc<Semaphore>,
+}
+
+impl CopyCache {
+    pub(crate) fn new(log: &Log) -> Self {
+        // EXPLORE-2: a replica would publish outcomes, end others' writes, and pin snapshots.
+        let objects = Objects::new(&log.without_appends());
+        #[cfg(feature = "etcd")]
+        milonga_etcd::Frontend::register(&objects);
+        #[cfg(feature = "kafka")]
+        milonga_kafka::namespace_admin::register(&objects);
+        Self {
+            objects,
+            table: Arc::default(),
+            loads: Arc::new(Semaphore::new(LOADS_MAX)),
+            replays: Arc::new(Semaphore::new(REPLAYS_MAX)),
+        }
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        self.objects.log()
+    }
+
+    /// Drops all copies if further records were declared lost.
+    pub(crate) fn follow_losses(&self, lost: &[Span]) {
+        let mut table = self.table.lock();
+        if table.lost != lost {
+            table.lost = lost.to_vec();
+            table.slots.clear();
+        }
+    }
+
+    pub(crate) async fn open(&self, request: &CopyRequest) -> Result<OpenCopy, PlayError> {
+        match self.try_open(request).await {
+            // A trim may have overtaken the copy, which is dropped now.
+            Err(PlayError::Trimmed(_)) => self.try_open(request).await,
+            opened => opened,
+        }
+    }
+
+    async fn try_open(&self, request: &CopyRequest) -> Result<OpenCopy, PlayError> {
+        let mut slot = self.slot(request, false).lock_owned().await;
+        if !slot
+            .as_ref()
+            .map_or(request.is_recent, |it| request.is_served_by(it))
+        {
+            drop(slot);
+            slot = self.slot(request, true).lock_owned().await;
+            slot.take_if(|it| !request.is_served_by(it));
+        }
+        let is_large_load = slot.is_none() && !request.inspector.is_small();
+        let limit = if is_large_load {
+            &self.loads
+        } else {
+            &self.replays
+        };
+        let permit = limit.clone().acquire_owned().await;
+        let (done, opened) = oneshot::channel();
+        let (objects, request) = (self.objects.clone(), request.clone());
+        self.log().host().tasks.spawn(async move {
+            let copy = request.replay(&objects, slot.take()).await;
+            drop(permit);
+            // The query may have ended.
+            let _ = done.send(copy.map(|copy| OwnedMutexGuard::map(slot, |it| it.insert(copy))));
+        });
+        opened.await.map_err(|_| {
+            milonga_client::Unavailable::Protocol("a replay was interrupted".to_owned())
+        })?
+    }
+
+    /// Finds or adds a slot. That may drop the one of its class that has been unused for longest.
+    fn slot(&self, request: &CopyRequest, is_past: bool) -> CopySlot {
+        let host = self.log().host();
+        let is_small = request.inspector.is_small();
+        let count_max = match (is_small, is_past) {
+            (true, _) => SMALL_COPIES_MAX,
+            (false, true) => PAST_COPIES_MAX,
+            (false, false) => PRESENT_COPIES_MAX,
+        };
+        let mut table = self.table.lock();
+        if !std::mem::replace(&mut table.has_sweeper, true) {
+            host.tasks
+                .spawn(drop_idle(Arc::downgrade(&self.table), host.clock.clone()));
+        }
+        let slots = table
+            .slots
+            .entry(CopyClass { is_small, is_past })
+            .or_default();
+        let slot = match slots.remove(&request.entry.stream) {
+            Some((_, slot)) => slot,
+            None if is_past || request.is_recent => CopySlot::default(),
+            // It stays empty, so it must displace no copy.
+            None => return CopySlot::default(),
+        };
+        if slots.len() >= count_max
+            && let Some((_, oldest)) = slots
+                .iter()
+                .map(|(stream, (used, _))| (*used, *stream))
+                .min()
+        {
+            slots.remove(&oldest);
+        }
+        slots.insert(request.entry.stream, (host.clock.now(), slot.clone()));
+        slot
+    }
+}
+
+/// Runs while there are copies.
+async fn drop_idle(table: Weak<Mutex<CopyTable>>, clock: Clock) {
+    loop {
+        clock.sleep(IDLE_TIME).await;
+        let Some(table) = table.upgrade() else { return };
+        let mut table = table.lock();
+        table.slots.retain(|_, slots| {
+            slots.retain(|_, (used, _)| clock.now().since(*used) < IDLE_TIME);
+            !slots.is_empty()
+        });
+        if table.slots.is_empty() {
+            table.has_sweeper = false;
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+impl CopyCache {
+    pub(crate) fn count(&self) -> usize {
+        self.table.lock().slots.values().map(BTreeMap::len).sum()
+    }
+}

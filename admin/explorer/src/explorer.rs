@@ -1,0 +1,218 @@
+//! The queries, with their limits of time and concurrency.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_client::Log;
+use milonga_frontend_server::login::Rights;
+use milonga_host::BoxFuture;
+use milonga_objects::retention::StreamSummary;
+use tokio::sync::Semaphore;
+
+use crate::api::error::{Answer, ExploreError};
+use crate::api::kafka::{
+    GroupPage, GroupQuery, GroupRow, GroupsQuery, RecordsPage, RecordsQuery, TopicPage, TopicQuery,
+    TopicRow, TopicsQuery,
+};
+use crate::api::keys::{
+    KeyPage, KeyQuery, KeyRow, KeysQuery, LeaseQuery, LeaseRow, LeasesQuery, LockRow, LocksQuery,
+};
+use crate::api::page::Page;
+use crate::api::streams::{SourceRow, SourcesQuery, StreamsQuery};
+use crate::api::timeline::{Event, PositionQuery, TimelinePage, TimelineQuery};
+use crate::inquiry::{ExplorerState, Inquiry};
+use crate::names::{ETCD, KAFKA, MAP};
+use crate::viewer::Viewer;
+
+/// Queries that run at the same time. Others wait.
+const QUERIES_MAX: usize = 8;
+/// Time after which a query fails as busy.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The part of it for one read of the log, and for the outcomes of a page of the timeline.
+const STEP_TIMEOUT: Duration = Duration::from_secs(6);
+
+type PendingAnswer<'a, T> = BoxFuture<'a, Result<T, ExploreError>>;
+
+/// Answers queries about the data in a log. Clones share their copies of objects.
+///
+/// Each query takes the rights of its viewer, from a front end for any data. It sees all that was
+/// acknowledged before it began, fails with an [`ExploreError`], and may be dropped at any time.
+#[derive(Clone)]
+pub struct Explorer {
+    pub(crate) state: Arc<ExplorerState>,
+    queries: Arc<Semaphore>,
+}
+
+/// Runs a query about Kafka's data, of which a program without that feature finds none.
+macro_rules! run_kafka {
+    ($explorer:ident, $rights:ident, $query:ident, $method:ident) => {
+        $explorer.run($rights, $query.at, |inquiry| async move {
+            #[cfg(feature = "kafka")]
+            return inquiry
+                .namespace($query.namespace.as_deref())?
+                .$method(&$query)
+                .await;
+            #[cfg(not(feature = "kafka"))]
+            {
+                drop(inquiry);
+                Err(ExploreError::NotFound("namespace"))
+            }
+        })
+    };
+}
+
+impl Explorer {
+    /// Sends nothing before the first query.
+    pub fn new(log: &Log) -> Self {
+        let log = log.with_deadline(log.options().deadline.min(STEP_TIMEOUT));
+        Self {
+            state: Arc::new(ExplorerState::new(&log)),
+            queries: Arc::new(Semaphore::new(QUERIES_MAX)),
+        }
+    }
+
+    /// Lists the namespaces of Kafka.
+    pub fn namespaces(
+        &self,
+        rights: &Rights,
+        query: SourcesQuery,
+    ) -> PendingAnswer<'_, Page<SourceRow>> {
+        self.run(rights, query.at, |it| async move {
+            it.sources(&query, &[KAFKA])
+        })
+    }
+
+    /// Lists the keyspaces of etcd, and the maps.
+    pub fn keyspaces(
+        &self,
+        rights: &Rights,
+        query: SourcesQuery,
+    ) -> PendingAnswer<'_, Page<SourceRow>> {
+        self.run(rights, query.at, |it| async move {
+            it.sources(&query, &[ETCD, MAP])
+        })
+    }
+
+    /// Lists the topics that the viewer may describe.
+    pub fn topics(&self, rights: &Rights, query: TopicsQuery) -> PendingAnswer<'_, Page<TopicRow>> {
+        run_kafka!(self, rights, query, topics)
+    }
+
+    /// Shows a topic that the viewer may describe.
+    pub fn topic(&self, rights: &Rights, query: TopicQuery) -> PendingAnswer<'_, TopicPage> {
+        run_kafka!(self, rights, query, topic)
+    }
+
+    /// Lists or searches the records of a topic that the viewer may read.
+    pub fn records(&self, rights: &Rights, query: RecordsQuery) -> PendingAnswer<'_, RecordsPage> {
+        run_kafka!(self, rights, query, records)
+    }
+
+    /// Lists the groups that the viewer may describe.
+    pub fn groups(&self, rights: &Rights, query: GroupsQuery) -> PendingAnswer<'_, Page<GroupRow>> {
+        run_kafka!(self, rights, query, groups)
+    }
+
+    /// Shows a group, as far as the viewer may describe it and its topics.
+    pub fn group(&self, rights: &Rights, query: GroupQuery) -> PendingAnswer<'_, GroupPage> {
+        run_kafka!(self, rights, query, group)
+    }
+
+    /// Lists the keys that the viewer may read.
+    pub fn keys(&self, rights: &Rights, query: KeysQuery) -> PendingAnswer<'_, Page<KeyRow>> {
+        self.run(rights, query.at, |it| async move {
+            it.keyspace(query.keyspace.as_deref())?.keys(&query).await
+        })
+    }
+
+    /// Shows the history of a key that the viewer may read.
+    pub fn key(&self, rights: &Rights, query: KeyQuery) -> PendingAnswer<'_, KeyPage> {
+        self.run(rights, query.at, |it| async move {
+            it.keyspace(query.keyspace.as_deref())?.key(&query).await
+        })
+    }
+
+    /// Lists the leases of which the viewer may read all keys.
+    pub fn leases(&self, rights: &Rights, query: LeasesQuery) -> PendingAnswer<'_, Page<LeaseRow>> {
+        self.run(rights, query.at, |it| async move {
+            it.keyspace(query.keyspace.as_deref())?.leases(&query).await
+        })
+    }
+
+    /// Lists the keys of such a lease. Any other lease is not found.
+    pub fn lease(&self, rights: &Rights, query: LeaseQuery) -> PendingAnswer<'_, Page<KeyRow>> {
+        self.run(rights, query.at, |it| async move {
+            it.keyspace(query.keyspace.as_deref())?.lease(&query).await
+        })
+    }
+
+    /// Lists the locks that the viewer may read: for etcd, all keys of their queues.
+    pub fn locks(&self, rights: &Rights, query: LocksQuery) -> PendingAnswer<'_, Page<LockRow>> {
+        self.run(rights, query.at, |it| async move { it.locks(&query).await })
+    }
+
+    /// Lists the streams and objects that the viewer may see as a whole.
+    pub fn streams(
+        &self,
+        rights: &Rights,
+        query: StreamsQuery,
+    ) -> PendingAnswer<'_, Page<StreamSummary>> {
+        self.run(rights, None, |it| async move { it.streams(&query).await })
+    }
+
+    /// Lists positions with the changes that the viewer may see.
+    pub fn timeline(
+        &self,
+        rights: &Rights,
+        query: TimelineQuery,
+    ) -> PendingAnswer<'_, TimelinePage> {
+        self.run(rights, None, |it| async move {
+            it.timeline(&query, STEP_TIMEOUT).await
+        })
+    }
+
+    /// Shows a position of which the viewer may see something.
+    pub fn position(&self, rights: &Rights, query: PositionQuery) -> PendingAnswer<'_, Event> {
+        self.run(rights, None, |it| async move {
+            it.position(&query, STEP_TIMEOUT).await
+        })
+    }
+
+    /// Like [`Explorer::position`] for a command, which sees all that the servers send to `log`.
+    /// Outcomes that take longer than the deadline of `log` are unknown.
+    pub fn explain(log: &Log, position: u64) -> PendingAnswer<'_, Event> {
+        Box::pin(async move {
+            let state = Arc::new(ExplorerState::new(log));
+            let query = PositionQuery {
+                position,
+                ..PositionQuery::default()
+            };
+            let inquiry = Inquiry::begin(&state, Viewer::UNLIMITED, None).await?;
+            inquiry.position(&query, log.options().deadline).await
+        })
+    }
+
+    fn run<T: Send, F>(
+        &self,
+        rights: &Rights,
+        at: Option<u64>,
+        answer: impl FnOnce(Inquiry) -> F + Send + 'static,
+    ) -> PendingAnswer<'_, T>
+    where
+        F: Future<Output = Answer<T>> + Send,
+    {
+        let viewer = Viewer::of(rights);
+        Box::pin(async move {
+            let viewer = viewer.ok_or(ExploreError::Forbidden)?;
+            let query = Box::pin(async {
+                let _permit = self.queries.acquire().await;
+                answer(Inquiry::begin(&self.state, viewer, at).await?).await
+            });
+            let clock = &self.state.copies.log().host().clock;
+            clock
+                .within(QUERY_TIMEOUT, query)
+                .await
+                .unwrap_or(Err(ExploreError::Busy))
+        })
+    }
+}

@@ -1,0 +1,6 @@
+//! Topics, their records, and groups.
+
+mod groups;
+mod records;
+pub(crate) mod rows;
+mod topics;

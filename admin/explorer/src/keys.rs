@@ -1,0 +1,8 @@
+//! Keys and leases, of etcd's keyspaces and of maps.
+
+#[cfg(feature = "etcd")]
+mod etcd;
+mod history;
+mod keyspace;
+mod locks;
+mod store;

@@ -1,0 +1,1 @@
+//! The queries on a miniature cluster with real front ends.

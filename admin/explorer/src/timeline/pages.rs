@@ -1,0 +1,200 @@
+//! The pages of the timeline, and single positions.
+
+use std::time::Duration;
+
+use milonga_client::{Entry, control};
+use milonga_frontend_server::entries::{is_secret, streams_of};
+use milonga_objects::PlayError;
+use milonga_objects::inspect::RecordContent;
+use milonga_wire::{Position, Span};
+
+use super::replay::ScannedEntry;
+use super::scan::LogScan;
+use crate::api::error::{Answer, ExploreError};
+use crate::api::page::Order;
+use crate::api::timeline::{Event, PositionQuery, TimelinePage, TimelineQuery};
+use crate::decode::event::EventDecoder;
+use crate::inquiry::Inquiry;
+use crate::paging::{
+    NESTED_MAX, SCAN_BYTES_MAX, VALUE_BYTES_MAX, decode_cursor, encode_cursor, limit_of, sizes_of,
+};
+
+/// Changes that are shown of a single position, and those after which a page ends.
+const POSITION_CHANGES_MAX: usize = 200;
+const PAGE_CHANGES_MAX: usize = 1_000;
+/// Attempts to read a write of several records that is in progress, and the pause between them.
+const UNFINISHED_ATTEMPTS: u32 = 10;
+const UNFINISHED_PAUSE: Duration = Duration::from_millis(200);
+
+/// The reads that one query makes only once.
+#[derive(Default)]
+struct ReadProgress {
+    has_stream_names: bool,
+    pauses: u32,
+}
+
+impl Inquiry {
+    pub(crate) async fn timeline(
+        &self,
+        query: &TimelineQuery,
+        time: Duration,
+    ) -> Answer<TimelinePage> {
+        let end = self.horizon();
+        let start = self.log().trimmed().await?.min(end);
+        let (order, boundary) = match decode_cursor(query.cursor.as_deref())? {
+            Some(cursor) => cursor,
+            None => (query.order, self.first_boundary(query).await?),
+        };
+        let boundary = boundary.clamp(start, end);
+        let is_forward = order == Order::Oldest;
+        let span = if is_forward {
+            Span::new(boundary, end)
+        } else {
+            Span::new(start, boundary)
+        };
+        let mut scan = LogScan::new(self.log(), span, is_forward);
+        let mut decoder =
+            EventDecoder::new(&self.viewer, &self.names, (NESTED_MAX, VALUE_BYTES_MAX));
+        let mut entries = self.select(query, &mut scan, &mut decoder).await?;
+        self.find_outcomes(&mut decoder, &mut entries, time).await;
+
+        let mut items = vec![];
+        let mut changes = 0;
+        for (entry, content) in &entries {
+            if decoder.unpacked_bytes >= SCAN_BYTES_MAX || changes >= PAGE_CHANGES_MAX {
+                scan.put_back(entry.position);
+                break;
+            }
+            let event = decoder.decode(entry, content.as_ref());
+            changes += event.as_ref().map_or(0, |it| it.changes.len());
+            items.extend(event.filter(|it| query.housekeeping || !it.is_housekeeping));
+        }
+        let (next, tail) = if is_forward {
+            (scan.left.start, scan.left.start)
+        } else {
+            (scan.left.end, boundary)
+        };
+        Ok(TimelinePage {
+            items,
+            next: (!scan.left.is_empty()).then(|| encode_cursor(&(order, next))),
+            tail: encode_cursor(&(Order::Oldest, tail)),
+            start: start.0,
+            end: end.0,
+        })
+    }
+
+    pub(crate) async fn position(&self, query: &PositionQuery, time: Duration) -> Answer<Event> {
+        let position = Position(query.position);
+        if position >= self.horizon() {
+            return Err(ExploreError::NotFound("position"));
+        }
+        let entry = self.log().read(position).await?;
+        if entry.is_trimmed() {
+            let oldest = self
+                .log()
+                .skip_trimmed(Span::new(position, self.horizon()))
+                .await?
+                .0;
+            return Err(ExploreError::Trimmed { oldest });
+        }
+        let mut decoder = EventDecoder::new(
+            &self.viewer,
+            &self.names,
+            sizes_of(Some(POSITION_CHANGES_MAX), query.whole),
+        );
+        decoder.skip = query.skip;
+        let content = self
+            .read_content(&entry, &mut decoder, &mut ReadProgress::default())
+            .await?;
+        let mut entries = [(entry, content)];
+        self.find_outcomes(&mut decoder, &mut entries, time).await;
+        let [(entry, content)] = entries;
+        decoder
+            .decode(&entry, content.as_ref())
+            .ok_or(ExploreError::Forbidden)
+    }
+
+    /// The start of the positions of a first page, or backward their end.
+    async fn first_boundary(&self, query: &TimelineQuery) -> Answer<Position> {
+        let step = u64::from(query.order == Order::Newest);
+        let first = match (query.from, query.revision, query.time_ms) {
+            (Some(from), ..) => from,
+            #[cfg(feature = "etcd")]
+            (_, Some(revision @ 0..), _) => {
+                self.keyspace(query.keyspace.as_deref())?
+                    .position_of(revision.cast_unsigned())
+                    .await?
+                    .0
+            }
+            (_, Some(_), _) => return Err(ExploreError::NotFound("revision")),
+            (_, _, Some(time_ms)) => {
+                return Ok(self.log().position_at(time_ms.saturating_add(step)).await?);
+            }
+            _ if query.order == Order::Newest => u64::MAX,
+            _ => 0,
+        };
+        Ok(Position(first.saturating_add(step)))
+    }
+
+    /// Scans for the entries that may become the events of a page.
+    async fn select(
+        &self,
+        query: &TimelineQuery,
+        scan: &mut LogScan<'_>,
+        decoder: &mut EventDecoder<'_>,
+    ) -> Answer<Vec<ScannedEntry>> {
+        let mut entries = vec![];
+        let mut progress = ReadProgress::default();
+        while entries.len() < limit_of(query.limit)
+            && let Some(entry) = scan.next().await?
+        {
+            let content = self.read_content(&entry, decoder, &mut progress).await?;
+            let writes = content.as_ref().map_or(&[][..], |it| &it.writes);
+            let bytes: usize = writes
+                .iter()
+                .filter_map(|it| it.update.as_ref())
+                .map(bytes::Bytes::len)
+                .sum();
+            scan.charge(bytes.saturating_sub(entry.payload().map_or(0, bytes::Bytes::len)));
+            let is_wanted = if writes.is_empty() {
+                decoder
+                    .decode(&entry, content.as_ref())
+                    .is_some_and(|it| query.housekeeping || !it.is_housekeeping)
+            } else {
+                query.housekeeping && self.viewer.sees_all()
+                    || writes
+                        .iter()
+                        .any(|it| decoder.may_show(it, query.housekeeping))
+            };
+            entries.extend(is_wanted.then_some((entry, content)));
+        }
+        Ok(entries)
+    }
+
+    /// Reads the other records of an entry's write, or else the names of its streams.
+    async fn read_content(
+        &self,
+        entry: &Entry,
+        decoder: &mut EventDecoder<'_>,
+        progress: &mut ReadProgress,
+    ) -> Answer<Option<RecordContent>> {
+        if !decoder.is_of_objects(entry) {
+            let needs_names = streams_of(entry).next().is_some() && !is_secret(entry);
+            if needs_names && !std::mem::replace(&mut progress.has_stream_names, true) {
+                decoder.stream_names = control::stream_names(self.log()).await;
+            }
+            return Ok(None);
+        }
+        loop {
+            match RecordContent::read(self.log(), entry).await {
+                // A live tail would pass the write for good.
+                Err(PlayError::Undecided { .. }) if progress.pauses < UNFINISHED_ATTEMPTS => {
+                    progress.pauses += 1;
+                    self.log().host().clock.sleep(UNFINISHED_PAUSE).await;
+                }
+                Err(PlayError::Unavailable(why)) => return Err(why.into()),
+                read => return Ok(read.unwrap_or_else(|_| RecordContent::parse(entry))),
+            }
+        }
+    }
+}
