@@ -7,6 +7,7 @@
 #   kcat -b 127.0.0.1:9092 -L
 #   docker compose run --rm cli node list        # podman-compose --profile cli run --rm cli …
 #
+# The console at http://127.0.0.1:9750/ needs a user: see docs/console.md.
 # docs/install.md says what was tested.
 x-container: &container
   image: ${MILONGA_IMAGE:-milonga:latest}
@@ -44,8 +45,9 @@ services:
   node-1:
     <<: *machine
     command: [start, --name, node-1, --advertise, node-1,
-      --etcd-option, "advertise=http://127.0.0.1:2379", --kafka-option, "advertise=127.0.0.1:9092"]
-    ports: ["127.0.0.1:2379:2379", "127.0.0.1:9092:9092"]
+      --etcd-option, "advertise=http://127.0.0.1:2379", --kafka-option, "advertise=127.0.0.1:9092",
+      --console, "0.0.0.0:9750", --console-option, plaintext-passwords]
+    ports: ["127.0.0.1:2379:2379", "127.0.0.1:9092:9092", "127.0.0.1:9750:9750"]
     volumes: ["node-1:/data", "./certs/machines:/certs:ro"]
   node-2:
     <<: *machine

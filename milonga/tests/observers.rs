@@ -1,4 +1,4 @@
-//! Programs that observe a cluster: a browser with the dashboard, Prometheus with metrics and
+//! Programs that observe a cluster: a browser with the console, Prometheus with metrics and
 //! alerts, a service manager. If a program is not installed, its test prints `skipped` and passes.
 
 use std::fs::File;
@@ -27,16 +27,16 @@ impl Drop for Process {
     }
 }
 
-struct Dashboard {
+struct Console {
     _process: Process,
     url: String,
 }
 
-impl Dashboard {
+impl Console {
     fn start(dev: &Dev, listen: &str) -> Self {
         let mut child = milonga()
             .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
-            .args(["dashboard", "--listen", listen])
+            .args(["console", "--listen", listen])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -53,18 +53,18 @@ impl Dashboard {
 }
 
 /// The page loads its data, fits a phone, has a dark and a light theme, updates itself, and
-/// reconnects when the dashboard is back.
+/// reconnects when the console is back.
 #[test]
-fn the_dashboard_lives_in_a_browser() {
+fn the_console_lives_in_a_browser() {
     let Some(mut browser) = Browser::start() else {
         println!("skipped: there is no Chromium here");
         return;
     };
     let dev = Dev::start(&SMALL);
-    let served = Dashboard::start(&dev, "127.0.0.1:0");
+    let served = Console::start(&dev, "127.0.0.1:0");
     let url = served.url.clone();
-    browser.call("Page.navigate", &json!({"url": url}));
-    for words in ["unit-1", "healthy", "live"] {
+    browser.call("Page.navigate", &json!({"url": format!("{url}#/cluster")}));
+    for words in ["unit-1", "healthy"] {
         browser.reads(words);
     }
     assert_eq!(
@@ -90,8 +90,9 @@ fn the_dashboard_lives_in_a_browser() {
     drop(served);
     browser.reads("disconnected");
     let listen = url.trim_start_matches("http://").trim_end_matches('/');
-    let _served = Dashboard::start(&dev, listen);
-    browser.reads("live");
+    let _served = Console::start(&dev, listen);
+    dev.run(&["cursor", "set", "set-later", "0"]).done();
+    browser.reads("set-later");
 }
 
 /// Runs `promtool` with `input`, and checks that it finds no fault.

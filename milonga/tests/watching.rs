@@ -1,4 +1,4 @@
-//! Observability for operators: the dashboard, traces, explanations, health checks.
+//! Observability for operators: the console, traces, explanations, health checks.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of reads until an event must have come.
 const LOOKS_MAX: u32 = 200;
 
-/// An open page shows a failure when it occurs, with a command that helps.
+/// A script that uses the console's other name sees a failure when it occurs, with its fix.
 #[test]
 fn the_dashboard_goes_on_by_itself() {
     let dev = Dev::start(&SMALL);

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use milonga_admin::history::{self, PastLayout};
 use milonga_admin::probe::ServerMetrics;
-use milonga_admin::status::ClusterStatus;
+use milonga_admin::status::{ClusterHealth, ClusterStatus};
 use milonga_client::Log;
+use milonga_frontend_server::login::Rights;
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow};
 use milonga_host::Moment;
+use milonga_objects::users::{Operation, Resource, ResourceKind};
 use milonga_objects::{Cursors, Objects};
 use serde::Serialize;
-use tokio::sync::watch;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+use crate::samples::ClusterSample;
+
 /// Observations with remembered rates.
 const SAMPLES_MAX: usize = 120;
 const TERMS: u64 = 50;
@@ -24,7 +26,7 @@ const HOLE_AGE_MIN: Duration = Duration::from_secs(5);
 
 /// One observation of a cluster. The page reads it as JSON.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     at_ms: u64,
     #[serde(flatten)]
     status: ClusterStatus,
@@ -46,6 +48,45 @@ pub struct ClusterView {
     hole: Option<OldHole>,
     /// Newest terms, latest first.
     history: Vec<PastLayout>,
+}
+
+impl ClusterView {
+    pub(crate) fn health(&self) -> ClusterHealth {
+        self.status.health
+    }
+
+    /// A copy with only those groups and cursors that `rights` may describe.
+    pub(crate) fn visible_with(&self, rights: Option<&Rights>) -> Self {
+        let is_visible = |name: &str| {
+            let group = Resource::named(ResourceKind::Group, name);
+            rights.is_some_and(|it| it.allows(Operation::Describe, group))
+        };
+        let mut view = self.clone();
+        view.cursors.retain(|it| is_visible(&it.name));
+        for front_end in &mut view.front_ends {
+            front_end.lag.retain(|group, _| is_visible(group));
+        }
+        view
+    }
+
+    pub(crate) fn sample(&self) -> ClusterSample {
+        let status = &self.status;
+        let units = status.units.iter();
+        let rates = units.clone().filter_map(|it| self.paces.get(&it.name));
+        let sequencer = status
+            .sequencer
+            .as_ref()
+            .and_then(|it| self.paces.get(&it.name));
+        ClusterSample {
+            at_ms: self.at_ms,
+            appends: status.end.and(self.appends.back().copied()),
+            reads: rates.clone().map(|it| it.reads).reduce(u64::saturating_add),
+            commit_us: rates.filter_map(|it| it.mean_us).max(),
+            confirm_us: sequencer.and_then(|it| it.mean_us),
+            stored_bytes: units.filter_map(|it| it.bytes).reduce(u64::saturating_add),
+            free_bytes: self.disks.values().filter_map(|it| it.free_bytes).min(),
+        }
+    }
 }
 
 /// Disk metrics of a unit.
@@ -88,7 +129,7 @@ struct ClusterCounters {
 }
 
 /// Observes a cluster, and remembers its recent rates and terms.
-pub struct Watcher {
+pub(crate) struct Watcher {
     log: Log,
     cursors: Cursors,
     front_ends: FrontEndList,
@@ -103,7 +144,7 @@ pub struct Watcher {
 impl Watcher {
     /// Creates a watcher that reads through `log`. That client should repair nothing, and have a
     /// short deadline: an outage shows only after it.
-    pub fn new(log: Log) -> Self {
+    pub(crate) fn new(log: Log) -> Self {
         let objects = Objects::new(&log);
         Self {
             cursors: Cursors::of(&objects),
@@ -117,16 +158,8 @@ impl Watcher {
         }
     }
 
-    /// Observes every second while it is polled, and sends the result to `newest`.
-    pub async fn run<T>(mut self, newest: &watch::Sender<T>, shown: impl Fn(ClusterView) -> T) {
-        loop {
-            self.log.host().clock.sleep(INTERVAL).await;
-            newest.send_replace(shown(self.observe().await));
-        }
-    }
-
     /// Asks all servers once. Failures become issues in the view.
-    pub async fn observe(&mut self) -> ClusterView {
+    pub(crate) async fn observe(&mut self) -> ClusterView {
         let clock = self.log.host().clock.clone();
         let fetched = ClusterStatus::of(&self.log).await;
         let mut status =

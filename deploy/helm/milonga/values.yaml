@@ -22,6 +22,7 @@ storage:
 plaintext: false
 
 # Further flags of `milonga start`, such as ["--etcd-option=quota=8GiB", "--kafka-option=partitions=8"].
+# "--console=0.0.0.0:9750" adds the console, which `kubectl port-forward` reaches.
 flags: []
 
 # The Secret from deploy/helm/secret.sh. Empty for RELEASE-certs.

@@ -23,7 +23,7 @@ const MILONGA: &CommandGroups = &[
     ),
     (
         "Observe",
-        &["dashboard", "explain", "inspect", "ready", "bench"],
+        &["console", "explain", "inspect", "ready", "bench"],
     ),
 ];
 

@@ -10,7 +10,6 @@ mod completions;
 mod connect;
 mod context;
 mod cursor;
-mod dashboard;
 mod demo;
 mod dev;
 mod encoding;
@@ -255,8 +254,6 @@ enum Command {
   milonga explain server unit-2"
     )]
     Explain(explain::ExplainCommand),
-    /// Serves a web page with live cluster status.
-    Dashboard(dashboard::DashboardArguments),
     #[command(flatten)]
     FrontEnd(front_ends::FrontEndCommand),
     /// Measures performance, relative to a baseline of the same machine.
@@ -353,7 +350,6 @@ fn run(cli: Cli) -> Outcome {
         Command::Object(object) => block_on(&context, object.run(&context)),
         Command::Retain(retain) => block_on(&context, retain.run(&context)),
         Command::Explain(explain) => block_on(&context, explain.run(&context)),
-        Command::Dashboard(dashboard) => block_on(&context, dashboard.run(&context)),
         Command::FrontEnd(front_end) => front_end.run(&context),
         Command::Bench(bench) => block_on(&context, bench.run(&context.cluster, context.output)),
 

@@ -29,6 +29,10 @@ pub(super) struct FrontendAddresses {
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:8080")]
     #[cfg(feature = "http")]
     http: Option<SocketAddr>,
+    /// Also serves the console, for browsers [at 127.0.0.1:9750].
+    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:9750")]
+    #[cfg(feature = "console")]
+    console: Option<SocketAddr>,
 }
 
 /// The front ends that run, if there are any.
@@ -75,6 +79,13 @@ impl FrontendTasks {
             let options = front_ends::http::HttpOptions::new(address);
             let server = options.bind(&log, &config).await?;
             notice(format_args!("the log is served at {}/v1/log", server.url()));
+            self.running.spawn(server.run(pending()).map(Ok));
+        }
+        #[cfg(feature = "console")]
+        if let Some(address) = asked.console {
+            let options = front_ends::console::ConsoleOptions::new(address);
+            let server = options.bind(&log, &config).await?;
+            notice(format_args!("the console is at {}", server.url()));
             self.running.spawn(server.run(pending()).map(Ok));
         }
         Ok(())

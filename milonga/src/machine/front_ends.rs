@@ -14,6 +14,8 @@ use super::settings::MachineSettings;
 use crate::failure::{Failure, FailureKind, Outcome};
 #[cfg(feature = "etcd")]
 use crate::serve::admin::MetricsRegistry;
+#[cfg(feature = "console")]
+use crate::serve::front_ends::console::ConsoleOptions;
 #[cfg(feature = "etcd")]
 use crate::serve::front_ends::etcd::{EtcdAssembly, EtcdOptions};
 #[cfg(feature = "kafka")]
@@ -31,6 +33,9 @@ enum FrontendPlan {
     Etcd(Box<EtcdOptions>),
     #[cfg(feature = "kafka")]
     Kafka(Box<KafkaOptions>),
+    /// With the address at which browsers reach it.
+    #[cfg(feature = "console")]
+    Console(Box<ConsoleOptions>, String),
 }
 
 /// Tells whether a front end that has started is cut off from the log.
@@ -76,6 +81,11 @@ impl FrontendThreads {
             let mut options: KafkaOptions = parse("kafka", listen, settings, &asked.kafka_option)?;
             options.advertise.get_or_insert(advertised(listen));
             plans.push(FrontendPlan::Kafka(Box::new(options)));
+        }
+        #[cfg(feature = "console")]
+        if let Some(listen) = asked.console {
+            let options = parse("console", listen, settings, &asked.console_option)?;
+            plans.push(FrontendPlan::Console(Box::new(options), advertised(listen)));
         }
         Ok(Self {
             planned: plans
@@ -204,6 +214,8 @@ impl FrontendPlan {
             Self::Etcd(_) => "etcd",
             #[cfg(feature = "kafka")]
             Self::Kafka(_) => "kafka",
+            #[cfg(feature = "console")]
+            Self::Console(..) => "console",
         }
     }
 
@@ -213,6 +225,8 @@ impl FrontendPlan {
             Self::Etcd(ref options) => options.port.threads,
             #[cfg(feature = "kafka")]
             Self::Kafka(ref options) => options.port.threads,
+            #[cfg(feature = "console")]
+            Self::Console(ref options, _) => options.port.threads,
         }
     }
 
@@ -223,6 +237,8 @@ impl FrontendPlan {
             Self::Etcd(ref it) => (it.listen, it.advertise.clone().unwrap_or_default()),
             #[cfg(feature = "kafka")]
             Self::Kafka(ref it) => (it.listen, it.advertise.clone().unwrap_or_default()),
+            #[cfg(feature = "console")]
+            Self::Console(ref it, ref advertised) => (it.listen, advertised.clone()),
         }
     }
 
@@ -303,6 +319,19 @@ impl FrontendPlan {
                 let frontend = server.frontend().clone();
                 let _ = state.started.set(Box::new(move || frontend.is_offline()));
                 server.run(stopped).await.map_err(Failure::failed)
+            }
+            #[cfg(feature = "console")]
+            Self::Console(ref options, _) => {
+                let server = tokio::select! {
+                    biased;
+                    () = stopped.clone() => return Ok(()),
+                    opened = options.clone().bind(log, config) => opened?,
+                };
+                tracing::info!("the console is at {}", server.url());
+                // It serves during an outage, too.
+                let _ = state.started.set(Box::new(|| false));
+                server.run(stopped).await;
+                Ok(())
             }
         }
     }

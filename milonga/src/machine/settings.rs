@@ -108,6 +108,14 @@ pub(super) struct FrontendSettings {
     #[arg(long, value_name = "FLAG", requires = "kafka")]
     #[cfg(feature = "kafka")]
     pub(super) kafka_option: Vec<String>,
+    /// Serves the console, for browsers, at this address (TCP).
+    #[arg(long, env = "MILONGA_CONSOLE", value_name = "ADDR")]
+    #[cfg(feature = "console")]
+    pub(super) console: Option<SocketAddr>,
+    /// A flag of `milonga console` without its dashes, such as `require-login`; may be repeated.
+    #[arg(long, value_name = "FLAG", requires = "console")]
+    #[cfg(feature = "console")]
+    pub(super) console_option: Vec<String>,
     /// Serves remote clients of the front ends without encryption. Unless logins are required, they
     /// may do anything.
     #[arg(long, env = "MILONGA_PLAINTEXT")]

@@ -1,5 +1,7 @@
 //! The commands that run a front end. A build has those of its cargo features.
 
+#[cfg(feature = "console")]
+mod console;
 #[cfg(feature = "etcd")]
 mod etcd;
 #[cfg(feature = "http")]
@@ -22,6 +24,10 @@ pub(super) enum FrontEndCommand {
     /// Serves the log over HTTP, for scripts and for languages without a client.
     #[cfg(feature = "http")]
     Http(front_ends::http::HttpOptions),
+    /// Shows the cluster and its data in a browser.
+    #[cfg(feature = "console")]
+    #[command(visible_alias = "dashboard")]
+    Console(front_ends::console::ConsoleOptions),
 }
 
 impl FrontEndCommand {
@@ -39,6 +45,12 @@ impl FrontEndCommand {
             Self::Http(options) => {
                 block_on_threads(context, options.port.threads, http::run(context, options))
             }
+            #[cfg(feature = "console")]
+            Self::Console(options) => block_on_threads(
+                context,
+                options.port.threads,
+                console::run(context, options),
+            ),
         }
     }
 }

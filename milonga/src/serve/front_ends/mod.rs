@@ -2,6 +2,8 @@
 //!
 //! Each front end is a cargo feature.
 
+#[cfg(feature = "console")]
+pub(crate) mod console;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
 #[cfg(feature = "http")]

@@ -22,7 +22,7 @@ pub(crate) struct PortOptions {
     /// Refuses anonymous clients, also local ones. With TLS, clients may then log in without a
     /// certificate. See `milonga user`.
     #[arg(long)]
-    require_login: bool,
+    pub(super) require_login: bool,
     /// Requires TLS from local clients, too.
     #[arg(long)]
     tls: bool,

@@ -1,0 +1,72 @@
+//! The state that all requests share.
+
+use std::sync::Arc;
+
+use milonga_admin::status::ClusterHealth;
+use milonga_client::Log;
+use milonga_explorer::Explorer;
+use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
+use milonga_host::Clock;
+use milonga_host::sync::Mutex;
+use milonga_objects::Objects;
+use tokio::sync::{Semaphore, watch};
+
+use crate::browser::SessionCookie;
+use crate::places::RequestPlaces;
+use crate::samples::SampleHistory;
+use crate::sessions::BrowserSessions;
+use crate::watcher::ClusterView;
+
+/// Open answers of `/events`.
+const EVENT_STREAMS_MAX: usize = 1_000;
+
+pub(crate) type Console = Arc<ConsoleState>;
+
+pub(crate) struct ConsoleState {
+    pub(crate) clock: Clock,
+    pub(crate) explorer: Explorer,
+    pub(crate) logins: Logins,
+    /// True if the port refuses anonymous viewers, whatever the cluster's users say.
+    pub(crate) requires_login: bool,
+    pub(crate) cookie: SessionCookie,
+    pub(crate) sessions: Mutex<BrowserSessions>,
+    /// The newest observation.
+    pub(crate) views: watch::Sender<ClusterView>,
+    pub(crate) samples: Mutex<SampleHistory>,
+    pub(crate) event_streams: Arc<Semaphore>,
+    pub(crate) places: Mutex<RequestPlaces>,
+    /// Strangers can make logins wait, so these have places of their own.
+    pub(crate) login_places: Mutex<RequestPlaces>,
+}
+
+impl ConsoleState {
+    pub(crate) fn new(
+        log: &Log,
+        logins: LoginOptions,
+        cookie: SessionCookie,
+        first: ClusterView,
+    ) -> Self {
+        Self {
+            clock: log.host().clock.clone(),
+            explorer: Explorer::new(log),
+            requires_login: logins.requires_login,
+            logins: Logins::new(&Objects::new(log), ServedData::Streams, logins),
+            cookie,
+            sessions: Mutex::default(),
+            views: watch::Sender::new(first),
+            samples: Mutex::default(),
+            event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
+            places: Mutex::default(),
+            login_places: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn publish(&self, view: ClusterView) {
+        self.samples.lock().push(view.sample());
+        self.views.send_replace(view);
+    }
+
+    pub(crate) fn is_log_unavailable(&self) -> bool {
+        self.views.borrow().health() == ClusterHealth::Unavailable
+    }
+}

@@ -1,0 +1,64 @@
+// The keys of etcd and of maps, and one key with its history.
+
+import { element } from "../dom.js";
+import { bytes, number } from "../format.js";
+import { filters, searchField } from "../forms.js";
+import { hrefWith } from "../route.js";
+import { withSource } from "../sources.js";
+import { keyLink, preview, valueViewer } from "../values.js";
+import { emptyState, facts, heading, link, note, pagedTable, positionLink, section, stateBadge } from "../widgets.js";
+
+export const leaseLink = (keyspace, lease) => lease && link("lease", { keyspace, lease }, element("span.data", lease));
+
+export function keysPage(view) {
+  return [heading("Keys"), withSource(view, "keyspace", (query, sourceField) => [
+    filters([sourceField, searchField("prefix", "Key begins with")]),
+    view.load(async () => {
+      const advice = query.prefix ? "No key that you may see begins with this." : "There are none here that you may see.";
+      return pagedTable(await view.list("api/keys", query), keyColumns(query.keyspace), emptyState("No keys", advice));
+    }),
+  ])];
+}
+
+export function keyColumns(keyspace) {
+  return [
+    ["Key", (it) => keyLink(keyspace, it.key), "wide"],
+    ["Value", (it) => preview(it.value), "wide"],
+    ["Size", (it) => bytes(it.value?.size), "number"],
+    ["Revision", (it) => revisionLink(keyspace, it), "number"],
+    ["Lease", (it) => leaseLink(keyspace, it.lease), "number"],
+  ];
+}
+
+export function keyPage(view) {
+  const { keyspace, key, key_base64, revision, cursor } = view.params;
+  const query = { keyspace, key, key_base64 };
+  const parent = link("keys", { keyspace }, `Keys of ${keyspace ?? "etcd"}`);
+  return [heading(key ?? (key_base64 ? "A binary key" : "The empty key"), { parent }), view.load(async () => {
+    const { exists, history, compacted } = await view.get("api/key", { ...query, cursor });
+    const [shown] = (await view.get("api/key", { ...query, revision, whole: true })).history.items;
+    const versionLink = (it) => element("a.quiet", { href: hrefWith({ revision: it.revision, cursor }) }, preview(it.value));
+    return [
+      shown && facts({
+        State: exists ? null : stateBadge("deleted"),
+        Revision: revisionLink(keyspace, shown),
+        "Created in revision": shown.created && revisionLink(keyspace, { revision: shown.created }),
+        Version: shown.version,
+        Lease: leaseLink(keyspace, shown.lease),
+      }),
+      shown && key_base64 && valueViewer("Key", shown.key),
+      shown?.value && valueViewer(revision ? `Value in revision ${number(shown.revision)}` : "Value", shown.value),
+      section("History", pagedTable(history, [
+        ["Revision", (it) => revisionLink(keyspace, it)],
+        ["Value", (it) => (it.value ? versionLink(it) : stateBadge("deleted")), "wide"],
+        ["Size", (it) => bytes(it.value?.size), "number"],
+      ], emptyState("No versions", "The log has no further version of this key."))),
+      compacted && !history.next && note(`Versions below revision ${number(compacted)} are no longer kept.`),
+    ];
+  })];
+}
+
+// Leads to the change that made this version.
+function revisionLink(keyspace, { position, revision }) {
+  return position == null ? link("timeline", { keyspace, revision }, number(revision)) : positionLink(position);
+}

@@ -1,0 +1,75 @@
+// Topics, and one topic with its records, partitions, groups and settings.
+
+import { element } from "../dom.js";
+import { bytes, number } from "../format.js";
+import { filters, searchField } from "../forms.js";
+import { href } from "../route.js";
+import { withSource } from "../sources.js";
+import { badge, emptyState, facts, faint, heading, link, pagedTable, positionLink, table, tabs, withBar } from "../widgets.js";
+import { groupList } from "./groups.js";
+import { recordList } from "./records.js";
+
+const TABS = [
+  ["records", "Records", recordList],
+  ["partitions", "Partitions", partitionList],
+  ["groups", "Groups", (view) => groupList(view, view.params)],
+  ["settings", "Settings", settingList],
+];
+
+export function topicsPage(view) {
+  return [heading("Topics"), withSource(view, "namespace", (query, sourceField) => [
+    filters([sourceField, searchField("filter", "Name contains")]),
+    view.load(async () => {
+      const part = await view.list("api/topics", query);
+      const most = Math.max(...part.items.map((it) => it.bytes));
+      return pagedTable(part, [
+        ["Topic", (it) => link("topic", { namespace: query.namespace, topic: it.name }, it.name), "wide"],
+        ["Partitions", (it) => number(it.partitions), "number"],
+        ["Size", (it) => (it.bytes == null ? null : withBar(bytes(it.bytes), it.bytes, most)), "number"],
+        ["Created at", (it) => positionLink(it.created), "number"],
+      ], emptyState("No topics", query.filter ? "No topic that you may see has this in its name." : "Create one with a Kafka client, or ask for a grant."));
+    }),
+  ])];
+}
+
+export function topicPage(view) {
+  const { namespace, topic, tab } = view.params;
+  const [current, , draw] = TABS.find(([name]) => name === tab) ?? TABS[0];
+  return [heading(topic, { parent: link("topics", { namespace }, "Topics") }), view.load(async () => {
+    const found = await view.get("api/topic", { namespace, topic, limit: 1 });
+    return [
+      facts({
+        Partitions: number(found.topic.partitions),
+        "Size of one copy": found.topic.bytes == null ? null : link("streams", { filter: topic }, bytes(found.topic.bytes)),
+        Cleanup: found.settings?.find((it) => it.name === "cleanup.policy")?.value,
+        "Created at": positionLink(found.topic.created),
+      }),
+      tabs("Parts of the topic", TABS.map(([name, label]) => [label, href("topic", { namespace, topic, tab: name }), name === current])),
+      draw(view, found),
+    ];
+  })];
+}
+
+function partitionList(view) {
+  const { namespace, topic } = view.params;
+  return view.follow(async () => {
+    const { partitions } = await view.get("api/topic");
+    const most = Math.max(...partitions.items.map((it) => it.bytes));
+    return pagedTable(partitions, [
+      ["Partition", ({ partition }) => link("topic", { namespace, topic, partition }, `Partition ${partition}`), "wide"],
+      ["First offset", (it) => number(it.start), "number"],
+      ["Stable below", (it) => number(it.stable), "number"],
+      ["End offset", (it) => number(it.end), "number"],
+      ["Size", (it) => withBar(bytes(it.bytes), it.bytes, most), "number"],
+    ]);
+  });
+}
+
+function settingList(_view, { settings }) {
+  if (!settings) return emptyState("You may not see the settings", "They need the right `DescribeConfigs` on this topic.");
+  return table(settings.toSorted((a, b) => a.is_default - b.is_default), [
+    ["Setting", (it) => it.name, "wide"],
+    ["Value", (it) => element("span.data", it.value)],
+    ["Source", (it) => (it.is_default ? faint("default") : badge("this topic", "topic"))],
+  ]);
+}
