@@ -11,7 +11,7 @@
 # root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
-# The company's certificates need micromamba, OpenSSL 3 and curl.
+# The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -132,6 +132,10 @@ harness_packages() { # further packages...
 
 etcd_differential_packages() {
     build_etcd.sh "$WORK/etcd" && harness_packages
+}
+
+console_packages() {
+    harness_packages playwright==1.65.2
 }
 
 etcd_logins_packages() {
@@ -294,6 +298,8 @@ try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-
 try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafka-tools $WORK/franz_login/franz_login" \
     kafka_logins_packages
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
+limit_seconds=600 try_client console "$python $here/console.py $MILONGA" console_packages
+limit_seconds=1200 try_client console_scale "$python $here/console_scale.py $MILONGA" console_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages

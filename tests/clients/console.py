@@ -1,0 +1,299 @@
+"""The console in a real Chromium: by mouse and by keyboard, on a laptop and a phone, with logins, in an outage.
+
+With --screenshots it saves each page. Its `laptop-timeline.png` is docs/console.png.
+"""
+
+import argparse
+import http.client
+import json
+import re
+import subprocess
+from pathlib import Path
+
+from console_shop import MARKUP, PRIVATE, Shop
+from harness import wait_until
+from harness.browser import LAPTOP, PHONE, Viewer, chromium
+from harness.cluster import Cluster, free_port, is_open, spawn
+from harness.machines import scratch_folder
+from playwright.sync_api import expect
+
+PASSWORD = "a long pass phrase"
+REVOCATION_MS = 5000
+TAIL_ROWS_MAX = 200
+
+# The name of a page, its route, and a text that it must show.
+PAGES = [
+    ("timeline", "timeline", "2 keys and 1 record"),
+    ("housekeeping", "timeline?housekeeping=true&order=oldest", "Open this moment"),
+    ("topics", "topics", "payments"),
+    ("records", "topic?topic=orders", "tango-shoes"),
+    ("oddities", "topic?topic=oddities", "ff 00 fe"),
+    ("partitions", "topic?topic=orders&tab=partitions", "Partition 2"),
+    ("consumers", "topic?topic=payments&tab=groups", "billing"),
+    ("settings", "topic?topic=orders&tab=settings", "retention.ms"),
+    ("record", "record?topic=oddities&partition=0&offset=1", "zstd"),
+    ("groups", "groups", "Stable"),
+    ("group", "group?group=billing", "billing-1"),
+    ("keys", "keys", "/shop/config/shipping"),
+    ("key", "key?key=/shop/config/shipping", '{"free_from":80}'),
+    ("leases", "leases", "/shop/leader/"),
+    ("locks", "locks", "accounts-1"),
+    ("elections", "locks?keyspace=etcd", "checkout-1"),
+    ("streams", "streams", "cursor payroll-export"),
+    ("missing", "topic?topic=missing", "no such topic"),
+    ("cluster", "cluster", "the first layout"),
+    ("overview", "overview?seconds=60", "healthy"),
+]
+
+
+def add_user(command, name, *grant):
+    subprocess.run([*command, "user", "add", name, "--password-stdin"], input=PASSWORD, text=True, check=True, timeout=60)
+    subprocess.run([*command, "user", "grant", name, *grant], check=True, timeout=60)
+
+
+def tab_to(viewer, target):
+    """Presses Tab until `target` has the focus, which must be visible."""
+    for _ in range(60):
+        viewer.page.keyboard.press("Tab")
+        if target.evaluate("(it) => it === document.activeElement"):
+            expect(target).to_have_css("outline-style", "solid")
+            return
+    raise AssertionError(f"Tab does not reach {target}")
+
+
+class ConsoleChecks:
+    def __init__(self, browser, cluster, screenshots):
+        self.browser, self.cluster, self.screenshots = browser, cluster, screenshots
+        self.console = cluster.add_front_end("console")
+        self.shop = Shop(cluster)
+
+    def viewer(self, console=None, **options):
+        return Viewer(self.browser, f"http://{(console or self.console).address}/", **options)
+
+    def inspect(self, viewer, name):
+        if self.screenshots:
+            viewer.page.screenshot(path=self.screenshots / f"{name}.png")
+        viewer.check_layout()
+
+    def check_pages(self):
+        for device, viewport, theme in [("laptop", LAPTOP, "light"), ("phone", PHONE, "dark")]:
+            with self.viewer(viewport=viewport, color_scheme=theme) as viewer:
+                for name, route, text in PAGES:
+                    viewer.open(route)
+                    viewer.sees(text)
+                    self.inspect(viewer, f"{device}-{name}")
+                expect(viewer.main.locator("path.series-0").first).to_have_attribute("d", re.compile("L"))
+
+    def check_time_travel(self):
+        for device, viewport, theme in [("laptop", LAPTOP, "dark"), ("phone", PHONE, "light")]:
+            with self.viewer(viewport=viewport, color_scheme=theme) as viewer:
+                stock = viewer.rows.filter(has_text="stock/tango-shoes").locator("[data-title=Value]")
+                viewer.open("timeline")
+                event = viewer.main.get_by_role("listitem").filter(has_text="order/1041")
+                expect(event).to_contain_text('{"order":1041,"item"')
+                event.get_by_text("Open this moment").click()
+                expect(stock).to_have_text("12")
+                self.inspect(viewer, f"{device}-past")
+                viewer.click("Earlier")
+                expect(stock).to_have_text("13")
+                viewer.page.go_back()
+                expect(stock).to_have_text("12")
+                viewer.page.locator("#past a").first.click()
+                viewer.sees("Keys at this moment", "Carlos")
+                self.inspect(viewer, f"{device}-position")
+                viewer.main.get_by_text("Carlos").click()
+                viewer.sees('"customer": "Carlos"')
+                viewer.click("Topics")
+                viewer.click("orders")
+                viewer.page.reload()
+                viewer.sees('"order":1041')
+                expect(viewer.main).not_to_contain_text('"order":1042')
+                viewer.click("Back to now")
+                viewer.sees('"order":1042')
+                expect(viewer.page.locator("#past")).to_be_hidden()
+
+    def check_links(self):
+        with self.viewer() as viewer:
+            viewer.open("group?group=billing")
+            expect(viewer.main.locator("[data-title=Lag]").first).to_have_text("17")
+            viewer.click("24")
+            expect(viewer.rows).to_have_count(17)
+            viewer.open("key?key=/shop/config/shipping")
+            viewer.click('{"free_from":80}')
+            viewer.sees('"free_from": 80')
+            viewer.rows.last.get_by_role("link").first.click()
+            expect(viewer.main.get_by_role("listitem").first).to_contain_text('{"free_from":80}')
+            viewer.click("Leases")
+            viewer.click(re.compile(f"^0*{self.shop.lease:x}$"))
+            viewer.sees("checkout-1")
+            viewer.click("Streams")
+            viewer.click(re.compile("orders@"))
+            viewer.click("Next page")
+            viewer.sees("First page", "shawl")
+            viewer.page.go_back()
+            viewer.sees("tango-shoes")
+            expect(viewer.main.get_by_text("Next page")).to_be_in_viewport()
+
+    def check_keyboard(self):
+        for viewport in (LAPTOP, PHONE):
+            with self.viewer(viewport=viewport) as viewer:
+                keyboard = viewer.page.keyboard
+                viewer.open("")
+                for name in ("Topics", "orders"):
+                    tab_to(viewer, viewer.page.get_by_role("link", name=name, exact=True))
+                    keyboard.press("Enter")
+                    viewer.wait_until_loaded()
+                keyboard.type('/"order":907\n')
+                expect(viewer.rows).to_have_count(1)
+                expect(viewer.page.get_by_role("searchbox")).to_be_focused()
+                tab_to(viewer, viewer.rows.get_by_role("link").first)
+                keyboard.press("Enter")
+                viewer.sees('"item": "shawl"')
+                tab_to(viewer, viewer.page.get_by_role("button", name="Hex").first)
+                keyboard.press("Space")
+                viewer.sees("39 30 37")
+
+    def check_stored_bytes(self):
+        with self.viewer() as viewer:
+            for route in ("timeline", "keys", "groups", "topic?topic=oddities"):
+                viewer.open(route)
+                viewer.click(MARKUP)
+                viewer.sees(MARKUP)
+                expect(viewer.main.locator("img, script")).to_have_count(0)
+            shown = ['12345678901234567890, "price": 1.10, "far": 1e999', "ff 00 fe", r"\u{202e}exe\u{1b}", "wEND", "null"]
+            for offset, text in enumerate(shown, 1):
+                viewer.open(f"record?topic=oddities&partition=0&offset={offset}")
+                viewer.sees(text)
+                viewer.check_layout()
+            viewer.open("keys")
+            viewer.click(re.compile("ff fe"))
+            with viewer.page.expect_download() as download:
+                viewer.click("Download", "button")
+            assert download.value.path().read_bytes() == b"\xff\xfe"
+            assert not viewer.page.evaluate("window.injected") and not viewer.errors, viewer.errors
+            refusal = viewer.page.evaluate("try { document.body.innerHTML = '<b>' } catch (it) { it.message }")
+            assert "TrustedHTML" in refusal, refusal
+            viewer.wait_until_loaded()
+            viewer.errors.clear()
+
+    def check_live_tails(self):
+        with self.viewer() as viewer:
+            viewer.open("topic?topic=payments")
+            viewer.click("Live tail", "button")
+            for count in (1, 300, 3000):
+                self.shop.produce("payments", [(None, f"{it + 1} of {count}.") for it in range(count)], partition=1)
+                expect(viewer.rows.first).to_contain_text(f"{count} of {count}.")
+                assert viewer.rows.count() <= TAIL_ROWS_MAX
+            self.inspect(viewer, "laptop-tail")
+            viewer.open("timeline?live=true")
+            self.shop.order(1043, "Osvaldo", stock=10)
+            expect(viewer.main.get_by_role("listitem").first).to_contain_text("Osvaldo")
+
+    def check_other_sites(self):
+        for headers, status in [({}, 200), ({"Host": "evil.example"}, 403), ({"Origin": "http://evil.example"}, 403)]:
+            connection = http.client.HTTPConnection(self.console.address, timeout=60)
+            connection.request("GET", "/status.json", headers=headers)
+            assert connection.getresponse().status == status, headers
+
+    def check_grants(self):
+        add_user(self.cluster.command(), "clerk", "read", "--topic", "orders", "--key", "/shop/*", "--group", "billing")
+        with self.viewer(self.cluster.add_front_end("console", "--require-login")) as viewer:
+            viewer.open("topics")
+            assert viewer.fetch("api/topics")[0] == 401
+            viewer.log_in("clerk", "wrong")
+            viewer.sees("password is wrong")
+            self.inspect(viewer, "laptop-login")
+            viewer.log_in("clerk", PASSWORD)
+            expect(viewer.rows).to_have_text([re.compile("^orders")])
+            assert viewer.page.evaluate("document.cookie") == ""
+            self.compare_answers(viewer)
+            viewer.open("cluster")
+            viewer.sees("You may not see this")
+
+            viewer.open("topic?topic=orders&live=true")
+            viewer.sees("tango-shoes")
+            self.cluster.run("user", "revoke", "clerk", "read", "--topic", "orders")
+            assert viewer.fetch("api/records?topic=orders")[0] == 403
+            viewer.sees("You may not see this", timeout_ms=REVOCATION_MS)
+            expect(viewer.rows).to_have_count(0)
+            viewer.open("keys")
+            viewer.sees("/shop/config")
+            self.cluster.run("user", "remove", "clerk")
+            viewer.sees("Log in", timeout_ms=REVOCATION_MS)
+
+    def compare_answers(self, clerk):
+        """Each of these answers has private data at the open console, and none for the clerk."""
+        with self.viewer() as operator:
+            operator.open("topics")
+            staff_order = json.loads(clerk.fetch("api/records?topic=orders&search=staff")[1])["items"][0]["position"]
+            filtered = ["topics", "groups", "keyspaces", "keys", "leases", "locks", "streams?all=true"]
+            filtered += [f"{it}={staff_order}" for it in ("position?position", "keys?at", "timeline?housekeeping=true&from")]
+            refused = [f"{it}={PRIVATE}" for it in ("topic?topic", "records?topic", "group?group", "keys?keyspace")]
+            for path in [*filtered, *refused, "key?key=/payroll/ann", "../status.json"]:
+                assert PRIVATE in operator.fetch(f"api/{path}")[1], path
+                status, text = clerk.fetch(f"api/{path}")
+                assert status == (200 if path in filtered else 403) and PRIVATE not in text, (path, status, text)
+
+    def check_machine_with_tls(self):
+        with scratch_folder("console") as folder, open(folder / "machine.log", "w") as log:
+            port = free_port()
+            flags = ["--listen", f"127.0.0.1:{free_port()}", "--console", f"127.0.0.1:{port}", "--console-option", "tls"]
+            machine = spawn([self.cluster.program, "start", "--dir", folder / "data", *flags], stdout=log, stderr=log)
+            try:
+                wait_until(lambda: is_open(port), 120, "the machine")
+                add_user([self.cluster.program, "--cluster", folder / "data/milonga.toml"], "ann", "admin")
+                with Viewer(self.browser, f"https://127.0.0.1:{port}/", ignore_https_errors=True) as viewer:
+                    viewer.open("cluster")
+                    viewer.page.keyboard.type("ann")
+                    viewer.page.keyboard.press("Tab")
+                    viewer.page.keyboard.type(f"{PASSWORD}\n")
+                    viewer.sees("Machines", "node-1")
+                    self.inspect(viewer, "laptop-machine")
+                    assert [it["secure"] for it in viewer.context.cookies()] == [True]
+                    for section in ("Timeline", "Topics", "Groups", "Keys", "Leases", "Locks", "Streams"):
+                        viewer.click(section)
+                        expect(viewer.main.get_by_role("alert")).to_have_count(0)
+                    viewer.click("Log out", "button")
+                    viewer.sees("Log in")
+            finally:
+                machine.kill()
+                machine.wait()
+
+    def check_outage(self):
+        """The cluster's own switch closes the open console. A session then outlasts the log."""
+        self.shop.member.close()
+        with self.viewer() as viewer:
+            viewer.open("overview")
+            add_user(self.cluster.command(), "root", "admin")
+            self.cluster.run("user", "require-login")
+            viewer.log_in("root", PASSWORD)
+            viewer.sees("healthy")
+            self.cluster.kill(self.cluster.servers("layout"))
+            viewer.sees("unavailable", "no-majority")
+            self.inspect(viewer, "laptop-outage")
+            viewer.click("Keys")
+            viewer.sees("The cluster does not answer")
+            with self.viewer(self.cluster.add_front_end("console")) as late:
+                late.open("cluster")
+                late.sees("no-majority")
+                assert late.fetch("api/keys")[0] == 503
+            self.cluster.restart(self.cluster.servers("layout"))
+            viewer.sees("/shop/config")
+
+
+def main():
+    checks = [name.removeprefix("check_") for name in vars(ConsoleChecks) if name.startswith("check_")]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program")
+    parser.add_argument("--screenshots", type=Path, metavar="DIR")
+    parser.add_argument("--only", nargs="+", choices=checks, default=checks)
+    options = parser.parse_args()
+    with chromium() as browser, Cluster(options.program, replicas=2) as cluster:
+        console = ConsoleChecks(browser, cluster, options.screenshots)
+        for name in options.only:
+            getattr(console, f"check_{name}")()
+            print(f"ok: {name}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
