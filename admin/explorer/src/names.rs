@@ -64,6 +64,11 @@ impl NamedObject {
         }
     }
 
+    /// True for Milonga's own named objects, whose changes are all housekeeping.
+    pub(crate) fn has_reserved_name(&self) -> bool {
+        self.name.starts_with(INTERNAL_PREFIX)
+    }
+
     /// `None` if this program does not know its type.
     pub(crate) fn inspector(&self) -> Option<Inspector> {
         INSPECTORS

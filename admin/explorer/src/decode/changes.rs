@@ -45,11 +45,7 @@ impl ChangeList {
     }
 
     pub(super) fn add(&mut self, write: &WriteFacts<'_>, effect: &Effect) {
-        self.is_notable |= !effect.is_housekeeping
-            && !write
-                .object
-                .name
-                .starts_with(milonga_objects::directory::INTERNAL_PREFIX);
+        self.is_notable |= !effect.is_housekeeping && !write.object.has_reserved_name();
         #[cfg(feature = "kafka")]
         if let (milonga_kafka::browse::PRODUCE, Some(batch)) = (effect.action, &effect.value) {
             let effect = Effect::whole(effect.action);

@@ -16,9 +16,6 @@ use crate::api::timeline::{Change, Event, Outcome};
 use crate::names::{NamedObject, ObjectNames, ObjectScope};
 use crate::viewer::Viewer;
 
-/// The kind of event for a record of no object.
-pub(crate) const PLAIN_RECORD: &str = "record";
-
 pub(crate) struct EventDecoder<'a> {
     pub(crate) viewer: &'a Viewer,
     pub(crate) names: &'a ObjectNames,
@@ -63,7 +60,7 @@ impl<'a> EventDecoder<'a> {
         requested(object, write).iter().any(|it| {
             // Only replay tells the keys that these delete.
             let is_vague = matches!(it.subject, Subject::Keys(..) | Subject::Lease(_));
-            (housekeeping || !it.is_housekeeping)
+            (housekeeping || !it.is_housekeeping && !object.has_reserved_name())
                 && (is_vague && !it.is_housekeeping || viewer.sees_effect(object, it))
         })
     }
@@ -86,7 +83,7 @@ impl<'a> EventDecoder<'a> {
             (Some(content), _) if content.writes.is_empty() => self.add_owners(&mut list, entry),
             (Some(content), _) => verdict = self.add_writes(&mut list, entry.position, content),
             (None, Some(payload)) if !is_secret(entry) => {
-                kind = PLAIN_RECORD;
+                kind = "record";
                 self.add_payload(&mut list, entry, payload);
             }
             (None, Some(_)) => {

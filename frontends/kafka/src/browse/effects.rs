@@ -72,10 +72,7 @@ impl Inspect for Partition {
             }
             PartitionUpdate::End { committed, .. } => match number.and(first) {
                 Some(first) => {
-                    let detail = format!(
-                        "its records lie between the offsets {first} and {}",
-                        next - 1
-                    );
+                    let detail = format!("offsets {first} to {}", next - 1);
                     Observation::of(vec![Effect::whole(ending(committed)).with_detail(detail)])
                 }
                 None => Observation::rejected("the transaction had no open records here"),
