@@ -130,6 +130,33 @@ fn positions_terms_and_servers_are_explained() {
         .refused(5, &["unit-9", "cluster status"]);
 }
 
+/// Only `explain` replays the map, so only it knows the outcome and the value before.
+#[test]
+fn the_records_of_objects_are_decoded() {
+    let dev = Dev::start(&SMALL);
+    dev.run(&["kv", "put", "k", "old"]).done();
+    dev.run(&["kv", "put", "k", "\x1b[2J"]).done();
+    let change = r#"default: put "k" = "\u{1b}[2J""#;
+
+    let all = dev.run(&["log", "read", "0.."]).done().out;
+    let line = all
+        .lines()
+        .find(|it| it.ends_with(&format!("(update request) {change}")));
+    let position = line.expect(&all).split_whitespace().next().unwrap();
+    let json = dev
+        .run(&["log", "read", position, "-o", "json"])
+        .done()
+        .json();
+    let explained = dev.run(&["explain", "position", position]).done().out;
+
+    assert_eq!(json["kind"], "data");
+    assert_eq!(json["decoded"]["changes"][0]["outcome"], "unknown");
+    assert!(
+        explained.contains(&format!("change     {change}, was \"old\"")),
+        "{explained}"
+    );
+}
+
 #[test]
 fn health_checks_and_manual_pages_need_nothing_but_the_program() {
     let dev = Dev::start(&SMALL);

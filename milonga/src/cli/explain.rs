@@ -4,7 +4,8 @@ use clap::Subcommand;
 use milonga_admin::history::{self, format_millis, format_seconds};
 use milonga_admin::status::{ClusterStatus, segments};
 use milonga_client::{EntryKind, Log, control};
-use milonga_objects::{AbortReason, ObjectPart, Objects, TransactionOutcome};
+use milonga_explorer::{Event, Explorer};
+use milonga_objects::{AbortReason, ObjectPart, Objects, TransactionOutcome, kind_of_record};
 use milonga_wire::{Layout, Position, ServerName, Term, TokenHolder};
 use serde::Serialize;
 
@@ -48,6 +49,8 @@ pub(super) enum ExplainCommand {
 struct PrintedExplanation {
     subject: String,
     facts: Vec<PrintedFact>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded: Option<Event>,
 }
 
 #[derive(Debug, Serialize)]
@@ -61,12 +64,38 @@ impl PrintedExplanation {
         Self {
             subject,
             facts: vec![],
+            decoded: None,
         }
     }
 
     fn add(&mut self, name: &'static str, text: impl Into<String>) {
         let text = text.into();
         self.facts.push(PrintedFact { name, text });
+    }
+
+    /// Adds the changes in a record of objects, with their outcomes.
+    async fn add_changes(&mut self, log: &Log, position: Position) {
+        let event = match Explorer::explain(log, position.0).await {
+            Ok(event) => event,
+            Err(error) => return self.add("outcome", format!("unknown: {error}")),
+        };
+        let reason = event.reason.as_ref().map(|it| format!(": {it}"));
+        self.add("kind", event.kind);
+        self.add(
+            "outcome",
+            format!("{}{}", event.outcome, reason.unwrap_or_default()),
+        );
+        for change in &event.changes {
+            if change.outcome == milonga_explorer::Outcome::Applied {
+                self.add("change", change.to_string());
+            } else {
+                self.add("request", format!("{change}: {}", change.outcome));
+            }
+        }
+        if event.has_more {
+            self.add("more", "the console shows the other changes");
+        }
+        self.decoded = Some(event);
     }
 
     fn print(&self, context: &CommandContext) -> Outcome {
@@ -160,6 +189,9 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
                 "holds",
                 format!("a record of {}", counted(payload.len(), "byte")),
             );
+            if kind_of_record(payload).is_ok() {
+                explained.add_changes(log, position).await;
+            }
             explained.add("time", format_millis(*time_ms));
             let streams = streams
                 .iter()

@@ -8,12 +8,14 @@ use std::time::Duration;
 use futures_util::future::{FutureExt, maybe_done};
 use milonga_admin::history::format_millis;
 use milonga_client::{End, Entry, EntryKind, Follower, Log, control};
+use milonga_explorer::{Event, Outcome as ChangeOutcome, RequestDecoder};
 use milonga_frontend_server::entries::{
     PrintedEntry, belongs_to, check_start, is_secret, kind_name, lacks_name,
 };
 use milonga_objects::cursors::{CursorCondition, CursorOutcome as Moved};
 use milonga_objects::{ChangeSignal, Cursors, Objects, kind_of_record};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
+use serde::Serialize;
 
 use crate::cli::arguments::{StreamArgument, parse_cursor_name};
 use crate::cli::context::CommandContext;
@@ -125,6 +127,8 @@ impl ReadArguments {
             .connect_with(|options| options.resolve_holes = !self.no_fill)?;
         let stream = self.stream.as_ref().map(|stream| stream.0);
         let mut printer = EntryPrinter::new(context, self.raw, stream);
+        // A replay of the directory would fill holes.
+        printer.decoder = (!self.raw && !self.no_fill).then(|| RequestDecoder::new(&log));
         let trim_point = || match stream {
             Some(stream) => log.stream_trimmed(stream),
             None => log.trimmed(),
@@ -140,7 +144,11 @@ impl ReadArguments {
             printer.kept_from = is_cut.then_some(trimmed);
         }
         match (range, stream) {
-            (ReadRange::One(position), _) => printer.one(log.read(position).await?)?,
+            (ReadRange::One(position), _) => {
+                let entry = log.read(position).await?;
+                printer.prepare(std::slice::from_ref(&entry)).await;
+                printer.one(entry)?;
+            }
             (ReadRange::Many(from, to), None) => {
                 let span = Span::new(from, to.unwrap_or(Position(u64::MAX)));
                 read_all(&log, span, &mut printer).await?;
@@ -189,6 +197,7 @@ async fn read_all(log: &Log, span: Span, printer: &mut EntryPrinter) -> Outcome 
             rest.start = log.skip_trimmed(rest).await?;
             printer.trimmed.end = rest.start;
         }
+        printer.prepare(&entries).await;
         let mut next = std::pin::pin!(maybe_done(log.read_some(rest)));
         let began = clock.now();
         next.as_mut().now_or_never();
@@ -225,6 +234,7 @@ async fn read_stream(
         .stream_reader(stream, Span::new(from, stop), known)
         .trimmed_to(log.stream_trimmed(stream).await?);
     while let Some(entries) = reader.next().await? {
+        printer.prepare(&entries).await;
         printer.all(&entries)?;
     }
     Ok(())
@@ -261,6 +271,7 @@ impl FollowArguments {
             notice("note: the stream has no records yet");
         }
         let mut printer = EntryPrinter::new(context, self.raw, stream);
+        printer.decoder = (!self.raw).then(|| RequestDecoder::new(&log));
         if cursor.is_some() {
             printer.on_error = left_unread;
         }
@@ -507,8 +518,18 @@ struct EntryPrinter {
     trimmed: Span,
     /// Names of streams, for JSON.
     names: BTreeMap<StreamId, String>,
+    /// `None` if the records of objects are not decoded.
+    decoder: Option<RequestDecoder>,
     /// Handles a failed write.
     on_error: fn(io::Error) -> Outcome,
+}
+
+/// A record of objects, as JSON.
+#[derive(Serialize)]
+struct DecodedEntry {
+    #[serde(flatten)]
+    entry: PrintedEntry,
+    decoded: Event,
 }
 
 #[derive(Copy, Clone)]
@@ -533,6 +554,7 @@ impl EntryPrinter {
             lost: None,
             trimmed: Span::new(Position::FIRST, Position::FIRST),
             names: BTreeMap::new(),
+            decoder: None,
             on_error: ended,
         }
     }
@@ -541,6 +563,13 @@ impl EntryPrinter {
     async fn read_names(&mut self, log: &Log) {
         if matches!(self.form, EntryFormat::Json) {
             self.names = control::stream_names(log).await;
+        }
+    }
+
+    /// Learns the objects that `entries` belong to.
+    async fn prepare(&mut self, entries: &[Entry]) {
+        if let Some(decoder) = &mut self.decoder {
+            decoder.prepare(entries).await;
         }
     }
 
@@ -554,6 +583,7 @@ impl EntryPrinter {
         if lacks_name(&entry, &self.names) {
             self.read_names(log).await;
         }
+        self.prepare(std::slice::from_ref(&entry)).await;
         self.all(std::slice::from_ref(&entry))?;
         if entry.kind == EntryKind::Collected && self.trimmed.len() > TRIMMED_MAX {
             self.trimmed.end = follower.skip_collected().await?;
@@ -609,13 +639,18 @@ impl EntryPrinter {
                     entry.position
                 ));
             }
+            let decoded = self.decoder.as_ref().and_then(|it| it.decode(entry));
             let out = &mut self.out;
-            let written = match self.form {
-                EntryFormat::Raw => raw(out, entry),
-                EntryFormat::Json => {
+            let written = match (self.form, decoded) {
+                (EntryFormat::Raw, _) => raw(out, entry),
+                (EntryFormat::Json, Some(decoded)) => {
+                    let entry = PrintedEntry::of(entry, &self.names);
+                    writeln!(out, "{}", json(&DecodedEntry { entry, decoded }))
+                }
+                (EntryFormat::Json, None) => {
                     writeln!(out, "{}", json(&PrintedEntry::of(entry, &self.names)))
                 }
-                EntryFormat::Text => text(out, entry),
+                (EntryFormat::Text, decoded) => text(out, entry, decoded.as_ref()),
             };
             written.or_else(self.on_error)?;
         }
@@ -691,10 +726,13 @@ fn raw(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
 }
 
 /// Prints position, time and text of an entry; binary data only by its size.
-fn text(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
+fn text(out: &mut impl Write, entry: &Entry, decoded: Option<&Event>) -> io::Result<()> {
     write!(out, "{:>10}  ", entry.position)?;
     if let Some(time_ms) = entry.time_ms() {
         write!(out, "{}  ", format_millis(time_ms))?;
+    }
+    if let Some(event) = decoded {
+        return decoded_text(out, event);
     }
     match shown_payload(entry).map(|payload| std::str::from_utf8(payload)) {
         Some(Ok(text)) => match kind_of_record(text.as_bytes()) {
@@ -714,6 +752,24 @@ fn text(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
         ),
         None => writeln!(out, "({})", kind_name(entry)),
     }
+}
+
+/// Prints the changes in a record of objects. Only a replay could tell whether they took place.
+fn decoded_text(out: &mut impl Write, event: &Event) -> io::Result<()> {
+    let is_request = event
+        .changes
+        .iter()
+        .any(|it| it.outcome == ChangeOutcome::Unknown);
+    write!(
+        out,
+        "({}{})",
+        event.kind,
+        if is_request { " request" } else { "" }
+    )?;
+    for (number, change) in event.changes.iter().enumerate() {
+        write!(out, "{} {change}", if number > 0 { ";" } else { "" })?;
+    }
+    writeln!(out, "{}", if event.has_more { "; …" } else { "" })
 }
 
 #[cfg(test)]
