@@ -187,7 +187,7 @@ impl Inquiry {
         }
         loop {
             match RecordContent::read(self.log(), entry).await {
-                // A live tail would pass the write for good.
+                // A live tail would never show the write.
                 Err(PlayError::Undecided { .. }) if progress.pauses < UNFINISHED_ATTEMPTS => {
                     progress.pauses += 1;
                     self.log().host().clock.sleep(UNFINISHED_PAUSE).await;
