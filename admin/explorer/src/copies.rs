@@ -1,12 +1,13 @@
 //! The copies of objects that queries share (EXPLORE-4).
 //!
 //! An object has at most two: one that follows the present, and one for the past. A copy moves only
-//! forward, and only for a query. Its load outlasts that query, so a repeated one finds it done.
+//! forward, and only for a query. Its replay goes on while that query is repeated.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use milonga_client::Log;
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Moment};
@@ -14,16 +15,24 @@ use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::inspect::{Inspector, ObjectCopy};
 use milonga_objects::{Objects, PlayError};
 use milonga_wire::{Position, Span, StreamId, Term};
-use tokio::sync::{OwnedMappedMutexGuard, OwnedMutexGuard, Semaphore, oneshot};
+use tokio::sync::{
+    OwnedMappedMutexGuard, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot,
+};
 
 /// Copies of keyspaces, maps and the like, of the present and of the past.
 const PRESENT_COPIES_MAX: usize = 8;
 const PAST_COPIES_MAX: usize = 3;
 /// Copies of partitions, locks and the like, of each of the two.
 const SMALL_COPIES_MAX: usize = 512;
-/// Concurrent loads of large objects, and concurrent replays of all others.
+/// Concurrent loads of large objects, and concurrent replays of all others. The present and the
+/// past each have so many.
 const LOADS_MAX: usize = 2;
 pub(crate) const REPLAYS_MAX: usize = 16;
+/// A copy is loaded again if a snapshot spares it so many positions.
+const SHORTCUT_POSITIONS: u64 = 20_000;
+/// A replay ends if no query has asked for its copy in this time, and after so many such periods.
+const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+const REPLAY_PERIODS_MAX: u32 = 20;
 /// An unused copy is dropped after this time, or up to twice as long.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
@@ -89,8 +98,35 @@ struct CopyTable {
 pub(crate) struct CopyCache {
     objects: Objects,
     table: Arc<Mutex<CopyTable>>,
+    present: ReplayPermits,
+    past: ReplayPermits,
+}
+
+struct ReplayPermits {
     loads: Arc<Semaphore>,
     replays: Arc<Semaphore>,
+}
+
+impl ReplayPermits {
+    fn new() -> Self {
+        Self {
+            loads: Semaphore::new(LOADS_MAX).into(),
+            replays: Semaphore::new(REPLAYS_MAX).into(),
+        }
+    }
+
+    /// Each query needs the directory, which so waits for no other object.
+    async fn acquire(&self, request: &CopyRequest, is_load: bool) -> Option<OwnedSemaphorePermit> {
+        if request.entry.stream.is_common() {
+            return None;
+        }
+        let limit = if is_load && !request.inspector.is_small() {
+            &self.loads
+        } else {
+            &self.replays
+        };
+        limit.clone().acquire_owned().await.ok()
+    }
 }
 
 impl CopyCache {
@@ -104,8 +140,8 @@ impl CopyCache {
         Self {
             objects,
             table: Arc::default(),
-            loads: Arc::new(Semaphore::new(LOADS_MAX)),
-            replays: Arc::new(Semaphore::new(REPLAYS_MAX)),
+            present: ReplayPermits::new(),
+            past: ReplayPermits::new(),
         }
     }
 
@@ -132,25 +168,32 @@ impl CopyCache {
 
     async fn try_open(&self, request: &CopyRequest) -> Result<OpenCopy, PlayError> {
         let mut slot = self.slot(request, false).lock_owned().await;
-        if !slot
+        let is_past = !slot
             .as_ref()
-            .map_or(request.is_recent, |it| request.is_served_by(it))
-        {
+            .map_or(request.is_recent, |it| request.is_served_by(it));
+        if is_past {
             drop(slot);
             slot = self.slot(request, true).lock_owned().await;
             slot.take_if(|it| !request.is_served_by(it));
         }
-        let is_large_load = slot.is_none() && !request.inspector.is_small();
-        let limit = if is_large_load {
-            &self.loads
-        } else {
-            &self.replays
-        };
-        let permit = limit.clone().acquire_owned().await;
-        let (done, opened) = oneshot::channel();
+        if let Some(copy) = &*slot
+            && copy
+                .has_shortcut(request.span.start, SHORTCUT_POSITIONS)
+                .await?
+        {
+            *slot = None;
+        }
+        let permits = if is_past { &self.past } else { &self.present };
+        let permit = permits.acquire(request, slot.is_none()).await;
+        let (mut done, opened) = oneshot::channel();
+        let abandoned = self.until_abandoned(OwnedMutexGuard::mutex(&slot).clone());
         let (objects, request) = (self.objects.clone(), request.clone());
         self.log().host().tasks.spawn(async move {
-            let copy = request.replay(&objects, slot.take()).await;
+            let copy = tokio::select! {
+                biased;
+                copy = request.replay(&objects, slot.take()) => copy,
+                () = done.closed().then(|()| abandoned) => return,
+            };
             drop(permit);
             // The query may have ended.
             let _ = done.send(copy.map(|copy| OwnedMutexGuard::map(slot, |it| it.insert(copy))));
@@ -158,6 +201,21 @@ impl CopyCache {
         opened.await.map_err(|_| {
             milonga_client::Unavailable::Protocol("a replay was interrupted".to_owned())
         })?
+    }
+
+    fn until_abandoned(&self, slot: CopySlot) -> impl Future<Output = ()> + use<> {
+        let (table, clock) = (self.table.clone(), self.log().host().clock.clone());
+        async move {
+            for _ in 0..REPLAY_PERIODS_MAX {
+                let since = clock.now();
+                clock.sleep(ABANDONED_AFTER).await;
+                let table = table.lock();
+                let mut all = table.slots.values().flat_map(BTreeMap::values);
+                if !all.any(|(used, it)| Arc::ptr_eq(it, &slot) && *used >= since) {
+                    return;
+                }
+            }
+        }
     }
 
     /// Finds or adds a slot. That may drop the one of its class that has been unused for longest.

@@ -1,11 +1,13 @@
 //! The queries, with their limits of time and concurrency.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_client::Log;
+use milonga_client::{Log, Options};
 use milonga_frontend_server::login::Rights;
 use milonga_host::BoxFuture;
+use milonga_host::sync::Mutex;
 use milonga_objects::retention::StreamSummary;
 use tokio::sync::Semaphore;
 
@@ -24,8 +26,9 @@ use crate::inquiry::{ExplorerState, Inquiry};
 use crate::names::{ETCD, KAFKA, MAP};
 use crate::viewer::Viewer;
 
-/// Queries that run at the same time. Others wait.
+/// Queries that run at the same time, in all and for one viewer. Others wait.
 const QUERIES_MAX: usize = 8;
+const VIEWER_QUERIES_MAX: usize = 3;
 /// Time after which a query fails as busy.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The part of it for one read of the log, and for the outcomes of a page of the timeline.
@@ -41,6 +44,8 @@ type PendingAnswer<'a, T> = BoxFuture<'a, Result<T, ExploreError>>;
 pub struct Explorer {
     pub(crate) state: Arc<ExplorerState>,
     queries: Arc<Semaphore>,
+    /// By the names of the viewers that have queries.
+    shares: Arc<Mutex<BTreeMap<String, Arc<Semaphore>>>>,
 }
 
 /// Runs a query about Kafka's data, of which a program without that feature finds none.
@@ -64,10 +69,16 @@ macro_rules! run_kafka {
 impl Explorer {
     /// Sends nothing before the first query.
     pub fn new(log: &Log) -> Self {
-        let log = log.with_deadline(log.options().deadline.min(STEP_TIMEOUT));
+        let log = log.with_options(Options {
+            deadline: log.options().deadline.min(STEP_TIMEOUT),
+            // The timeline waits for appends in flight, as a replay does.
+            resolve_holes: true,
+            ..log.options().clone()
+        });
         Self {
             state: Arc::new(ExplorerState::new(&log)),
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
+            shares: Arc::default(),
         }
     }
 
@@ -192,6 +203,16 @@ impl Explorer {
         })
     }
 
+    fn share_of(&self, rights: &Rights) -> Arc<Semaphore> {
+        let name = rights.client().principal.name().unwrap_or_default();
+        let mut shares = self.shares.lock();
+        shares.retain(|_, it| Arc::strong_count(it) > 1);
+        let share = shares.entry(name.to_owned());
+        share
+            .or_insert_with(|| Semaphore::new(VIEWER_QUERIES_MAX).into())
+            .clone()
+    }
+
     fn run<T: Send, F>(
         &self,
         rights: &Rights,
@@ -202,9 +223,11 @@ impl Explorer {
         F: Future<Output = Answer<T>> + Send,
     {
         let viewer = Viewer::of(rights);
+        let share = self.share_of(rights);
         Box::pin(async move {
             let viewer = viewer.ok_or(ExploreError::Forbidden)?;
             let query = Box::pin(async {
+                let _share = share.acquire().await;
                 let _permit = self.queries.acquire().await;
                 answer(Inquiry::begin(&self.state, viewer, at).await?).await
             });

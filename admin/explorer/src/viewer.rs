@@ -97,10 +97,12 @@ impl Viewer {
         self.allows(Read, Resource::Range(ResourceKind::Key, start, end))
     }
 
-    /// True if it may read all keys of a lease.
+    /// True if it may read all keys of a lease. One without keys may be any client's.
     pub(crate) fn sees_lease(&self, keys: &BTreeSet<Bytes>) -> bool {
-        let ends = keys.first().zip(keys.last());
-        ends.is_none_or(|(first, last)| self.sees_keys(first, Some(last)) && self.sees_key(last))
+        let Some((first, last)) = keys.first().zip(keys.last()) else {
+            return self.sees_keys(&[], None);
+        };
+        self.sees_keys(first, Some(last)) && self.sees_key(last)
             || keys.iter().all(|key| self.sees_key(key))
     }
 

@@ -114,6 +114,28 @@ impl ObjectCopy {
         })
     }
 
+    /// True if a copy that is loaded with `limit` would start at least `distance` positions further
+    /// on than this one.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub fn has_shortcut(
+        &self,
+        limit: Position,
+        distance: u64,
+    ) -> BoxFuture<'_, Result<bool, PlayError>> {
+        Box::pin(async move {
+            let useful = self.reached.1.plus(distance)..=limit;
+            if useful.is_empty() {
+                return Ok(false);
+            }
+            let manifests = snapshot::manifests(self.log(), &self.object).await?;
+            Ok(manifests
+                .values()
+                .any(|it| !it.is_past && useful.contains(&it.as_of)))
+        })
+    }
+
     /// The client in use.
     pub fn log(&self) -> &Log {
         self.player.playback.log()

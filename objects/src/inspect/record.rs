@@ -1,20 +1,22 @@
 //! The updates in a record, for readers that replay no object.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use milonga_client::{Entry, Log};
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
 use crate::codec::{
-    CommitRecord, EncodedChange, ObjectRecord, PartHead, TransactionOutcome, WideId, WideRecord,
-    kind_of_record,
+    AbortReason, CommitRecord, EncodedChange, ObjectRecord, PartHead, TransactionOutcome, WideId,
+    WideOutcome, WideRecord, is_same_set, kind_of_record,
 };
 use crate::error::PlayError;
 use crate::map::StoredValue;
 use crate::map::in_log::read_values;
 use crate::wide::lookahead::{Lookahead, StreamRecord, find_decision};
-use crate::wide::parts;
 use crate::wide::read_back::whole_record;
+use crate::wide::{groups, parts};
 
 /// A write to the object of a stream.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -38,6 +40,8 @@ pub struct RecordContent {
     pub outcome: Option<TransactionOutcome>,
     /// True for a transaction.
     pub is_transaction: bool,
+    /// True if it announces a wide transaction.
+    pub is_hold: bool,
     has_decision: bool,
 }
 
@@ -49,25 +53,30 @@ impl RecordContent {
     }
 
     /// Like [`RecordContent::parse`], but reads all of a large update or a wide transaction that
-    /// has its place at this entry.
+    /// has its place at this entry. The records that it passes count against `bytes_left`.
     ///
     /// # Errors
     /// [`PlayError`] if its other records cannot be read; [`PlayError::Undecided`] if they are not
-    /// written yet.
+    /// written yet, or lie beyond that limit.
     pub fn read<'a>(
         log: &'a Log,
         entry: &'a Entry,
+        bytes_left: &'a mut usize,
     ) -> BoxFuture<'a, Result<Option<Self>, PlayError>> {
         Box::pin(async move {
             let Some(record) = StreamRecord::of(entry).filter(|it| !it.streams.is_empty()) else {
                 return Ok(None);
             };
             let whole = match WideRecord::peek(&record.payload) {
-                Some(WideRecord::Hold(id)) => Self::read_wide(log, id, record.position).await?,
+                Some(WideRecord::Hold(id)) => Self::read_wide(log, id, &record, bytes_left).await?,
                 None if PartHead::of_first(&record.payload).is_some() => {
-                    let whole = parts::read(log, record.streams[0], &record).await?;
-                    let whole = whole.ok_or_else(|| incomplete(record.position))?;
-                    Self::of(record.position, &record.streams, &whole)
+                    match parts::read_within(log, record.streams[0], &record, bytes_left).await? {
+                        Some(whole) => Self::of(record.position, &record.streams, &whole),
+                        None => Self::parse(entry).map(|it| Self {
+                            outcome: Some(TransactionOutcome::Aborted(AbortReason::Late)),
+                            ..it
+                        }),
+                    }
                 }
                 Some(_) | None => None,
             };
@@ -121,6 +130,7 @@ impl RecordContent {
             writes: streams.iter().filter_map(write).collect(),
             outcome: once.is_none().then_some(TransactionOutcome::Committed),
             once,
+            is_hold: matches!(WideRecord::peek(record), Some(WideRecord::Hold(_))),
             ..Self::default()
         })
     }
@@ -140,42 +150,99 @@ impl RecordContent {
             once: commit.once.as_ref().map(|it| it.key.clone()),
             outcome: is_certain.then_some(TransactionOutcome::Committed),
             is_transaction: true,
+            is_hold: false,
             has_decision: !commit.needs_no_decision(),
         }
     }
 
-    /// The wide transaction, if its first vote places it at `position` (WIDE-3).
+    /// The wide transaction, if its first vote places it at `hold` (WIDE-3). Its first record may
+    /// name any streams, so only the writes of groups with a hold count (AUTH-42).
     async fn read_wide(
         log: &Log,
         id: WideId,
-        position: Position,
+        hold: &StreamRecord,
+        bytes_left: &mut usize,
     ) -> Result<Option<Self>, PlayError> {
-        let mut home = Lookahead::new(log, id.home, id.begin);
-        let Some(first) = home.next().await?.filter(|it| it.position == id.begin) else {
+        let first = StreamRecord::of(&log.read(id.begin.min(hold.position)).await?);
+        let first = first.ok_or(PlayError::Trimmed(id.begin))?;
+        if first.session != hold.session
+            || first.streams != [id.home]
+            || WideRecord::peek(&first.payload) != Some(WideRecord::Begin)
+        {
+            return Ok(None);
+        }
+        let vote = find_vote(log, id, &first, bytes_left).await?;
+        if !vote.is_at(hold.position) {
+            return Ok(None);
+        }
+        let begin = parts::read_within(log, id.home, &first, bytes_left).await?;
+        let Some(commit) = begin.and_then(|it| CommitRecord::parse(WideRecord::parse(&it)?.1))
+        else {
             return Ok(None);
         };
-        while let Some(record) = home.next().await? {
-            if let Some((WideRecord::Vote(vote), _)) = WideRecord::parse(&record.payload)
-                && vote.begin == id.begin
+        let mut held = BTreeSet::new();
+        for group in groups::split(&commit) {
+            let streams = group.written_streams();
+            if is_same_set(&streams, &hold.streams)
+                || has_hold(log, id, hold, &streams, bytes_left).await?
             {
-                if record.session != first.session || !vote.is_at(position) {
-                    return Ok(None);
-                }
-                let begin = parts::read(log, id.home, &first).await?;
-                let commit = begin.and_then(|it| CommitRecord::parse(WideRecord::parse(&it)?.1));
-                return Ok(commit.map(|it| Self {
-                    outcome: Some(vote.verdict),
-                    ..Self::of_commit(position, &it)
-                }));
+                held.extend(streams);
             }
         }
-        Err(incomplete(position))
+        let mut content = Self::of_commit(hold.position, &commit);
+        content.writes.retain(|it| held.contains(&it.stream));
+        content.outcome = Some(vote.verdict);
+        Ok(Some(content).filter(|it| !it.writes.is_empty()))
     }
 }
 
-fn incomplete(position: Position) -> PlayError {
-    let why = "its writer has not finished it".to_owned();
-    PlayError::Undecided { position, why }
+/// The first vote on the transaction that begins with `first`.
+async fn find_vote(
+    log: &Log,
+    id: WideId,
+    first: &StreamRecord,
+    bytes_left: &mut usize,
+) -> Result<WideOutcome, PlayError> {
+    let mut home = Lookahead::new(log, id.home, id.begin);
+    while let Some(record) = home.next_within(bytes_left).await? {
+        if let Some((WideRecord::Vote(vote), _)) = WideRecord::parse(&record.payload)
+            && vote.begin == id.begin
+        {
+            return Ok(if record.session == first.session {
+                vote
+            } else {
+                WideOutcome::late(id)
+            });
+        }
+    }
+    Err(PlayError::unfinished(id.begin, "its vote is missing"))
+}
+
+/// True if the writer of the `last` hold has written an earlier one to the streams of `group`.
+async fn has_hold(
+    log: &Log,
+    id: WideId,
+    last: &StreamRecord,
+    group: &[StreamId],
+    bytes_left: &mut usize,
+) -> Result<bool, PlayError> {
+    let mut ahead = Lookahead::new(log, group[0], id.begin.next());
+    while let Some(record) = ahead
+        .next_within(bytes_left)
+        .await?
+        .filter(|it| it.position < last.position)
+    {
+        if record.session == last.session
+            && record.payload == last.payload
+            && is_same_set(&record.streams, group)
+        {
+            return Ok(true);
+        }
+    }
+    match bytes_left {
+        0 => Err(PlayError::unfinished(id.begin, "a hold is missing")),
+        _ => Ok(false),
+    }
 }
 
 /// Like [`View::updates_at`](crate::View::updates_at), without a view. The updates are encoded,

@@ -126,6 +126,23 @@ impl Lookahead {
         }
     }
 
+    /// Like [`Lookahead::next`], but takes the record's cost from `bytes_left`, and returns `None`
+    /// once those are used up.
+    pub(crate) async fn next_within(
+        &mut self,
+        bytes_left: &mut usize,
+    ) -> Result<Option<StreamRecord>, PlayError> {
+        /// The least cost of a record.
+        const RECORD_BYTES_MIN: usize = 4 << 10;
+        if *bytes_left == 0 {
+            return Ok(None);
+        }
+        let record = self.next().await?;
+        let bytes = record.as_ref().map_or(0, |it| it.payload.len());
+        *bytes_left = bytes_left.saturating_sub(bytes.max(RECORD_BYTES_MIN));
+        Ok(record)
+    }
+
     /// Takes one step towards more entries. Returns false at the end of a pass.
     async fn fetch(&mut self) -> Result<bool, PlayError> {
         if let Some(reader) = &mut self.reader

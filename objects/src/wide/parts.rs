@@ -205,6 +205,27 @@ pub(crate) async fn read(
     Ok(list.join())
 }
 
+/// Like [`read`], within a limit of bytes. `None` is final: the encoding was abandoned.
+///
+/// # Errors
+/// [`PlayError::Undecided`] if its end was not found.
+pub(crate) async fn read_within(
+    log: &Log,
+    stream: StreamId,
+    record: &StreamRecord,
+    bytes_left: &mut usize,
+) -> Result<Option<Bytes>, PlayError> {
+    let Some(mut list) = PartList::begin(record) else {
+        return Ok(Some(record.payload.clone()));
+    };
+    let mut ahead = list.lookahead(log, stream);
+    while list.is_open() {
+        let next = ahead.next_within(bytes_left).await?;
+        list.add(&next.ok_or_else(|| PlayError::unfinished(record.position, "a part is missing"))?);
+    }
+    Ok(list.join())
+}
+
 /// Like [`read`], but waits for the writer, and abandons the encoding if that stays silent. So
 /// `None` is final. Also returns the position of the last record that this depends on.
 pub(crate) async fn resolve(

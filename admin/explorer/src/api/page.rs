@@ -27,7 +27,7 @@ pub enum Order {
 /// Stored bytes, or their beginning. Either `text` or `base64` is present.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub struct Blob {
-    /// The bytes, if they are UTF-8. It may have control characters and markup.
+    /// The bytes, if they are UTF-8 with few control characters. It may have markup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// Any other bytes, in standard base64.
@@ -50,6 +50,11 @@ impl Blob {
             }
             text => text.ok(),
         };
+        // In JSON, each of these takes six bytes.
+        let escaped = shown
+            .iter()
+            .filter(|it| **it < b' ' && !it.is_ascii_whitespace());
+        let text = text.filter(|_| escaped.count() <= 64 + shown.len() / 16);
         Self {
             base64: text.is_none().then(|| STANDARD.encode(shown)),
             text: text.map(str::to_owned),

@@ -34,7 +34,8 @@ pub struct TimelinePage {
     pub items: Vec<Event>,
     /// The cursor of the next page; `None` after the last one.
     pub next: Option<String>,
-    /// The cursor for events that are newer than these. It always reads forward.
+    /// The cursor for events that are newer than these. It always reads forward, and repeats those
+    /// behind a hole that the explorer may not fill.
     pub tail: String,
     /// The position below which the whole log is trimmed.
     pub start: u64,

@@ -1,7 +1,7 @@
 //! The event at a position, as one viewer may see it. Pure.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_client::{Entry, EntryKind};
 use milonga_frontend_server::entries::{is_secret, kind_name, streams_of};
@@ -21,6 +21,8 @@ pub(crate) struct EventDecoder<'a> {
     pub(crate) names: &'a ObjectNames,
     pub(crate) stream_names: BTreeMap<StreamId, String>,
     pub(crate) outcomes: ObjectOutcomes,
+    /// Partitions that are no change feeds, or whose sources the viewer may read (AUTH-14).
+    pub(crate) readable_partitions: BTreeSet<StreamId>,
     /// The changes to leave out of each event, those to show, and the bytes of their values.
     pub(crate) skip: usize,
     pub(crate) limit: usize,
@@ -40,6 +42,7 @@ impl<'a> EventDecoder<'a> {
             names,
             stream_names: BTreeMap::new(),
             outcomes: ObjectOutcomes::new(),
+            readable_partitions: BTreeSet::new(),
             skip: 0,
             limit,
             bytes_max,
@@ -80,7 +83,14 @@ impl<'a> EventDecoder<'a> {
         let mut kind = content.map_or(kind_name(entry), |it| it.kind);
         let mut verdict = (Outcome::Applied, None);
         match (content, entry.payload()) {
-            (Some(content), _) if content.writes.is_empty() => self.add_owners(&mut list, entry),
+            (Some(content), _) if content.writes.is_empty() => {
+                self.add_owners(&mut list, entry);
+                verdict = record_outcome(entry.position, content, &self.outcomes);
+                if verdict.0 == Outcome::Unknown {
+                    verdict.1 = Some("the other records of its write were not found");
+                    list.is_notable = true;
+                }
+            }
             (Some(content), _) => verdict = self.add_writes(&mut list, entry.position, content),
             (None, Some(payload)) if !is_secret(entry) => {
                 kind = "record";
@@ -165,7 +175,22 @@ impl<'a> EventDecoder<'a> {
                 known,
             };
             for effect in effects.iter().filter(|it| viewer.sees_effect(object, it)) {
-                list.add(&facts, effect);
+                match object.scope {
+                    _ if viewer.sees_all() || effect.value.is_none() => list.add(&facts, effect),
+                    ObjectScope::Topic { .. }
+                        if !self.readable_partitions.contains(&write.stream) => {}
+                    // A reader of a key gets only the values that it has had.
+                    ObjectScope::Keyspace if verdict.0 != Outcome::Applied => {
+                        list.add(
+                            &facts,
+                            &Effect {
+                                value: None,
+                                ..effect.clone()
+                            },
+                        );
+                    }
+                    _ => list.add(&facts, effect),
+                }
             }
         }
         match first {

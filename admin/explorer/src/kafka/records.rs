@@ -64,6 +64,9 @@ struct RecordScan<'a> {
 impl OpenNamespace<'_> {
     pub(crate) async fn records(&self, query: &RecordsQuery) -> Answer<RecordsPage> {
         let topic = self.find_topic(Read, &query.topic).await?;
+        if !self.sees_source(&topic) {
+            return Err(ExploreError::Forbidden);
+        }
         let mut scan = RecordScan::new(query)?;
         let first = query
             .partition

@@ -10,7 +10,7 @@ use crate::api::error::{Answer, ExploreError};
 use crate::api::kafka::{PartitionRow, Setting, TopicPage, TopicQuery, TopicRow, TopicsQuery};
 use crate::api::page::Page;
 use crate::inquiry::{Inquiry, read_together};
-use crate::names::{KAFKA, NamedObject, PARTITION};
+use crate::names::{KAFKA, NamedObject, ObjectScope, PARTITION};
 use crate::paging::{decode_cursor, limit_of, matches_filter, take_page};
 use crate::viewer::Viewer;
 
@@ -22,6 +22,26 @@ pub(crate) struct OpenNamespace<'a> {
 }
 
 impl Inquiry {
+    /// True if the right to read a topic is enough for the records of this partition. A deleted
+    /// topic may have been a change feed (AUTH-14).
+    pub(crate) async fn sees_source_of(&self, object: &NamedObject) -> Answer<bool> {
+        let ObjectScope::Topic {
+            namespace: name,
+            topic,
+            partition: Some(number),
+        } = &object.scope
+        else {
+            return Ok(false);
+        };
+        let Ok(namespace) = self.namespace(Some(name)) else {
+            return Ok(false);
+        };
+        let topic = namespace.read(|it| it.topic(topic)).await?;
+        Ok(topic.is_some_and(|it| {
+            it.object(name, *number) == object.name && namespace.sees_source(&it)
+        }))
+    }
+
     pub(crate) fn namespace(&self, name: Option<&str>) -> Answer<OpenNamespace<'_>> {
         let catalog = self
             .find(name.unwrap_or(KAFKA), &[KAFKA])
@@ -99,6 +119,10 @@ impl OpenNamespace<'_> {
         self.read(|it| it.topic(name))
             .await?
             .ok_or(ExploreError::NotFound("topic"))
+    }
+
+    pub(super) fn sees_source(&self, topic: &TopicInfo) -> bool {
+        topic.may_read_source(|operation, resource| self.viewer.allows(operation, resource))
     }
 
     /// The object of a partition; `None` if that has never been used.

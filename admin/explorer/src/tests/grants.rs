@@ -204,3 +204,50 @@ async fn no_right_gives_more_than_at_a_front_end() {
     secrets.retain(|it| it.kind == "secret");
     assert!(secrets.len() >= 2 && lines(&secrets).is_empty());
 }
+
+/// AUTH-14.
+#[tokio::test(start_paused = true)]
+async fn a_change_feed_needs_the_right_to_its_source() {
+    let world = World::new();
+    let map = Map::open(&world.objects, "m").await.unwrap();
+    let kafka = KafkaClient::start(&world.log).await;
+    kafka.create_feed("feed", "map:m").await;
+    map.put("k", "hidden").await.unwrap();
+    world.log.host().clock.sleep(Duration::from_secs(20)).await;
+    let position = list!(world, records, {"topic": "feed"})[0].position;
+
+    let user = &world
+        .user("u", &[allow(Read, ResourceKind::Topic, "")])
+        .await;
+    assert!(!everything(&world, user).await.contains("hidden"));
+    assert_eq!(
+        ask!(world, user, records, {"topic": "feed"}),
+        Err(Forbidden)
+    );
+
+    let user = &world.user("u", &[allow(Read, Object, "m")]).await;
+    assert_eq!(list!(world, user, records, {"topic": "feed"}).len(), 1);
+    assert!(ask!(world, user, position, {"position": position}).is_ok());
+}
+
+/// No call of etcd's API gives them a value that was never stored.
+#[tokio::test(start_paused = true)]
+async fn readers_of_some_keys_see_no_refused_value_and_no_empty_lease() {
+    let world = World::new();
+    let etcd = world.etcd().await;
+    etcd.grant(1).await;
+    etcd.put("open", "hidden", 2).await;
+    let user = &world.user("u", &[allow(Read, Key, "open")]).await;
+
+    assert_eq!(
+        lines(&list!(world, user, timeline, {})),
+        ["rejected etcd: put open"]
+    );
+    assert_eq!(
+        (
+            list!(world, user, leases, {}).len(),
+            list!(world, leases, {}).len()
+        ),
+        (0, 1)
+    );
+}

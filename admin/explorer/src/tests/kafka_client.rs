@@ -101,6 +101,12 @@ impl KafkaClient {
         .await;
     }
 
+    pub(super) async fn create_feed(&self, topic: &str, source: &str) {
+        let settings = encode![int(1), text("milonga.changes"), text(source)];
+        let topic = encode![text(topic), int(1), [0, 1], int(0), settings];
+        self.call(19, 0, encode![int(1), topic, int(9_000)]).await;
+    }
+
     /// Records without keys, each with the header `trace`, whose value is `#` and the record's.
     pub(super) fn batch(
         &mut self,

@@ -193,3 +193,33 @@ async fn copies_are_few_and_dropped_when_idle() {
     world.log.host().clock.sleep(Duration::from_secs(121)).await;
     assert_eq!(copies.count(), 0);
 }
+
+/// As text, JSON would have six times the size.
+#[test]
+fn text_full_of_control_characters_is_sent_as_base64() {
+    assert!(crate::Blob::new(&[0; 100], usize::MAX).text.is_none());
+    assert!(crate::Blob::new(&[b'\n'; 100], usize::MAX).text.is_some());
+}
+
+/// The lost record shows that the positions in between are not replayed.
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_is_far_behind_starts_from_a_newer_snapshot() {
+    let world = World::new();
+    let map = Map::open(&world.objects, "m").await.unwrap();
+    ask!(world, keys, {"keyspace": "m"});
+    let skipped = map.put("k", "1").await.unwrap();
+    for _ in 0..21 {
+        world
+            .log
+            .append_batch(&vec!["x".into(); 1_000], &[])
+            .await
+            .unwrap();
+    }
+    map.put("k", "2").await.unwrap();
+    map.snapshot().await.unwrap();
+    world
+        .cluster
+        .damage(world.cluster.layout().units[0].name.as_str(), skipped.0);
+
+    assert_eq!(values(&list!(world, keys, {"keyspace": "m"})), "2");
+}

@@ -275,3 +275,82 @@ async fn damaged_records_are_shown_without_a_panic_or_a_control_character() {
             .contains(char::is_control)
     );
 }
+
+/// A record of a large update or a wide transaction, as a hostile writer can make it.
+fn wide_record(variant: u8, fields: impl serde::Serialize, rest: &[u8]) -> Vec<u8> {
+    [
+        &[1, 7, variant],
+        &postcard::to_stdvec(&fields).unwrap()[..],
+        rest,
+    ]
+    .concat()
+}
+
+/// AUTH-42: the forger writes only to a stream of its own.
+#[tokio::test(start_paused = true)]
+async fn a_forged_wide_transaction_shows_no_write_to_another_stream() {
+    let world = World::new();
+    let own = [Map::open(&world.objects, "own").await.unwrap().stream()];
+    let victim = Map::open(&world.objects, "victim").await.unwrap();
+    let real = world.objects.transact(|txn| {
+        txn.put(&victim, "k", "v");
+        Ok::<_, PlayError>(())
+    });
+    let real = world
+        .log
+        .read(real.await.unwrap().position.unwrap())
+        .await
+        .unwrap();
+    let append = async |record| world.log.append_to(record, &own).await.unwrap();
+    let begin = append(wide_record(2, (), real.payload().unwrap())).await;
+    let hold = append(wide_record(3, (begin, own[0]), &[])).await;
+    append(wide_record(5, (begin, Some((hold, 0_u64)), 0_u8), &[])).await;
+
+    let event = ask!(world, position, {"position": hold});
+
+    assert_eq!(
+        (event.kind, &*event.changes[0].object),
+        ("part of a transaction", "own")
+    );
+}
+
+/// EXPLORE-4: the search for the other parts has a limit.
+#[tokio::test(start_paused = true)]
+async fn a_large_write_without_its_end_is_aborted_or_unknown() {
+    let world = World::new();
+    let own = [Map::open(&world.objects, "own").await.unwrap().stream()];
+    for (id, batches, expected) in [(1_u8, 0, Outcome::Aborted), (2, 21, Outcome::Unknown)] {
+        let first = wide_record(0, ([id; 16], 0_u32, 2_u32), &[1, 0]);
+        let first = world.log.append_to(first, &own).await.unwrap();
+        for _ in 0..batches {
+            world
+                .log
+                .append_batch(&vec![Bytes::from("x"); 1_000], &own)
+                .await
+                .unwrap();
+        }
+        world
+            .log
+            .append_to(wide_record(1, [id; 16], &[]), &own)
+            .await
+            .unwrap();
+
+        assert_eq!(ask!(world, position, {"position": first}).outcome, expected);
+    }
+}
+
+/// A page that passed an open position would lose its record.
+#[tokio::test(start_paused = true)]
+async fn a_hole_is_resolved_before_the_timeline_passes_it() {
+    let world = World::new();
+    world.log.append("a").await.unwrap();
+    world.cluster.burn(1, &[]);
+    world.log.append("b").await.unwrap();
+
+    let events = list!(world, timeline, {"housekeeping": true});
+
+    assert_eq!(
+        events.iter().map(|it| it.kind).collect::<Vec<_>>(),
+        ["record", "junk", "record"]
+    );
+}

@@ -35,7 +35,12 @@ impl World {
         let cluster = Cluster::new(1, 1, 8, 1);
         let connect = || {
             let (host, caller) = cluster.connect(Role::Admin);
-            Log::new(host, caller, vec![cluster.address()], Options::default())
+            // As in the console.
+            let options = Options {
+                resolve_holes: false,
+                ..Options::default()
+            };
+            Log::new(host, caller, vec![cluster.address()], options)
         };
         let log = connect();
         Self {

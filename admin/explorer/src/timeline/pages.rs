@@ -25,12 +25,19 @@ const PAGE_CHANGES_MAX: usize = 1_000;
 /// Attempts to read a write of several records that is in progress, and the pause between them.
 const UNFINISHED_ATTEMPTS: u32 = 10;
 const UNFINISHED_PAUSE: Duration = Duration::from_millis(200);
+/// The age up to which a write may be in progress.
+const UNFINISHED_AGE_MS: u64 = 5_000;
+/// Limits of the search for the records of one write. The largest one is passed twice.
+const SEARCH_BYTES_MAX: usize = 5 * milonga_objects::UPDATE_BYTES_MAX / 2;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The reads that one query makes only once.
+/// The reads that a query has made beside its scan.
 #[derive(Default)]
 struct ReadProgress {
     has_stream_names: bool,
     pauses: u32,
+    /// Bytes that the search for the other records of the last entry has cost.
+    searched_bytes: usize,
 }
 
 impl Inquiry {
@@ -56,7 +63,7 @@ impl Inquiry {
         let mut decoder =
             EventDecoder::new(&self.viewer, &self.names, (NESTED_MAX, VALUE_BYTES_MAX));
         let mut entries = self.select(query, &mut scan, &mut decoder).await?;
-        self.find_outcomes(&mut decoder, &mut entries, time).await;
+        self.find_outcomes(&mut decoder, &mut entries, time).await?;
 
         let mut items = vec![];
         let mut changes = 0;
@@ -72,7 +79,7 @@ impl Inquiry {
         let (next, tail) = if is_forward {
             (scan.left.start, scan.left.start)
         } else {
-            (scan.left.end, boundary)
+            (scan.left.end, scan.lowest_hole.unwrap_or(boundary))
         };
         Ok(TimelinePage {
             items,
@@ -107,7 +114,7 @@ impl Inquiry {
             .read_content(&entry, &mut decoder, &mut ReadProgress::default())
             .await?;
         let mut entries = [(entry, content)];
-        self.find_outcomes(&mut decoder, &mut entries, time).await;
+        self.find_outcomes(&mut decoder, &mut entries, time).await?;
         let [(entry, content)] = entries;
         decoder
             .decode(&entry, content.as_ref())
@@ -150,12 +157,7 @@ impl Inquiry {
         {
             let content = self.read_content(&entry, decoder, &mut progress).await?;
             let writes = content.as_ref().map_or(&[][..], |it| &it.writes);
-            let bytes: usize = writes
-                .iter()
-                .filter_map(|it| it.update.as_ref())
-                .map(bytes::Bytes::len)
-                .sum();
-            scan.charge(bytes.saturating_sub(entry.payload().map_or(0, bytes::Bytes::len)));
+            scan.charge(std::mem::take(&mut progress.searched_bytes));
             let is_wanted = if writes.is_empty() {
                 decoder
                     .decode(&entry, content.as_ref())
@@ -185,15 +187,44 @@ impl Inquiry {
             }
             return Ok(None);
         }
+        let mut content = RecordContent::parse(entry);
+        let mut objects = streams_of(entry).filter_map(|it| self.names.fed_by(it));
+        // A wide transaction also writes to other streams than those of this record.
+        let may_concern = objects.any(|it| self.viewer.within(it).is_some())
+            || content.as_ref().is_some_and(|it| it.is_hold);
+        let Some(part) = content
+            .as_mut()
+            .filter(|it| may_concern && it.writes.is_empty())
+        else {
+            return Ok(content);
+        };
+        let clock = &self.log().host().clock;
+        let is_new = entry
+            .time_ms()
+            .is_some_and(|it| it.abs_diff(clock.wall_ms()) < UNFINISHED_AGE_MS);
+        let mut bytes_left = SEARCH_BYTES_MAX;
         loop {
-            match RecordContent::read(self.log(), entry).await {
+            let read = clock
+                .within(
+                    SEARCH_TIMEOUT,
+                    RecordContent::read(self.log(), entry, &mut bytes_left),
+                )
+                .await;
+            progress.searched_bytes = SEARCH_BYTES_MAX - read.as_ref().map_or(0, |_| bytes_left);
+            match read {
+                Ok(Ok(whole)) => return Ok(whole),
+                Ok(Err(PlayError::Unavailable(why))) => return Err(why.into()),
                 // A live tail would never show the write.
-                Err(PlayError::Undecided { .. }) if progress.pauses < UNFINISHED_ATTEMPTS => {
+                Ok(Err(PlayError::Undecided { .. }))
+                    if is_new && progress.pauses < UNFINISHED_ATTEMPTS =>
+                {
                     progress.pauses += 1;
-                    self.log().host().clock.sleep(UNFINISHED_PAUSE).await;
+                    clock.sleep(UNFINISHED_PAUSE).await;
                 }
-                Err(PlayError::Unavailable(why)) => return Err(why.into()),
-                read => return Ok(read.unwrap_or_else(|_| RecordContent::parse(entry))),
+                Ok(Err(_)) | Err(_) => {
+                    part.outcome = None;
+                    return Ok(content);
+                }
             }
         }
     }

@@ -41,7 +41,11 @@ impl Inquiry {
         decoder: &mut EventDecoder<'_>,
         entries: &mut [ScannedEntry],
         time: Duration,
-    ) {
+    ) -> Answer<()> {
+        #[cfg(feature = "kafka")]
+        if !self.viewer.sees_all() {
+            self.check_sources(decoder, entries).await?;
+        }
         let wanted = list_wanted(decoder, entries);
         let outcomes = &mut decoder.outcomes;
         let mut replays = vec![];
@@ -70,6 +74,29 @@ impl Inquiry {
         });
         // The others stay unknown.
         let _ = self.log().host().clock.within(time, search).await;
+        Ok(())
+    }
+
+    #[cfg(feature = "kafka")]
+    async fn check_sources(
+        &self,
+        decoder: &mut EventDecoder<'_>,
+        entries: &[ScannedEntry],
+    ) -> Answer<()> {
+        let writes = entries
+            .iter()
+            .flat_map(|(_, it)| it)
+            .flat_map(|it| &it.writes);
+        let streams: std::collections::BTreeSet<_> = writes.map(|it| it.stream).collect();
+        for stream in streams {
+            if let Some(object) = self.names.fed_by(stream)
+                && self.viewer.within(object).is_some()
+                && self.sees_source_of(object).await?
+            {
+                decoder.readable_partitions.insert(stream);
+            }
+        }
+        Ok(())
     }
 
     async fn observe(&self, object: &NamedObject, wanted: &WantedPositions) -> ObjectOutcomes {

@@ -18,6 +18,8 @@ pub(super) struct LogScan<'a> {
     is_forward: bool,
     /// The positions that were not returned yet.
     pub(super) left: Span,
+    /// A position whose record may still come. Only a client that may not fill holes meets one.
+    pub(super) lowest_hole: Option<Position>,
     ready: VecDeque<Entry>,
     window: u64,
     positions: usize,
@@ -30,6 +32,7 @@ impl<'a> LogScan<'a> {
             log,
             is_forward,
             left,
+            lowest_hole: None,
             ready: VecDeque::new(),
             window: WINDOWS.0,
             positions: 0,
@@ -52,11 +55,12 @@ impl<'a> LogScan<'a> {
                 self.fetch().await?;
                 continue;
             };
+            if entry.kind == EntryKind::Unwritten {
+                self.lowest_hole = Some(entry.position);
+            }
             if !self.is_forward {
                 self.left.end = entry.position;
-            } else if entry.kind == EntryKind::Unwritten {
-                // Its record may still come.
-                self.left.end = self.left.start;
+            } else if self.lowest_hole.is_some() {
                 break;
             } else {
                 self.left.start = entry.position.next();

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use milonga_objects::inspect::ObjectCopy;
+use milonga_objects::users::{Operation, Resource};
 use milonga_wire::Position;
 
 use crate::protocol::messages::groups::ConsumerAssignment;
 use crate::protocol::topic_id::TopicKey;
 use crate::state::catalog::{Catalog, SavedGeneration, ShareName, folder_of, object_of};
 use crate::state::consumer_group::ConsumerMember;
+use crate::state::copied_records::may_read_source;
 use crate::state::group_state::GroupState;
+use crate::state::settings::CHANGES;
 use crate::state::share::group::ShareGroup;
 use crate::state::shown_settings::show_topic;
 
@@ -28,9 +31,19 @@ pub struct TopicInfo {
     pub created: Position,
     /// The number of its partitions.
     pub partitions: i32,
+    /// The source of a change feed.
+    source: Option<String>,
 }
 
 impl TopicInfo {
+    /// False for a change feed whose source a client may not read. It then gets none of the
+    /// records, whatever its right to the topic is (AUTH-14).
+    pub fn may_read_source(&self, allows: impl Fn(Operation, Resource<'_>) -> bool) -> bool {
+        self.source
+            .as_ref()
+            .is_none_or(|it| may_read_source(it, allows))
+    }
+
     /// The name of the parent of its partitions.
     pub fn folder(&self, namespace: &str) -> String {
         folder_of(namespace, &self.name, self.created)
@@ -108,6 +121,7 @@ impl<'a> CatalogReader<'a> {
             name: name.to_owned(),
             created: it.created,
             partitions: it.partitions,
+            source: it.settings.get(CHANGES).cloned(),
         })
     }
 
