@@ -18,7 +18,7 @@ const OBSERVE_EVERY: Duration = Duration::from_secs(1);
 /// Deadline for the layout servers: the loss of their quorum must show soon.
 const OBSERVE_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The front end for browsers. It appends no data and repairs nothing, and so it is not listed
+/// The front end for browsers. It appends nothing and repairs nothing, and so it is not listed
 /// among the cluster's front ends.
 pub struct ConsoleServer {
     console: Console,
@@ -30,7 +30,7 @@ impl ConsoleServer {
     /// Observes the cluster once, which also works during an outage. Unless `listener` is on the
     /// loopback address, viewers have to log in whatever its settings are.
     pub fn open(log: &Log, listener: ClientListener) -> BoxFuture<'static, Self> {
-        let log = log.with_options(Options {
+        let log = log.without_appends().with_options(Options {
             maintain: false,
             reconfigure: false,
             resolve_holes: false,
