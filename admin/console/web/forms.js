@@ -22,7 +22,8 @@ export function filters(fields, { action = "Search", resets = {}, beside } = {})
 function parameterOf(field) {
   if (field.type === "checkbox") return field.checked;
   if (field.type === "datetime-local") return field.value && new Date(field.value).getTime();
-  return field.value;
+  // Pages show numbers with commas, and viewers paste them.
+  return field.inputMode === "numeric" ? field.value.replaceAll(",", "") : field.value;
 }
 
 export function searchField(name, label, placeholder) {
@@ -30,7 +31,7 @@ export function searchField(name, label, placeholder) {
 }
 
 export function numberField(name, label, placeholder) {
-  return element("label.narrow", label, input(name, { inputmode: "numeric", pattern: "[0-9]*", title: "A whole number", placeholder }));
+  return element("label.narrow", label, input(name, { inputmode: "numeric", pattern: "[0-9,]*", title: "A whole number", placeholder }));
 }
 
 export function timeField(name, label) {

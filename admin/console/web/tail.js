@@ -1,6 +1,7 @@
 // Live tails: new items appear at the top, and the oldest leave.
 
 import { element, update } from "./dom.js";
+import { timeOfDay } from "./format.js";
 import { hrefWith, navigate } from "./route.js";
 import { errorState, sentence } from "./widgets.js";
 
@@ -20,8 +21,8 @@ export function liveButton(view) {
 // Keeps adding the items from `cursor` on to `list`, and returns a line that tells its state.
 // `draw` turns items into children of `list`.
 export function tail(view, { path, query, cursor, list, draw }) {
-  const usual = `New entries appear at the top. The newest ${ITEMS_MAX} are kept.`;
-  const state = element("span", { role: "status" }, usual);
+  let summary = `New entries appear at the top. The newest ${ITEMS_MAX} are kept.`;
+  const state = element("span", { role: "status" }, summary);
   let isPaused = false;
 
   async function catchUp() {
@@ -30,12 +31,13 @@ export function tail(view, { path, query, cursor, list, draw }) {
       cursor = part.tail;
       list.prepend(...draw(part.items.reverse()));
       while (list.children.length > ITEMS_MAX) list.lastChild.remove();
-      if (!part.next) return update(state, usual);
+      if (!part.next) return update(state, summary);
     }
     const newest = await view.get(path, query);
     cursor = newest.tail;
     list.replaceChildren(...draw(newest.items));
-    update(state, "Entries arrive faster than they can be shown, so some are skipped.");
+    summary = `Entries came faster than they could be shown. Some were skipped at ${timeOfDay(Date.now())}.`;
+    update(state, summary);
   }
 
   async function poll() {
