@@ -1,4 +1,4 @@
-//! The list of front ends, for `milonga cluster status` and the dashboard: keys of a map that
+//! The list of front ends, for `milonga cluster status` and the console: keys of a map that
 //! expire with their front end.
 
 use std::collections::BTreeMap;
