@@ -118,16 +118,15 @@ impl ViewerProofs {
             }
         }
         let login = self.resume(console)?;
-        let client = match &login {
-            Some(login) => self.client(login.principal.clone()),
-            None => {
-                let identified = Box::pin(console.logins.identify(&self.peer));
-                let client = console.clock.within(USERS_TIMEOUT, identified).await;
-                client
-                    .ok()
-                    .and_then(Result::ok)
-                    .ok_or(ConsoleError::UsersUnreadable)?
-            }
+        let client = if let Some(login) = &login {
+            self.client(login.principal.clone())
+        } else {
+            let identified = Box::pin(console.logins.identify(&self.peer));
+            let client = console.clock.within(USERS_TIMEOUT, identified).await;
+            client
+                .ok()
+                .and_then(Result::ok)
+                .ok_or(ConsoleError::UsersUnreadable)?
         };
         // A console that starts during an outage has only its own settings.
         let rights = console.logins.known_rights(&client).unwrap_or_else(|| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-const SPAN_MAX: Duration = Duration::from_hours(1);
+const SPAN_MAX: Duration = Duration::from_secs(3_600);
 const SAMPLES_MAX: usize = 3_600;
 /// Intervals into which a plot divides its span.
 const INTERVALS: u64 = 150;

@@ -12,9 +12,9 @@ use milonga_objects::users::AccessPolicy;
 use milonga_wire::Position;
 use ring::digest::{SHA256, digest};
 
-const LIFETIME: Duration = Duration::from_hours(12);
+const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 /// An open page keeps its session in use.
-const IDLE_MAX: Duration = Duration::from_hours(1);
+const IDLE_MAX: Duration = Duration::from_secs(3_600);
 const SESSIONS_MAX: usize = 10_000;
 /// A further login ends the user's least recently used session, and never that of another user.
 pub(crate) const USER_SESSIONS_MAX: usize = 32;
