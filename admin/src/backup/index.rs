@@ -171,7 +171,7 @@ impl BackupIndex {
         let is_new = |position| Some(position) > last_record.max(self.head.last_junk);
         match part {
             ChunkPart::Junk(span) if is_new(span.start) => {
-                self.head.last_junk = span.positions().next_back()
+                self.head.last_junk = span.positions().next_back();
             }
             ChunkPart::Records(slice) if is_new(slice.first) => {
                 let last = slice.lengths.len() as u32 - 1;

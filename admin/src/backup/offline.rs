@@ -130,7 +130,7 @@ impl StoppedCluster {
             rest.start = position.next();
             match (self.entry_at(position)?, tombstones) {
                 (Some(Some((head, payload))), _) => {
-                    draft.chunk.push_record(head, payload.into_bytes())
+                    draft.chunk.push_record(head, payload.into_bytes());
                 }
                 (_, Some(tombstones)) => {
                     first_tombstone.get_or_insert(position);

@@ -27,6 +27,10 @@ const ROUNDS_MIN: usize = 32;
 
 /// The age of a backup, which no jump of a clock raises by much (BACKUP-8).
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[expect(
+    clippy::struct_field_names,
+    reason = "a number has its unit in its name"
+)]
 pub(super) struct AgeClock {
     pub(super) age_ms: u64,
     writer_ms: u64,

@@ -162,7 +162,7 @@ impl RestoreStep {
                 }
                 SavedEntries::Records(slice, bytes) => chain.add(slice, bytes),
                 SavedEntries::Junk(span) => {
-                    chain.others.push(UnitContent::Junk(span, Term::GENESIS))
+                    chain.others.push(UnitContent::Junk(span, Term::GENESIS));
                 }
                 SavedEntries::Tombstones(span) => chain.others.push(UnitContent::Collected(span)),
             }
