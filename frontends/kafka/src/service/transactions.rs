@@ -595,7 +595,10 @@ impl Transactions {
                 if since.0 != entry.began {
                     *since = (entry.began, now);
                 }
-                now.since(since.1) >= entry.began.map_or(MARKERS_TIMEOUT, |_| entry.timeout())
+                // One of the original cluster can never commit, and blocks readers (KAFKA-9).
+                entry.is_older_than(adopted)
+                    || now.since(since.1)
+                        >= entry.began.map_or(MARKERS_TIMEOUT, |_| entry.timeout())
             };
             open.into_iter().filter(is_due).collect()
         };

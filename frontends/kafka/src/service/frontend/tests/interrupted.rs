@@ -511,6 +511,27 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
         .unwrap();
 }
 
+/// KAFKA-9. Regression: after a restore, consumers waited for the timeout of a fenced producer.
+#[tokio::test(start_paused = true)]
+async fn a_copy_aborts_the_open_transactions_of_its_original_at_once() {
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
+    let theirs = front_end(&original, 1).await;
+    create(&theirs, "t").await;
+    let open = theirs
+        .transactions()
+        .begin_producer(ANYONE, "p", 900_000, None);
+    begin_transaction(&theirs, open.await.unwrap()).await;
+    promote_copy(&original, &copy).await;
+    let own = front_end(&copy, 2).await;
+    let table = &own.namespace().transactions;
+
+    own.transactions().abort_timed_out().await;
+
+    let open = table.read(|all| all.get("p").unwrap().unfinished());
+    assert_eq!(open.await.unwrap(), None);
+}
+
 /// KAFKA-9. Regression: it got the name that the source had issued, which is fenced.
 #[tokio::test(start_paused = true)]
 async fn a_producer_that_repeats_its_renewal_at_a_promoted_mirror_can_go_on() {
