@@ -31,7 +31,7 @@ pub async fn follow(
         let mut is_failing = false;
         loop {
             let began = clock.now();
-            match writer.run_round(interval / 2, observer).await {
+            match writer.run_round(interval / 3, observer).await {
                 Ok(summary) => {
                     lag.send_replace((began, Duration::ZERO));
                     metrics::gauge!("milonga_backup_end_position").set(summary.end as f64);

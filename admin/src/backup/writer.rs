@@ -126,20 +126,21 @@ impl BackupWriter {
             }
             Some(_) | None => (self.open_draft().await?, began, None),
         };
-        if let Err(error) = self
+        let is_current = self
             .update(&mut draft, pause, compaction_time, observer)
-            .await
-        {
-            draft.discard().await;
-            return Err(error);
-        }
+            .await;
         let summary = draft.index.summary();
-        self.last = Some(LastRound {
-            draft,
-            opened,
-            began,
-        });
-        Ok(summary)
+        match is_current {
+            Ok(true) => {
+                self.last = Some(LastRound {
+                    draft,
+                    opened,
+                    began,
+                })
+            }
+            Ok(false) | Err(_) => draft.discard().await,
+        }
+        is_current.and(Ok(summary))
     }
 
     async fn open_draft(&mut self) -> Result<BackupDraft, BackupError> {
@@ -158,14 +159,15 @@ impl BackupWriter {
         Ok(draft)
     }
 
-    /// `pause` is the time since the last round of `draft`, if it had one.
+    /// `pause` is the time since the last round of `draft`, if it had one. Returns false if another
+    /// writer has committed after the copy.
     async fn update(
         &mut self,
         draft: &mut BackupDraft,
         pause: Option<Duration>,
         compaction_time: Duration,
         observer: &Observer<'_, BackupNotice>,
-    ) -> Result<(), BackupError> {
+    ) -> Result<bool, BackupError> {
         for _ in 0..ATTEMPTS {
             let copy = RoundCopy::new(&self.log, draft, self.options, observer);
             copy.run(&self.damaged, pause.is_none_or(|it| it > COMPARE_AFTER))
@@ -174,9 +176,13 @@ impl BackupWriter {
                 draft.commit().await?;
             }
             self.damaged.clear();
-            self.compact(draft, compaction_time).await?;
+            match self.compact(draft, compaction_time).await {
+                // A new attempt would in turn defeat the compaction of that writer, without end.
+                Err(StoreError::Superseded) => return Ok(false),
+                compacted => compacted?,
+            }
             if self.damaged.is_empty() {
-                return Ok(());
+                return Ok(true);
             }
         }
         let why = "many chunks of the backup are damaged; repeat it with --verify";
