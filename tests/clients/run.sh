@@ -12,6 +12,7 @@
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium.
+# Backups need micromamba and curl.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -178,6 +179,11 @@ apache_kafka_packages() {
     maven_package kafka_2.13 4.4.0 && harness_packages
 }
 
+backups_packages() {
+    curl --version && harness_packages || return
+    conda_packages s3 seaweedfs=4.18 rclone=1.73.3
+}
+
 helm_chart_packages() {
     openssl version && harness_packages || return
     conda_packages helm kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0
@@ -300,6 +306,7 @@ try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafk
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 limit_seconds=600 try_client console "$python $here/console.py $MILONGA" console_packages
 limit_seconds=1200 try_client console_scale "$python $here/console_scale.py $MILONGA" console_packages
+limit_seconds=900 try_client backups "$python $here/backups.py $MILONGA $WORK/conda/s3/bin" backups_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
