@@ -188,6 +188,12 @@ class ConsoleChecks:
             viewer.open("timeline?live=true")
             self.shop.order(1043, "Osvaldo", stock=10)
             expect(viewer.main.get_by_role("listitem").first).to_contain_text("Osvaldo")
+            # Behind a hole, a tail gets the same events again.
+            repeated = json.loads(viewer.fetch("api/timeline?limit=1")[1]) | {"next": None}
+            repeated["items"][0]["reason"] = "sent again"
+            viewer.page.route(re.compile("api/timeline"), lambda route: route.fulfill(json=repeated))
+            viewer.sees("sent again")
+            assert viewer.main.get_by_text("Osvaldo").count() == 1
 
     def check_other_sites(self):
         for headers, status in [({}, 200), ({"Host": "evil.example"}, 403), ({"Origin": "http://evil.example"}, 403)]:

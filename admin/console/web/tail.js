@@ -28,10 +28,11 @@ export function tail(view, { path, query, cursor, list, draw }) {
   async function catchUp() {
     for (let requests = 0; requests < CATCH_UP_MAX; requests += 1) {
       const part = await view.get(path, { ...query, cursor, limit: ITEMS_MAX });
+      const waitsAtHole = part.tail === cursor;
       cursor = part.tail;
       list.prepend(...draw(part.items.reverse()));
       while (list.children.length > ITEMS_MAX) list.lastChild.remove();
-      if (!part.next) return update(state, summary);
+      if (!part.next || waitsAtHole) return update(state, summary);
     }
     const newest = await view.get(path, query);
     cursor = newest.tail;

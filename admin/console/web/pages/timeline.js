@@ -32,7 +32,8 @@ export function timelinePage(view) {
       const part = await view.list("api/timeline", query, EVENTS_MIN);
       const draw = (events) => events.map((event) => eventItem(event, String(event.position) === params.at));
       const list = element("ol.timeline", draw(part.items));
-      if (isLive(view)) return [tail(view, { path: "api/timeline", query, cursor: part.tail, list, draw }), list];
+      const drawNew = (events) => draw(dropRepeats(list, events));
+      if (isLive(view)) return [tail(view, { path: "api/timeline", query, cursor: part.tail, list, draw: drawNew }), list];
       const empty = emptyState("No changes here", "Changes that you may see appear once they are written. Try `milonga kv put colour red`.");
       return [
         part.items.length > 0 ? list : emptyPart(part, empty),
@@ -83,11 +84,18 @@ export function changePage(view) {
   ];
 }
 
+// A tail sends the events behind a hole again once that is filled. They replace their former items.
+function dropRepeats(list, events) {
+  const oldest = events.at(-1)?.position ?? Infinity;
+  while (Number(list.firstChild?.dataset.position) >= oldest) list.firstChild.remove();
+  return events;
+}
+
 function eventItem(event, isChosen) {
   const { position, changes } = event;
   const isCut = event.has_more || changes.length > CHANGES_MAX;
   const isTransaction = event.kind === "transaction";
-  return element("li", { class: isTransaction && "transaction", "aria-current": isChosen && "time" },
+  return element("li", { "data-position": position, class: isTransaction && "transaction", "aria-current": isChosen && "time" },
     element("span.position", positionLink(position)),
     element("div.card.flush",
       element("div.card-head",
