@@ -25,7 +25,8 @@ mod keys;
 mod names;
 mod paging;
 mod streams;
-#[cfg(all(test, feature = "etcd", feature = "kafka"))]
+#[cfg(all(feature = "etcd", feature = "kafka"))]
+#[cfg(test)]
 mod tests;
 mod text;
 mod timeline;

@@ -100,7 +100,7 @@ impl<'a> EventDecoder<'a> {
                 verdict = (
                     Outcome::Unknown,
                     Some("records of the users are not decoded"),
-                )
+                );
             }
             (None, None) if matches!(entry.kind, EntryKind::Junk { .. }) => {}
             (None, None) => verdict = (Outcome::Unknown, None),

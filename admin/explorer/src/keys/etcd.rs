@@ -141,7 +141,7 @@ impl OpenKeyspace<'_> {
                 Ok(copy) => {
                     let mut found = None;
                     copy.visit_observations(|at, it| {
-                        found = found.or((it.number == Some(revision)).then_some(at))
+                        found = found.or((it.number == Some(revision)).then_some(at));
                     });
                     if let Some(position) = found {
                         return Ok(position);

@@ -116,10 +116,10 @@ impl OpenKeyspace<'_> {
         {
             first = [&found.key, &[0][..]].concat();
             if !self.viewer.sees_key(&found.key) {
-                let Some(boundary) = boundaries.range(first..).next() else {
+                let Some(boundary) = boundaries.range::<Vec<u8>, _>(&first..).next() else {
                     break;
                 };
-                first = boundary.clone();
+                first.clone_from(boundary);
             } else if scanned == SCANNED_KEYS_MAX || items.len() == limit && found.value.is_some() {
                 return Page {
                     items,
