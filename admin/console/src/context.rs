@@ -12,7 +12,7 @@ use milonga_objects::Objects;
 use tokio::sync::{Semaphore, watch};
 
 use crate::browser::SessionCookie;
-use crate::places::RequestPlaces;
+use crate::places::{AnswerMemory, RequestPlaces};
 use crate::samples::SampleHistory;
 use crate::sessions::BrowserSessions;
 use crate::watcher::ClusterView;
@@ -37,6 +37,7 @@ pub(crate) struct ConsoleState {
     pub(crate) places: Mutex<RequestPlaces>,
     /// Strangers can make logins wait, so these have places of their own.
     pub(crate) login_places: Mutex<RequestPlaces>,
+    pub(crate) answers: Mutex<AnswerMemory>,
 }
 
 impl ConsoleState {
@@ -58,6 +59,7 @@ impl ConsoleState {
             event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
             places: Mutex::default(),
             login_places: Mutex::default(),
+            answers: Mutex::default(),
         }
     }
 

@@ -1,5 +1,7 @@
 //! The handler of all routes for data. It passes a URL's query to the explorer.
 
+use std::sync::Arc;
+
 use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -24,6 +26,7 @@ type ExplorerMethod<Q, P> =
 struct UnsentAnswer {
     json: Vec<u8>,
     _place: RequestPlace,
+    _memory: Arc<usize>,
 }
 
 impl AsRef<[u8]> for UnsentAnswer {
@@ -53,6 +56,12 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
 ) -> Result<Response, ConsoleError> {
     let page = method(&console.explorer, &rights, parse_query(&uri)?).await?;
     let json = serde_json::to_vec(&page).expect("pages have only strings as keys");
+    drop(page);
+    let memory = console
+        .answers
+        .lock()
+        .reserve(json.len())
+        .ok_or(ExploreError::Busy)?;
     // A slow query may have read records from after a revocation (CONSOLE-3). The page asks again.
     let after = console
         .logins
@@ -65,6 +74,7 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
     let body = Bytes::from_owner(UnsentAnswer {
         json,
         _place: place,
+        _memory: memory,
     });
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
