@@ -28,6 +28,7 @@ mod object;
 pub mod offline;
 mod outcome;
 mod pin;
+mod retry;
 mod store;
 pub(crate) mod stored;
 mod trims;
@@ -44,6 +45,7 @@ pub use self::outcome::{
     BackupError, BackupNotice, MissingRecords, OfflineBackupError, OfflineBackupNotice,
     OpenBackupError, StoreError,
 };
+pub use self::retry::with_read_retries;
 pub use self::store::{BackupStore, Creation, SharedStore, StoreFuture};
 pub use self::stored::RestoreTarget;
 pub use self::verify::{BackupReport, DamagedObject, VerifyDepth, verify};
@@ -51,5 +53,9 @@ pub use self::writer::{BackupWriter, take};
 
 #[cfg(test)]
 mod fault_tests;
+#[cfg(test)]
+mod format_tests;
+#[cfg(test)]
+mod moment_tests;
 #[cfg(test)]
 mod tests;

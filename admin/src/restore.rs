@@ -90,7 +90,8 @@ pub struct PendingRestore {
 
 impl PendingRestore {
     /// Opens the backup in `store`, to restore it up to `target`. With `keeps_all`, the new log has
-    /// no retention limit, and gets the cursor [`RESTORE_CURSOR`].
+    /// no retention limit, and gets the cursor [`RESTORE_CURSOR`]. `progress` gets the number of
+    /// checked positions, and the total.
     ///
     /// # Errors
     /// [`OpenBackupError`], after all records up to the end have been read and checked.
@@ -98,8 +99,9 @@ impl PendingRestore {
         store: &SharedStore,
         target: RestoreTarget,
         keeps_all: bool,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
     ) -> Result<Self, OpenBackupError> {
-        let saved = Box::pin(StoredBackup::open(store, target)).await?;
+        let saved = Box::pin(StoredBackup::open(store, target, progress)).await?;
         Ok(Self { saved, keeps_all })
     }
 

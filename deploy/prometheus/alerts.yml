@@ -106,6 +106,13 @@ groups:
         annotations:
           summary: "the backup kept by {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
           fix: "read the log of `milonga cluster backup --follow`, and check its store"
+      - alert: MilongaBackupDamaged
+        expr: milonga_backup_irreparable_chunks > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the backup kept by {{ $labels.instance }} has lost records that the log has trimmed"
+          fix: "check its store; `milonga inspect` names the chunks, which only earlier moments need"
       - alert: MilongaRetentionBlocked
         expr: max(milonga_retention_blocked) > 0
         for: 30m

@@ -315,7 +315,7 @@ convert! {
     BackupError wraps Store | Unavailable | Play {
         Conflict: OtherCluster | TrimmedBeyond | AboveEnd | OtherEntry,
         Unavailable: TrimmedStreams | MirrorLacksSnapshots | MirrorLacksRecords,
-        Damage: Irreparable | Unreadable,
+        Damage: Unreadable,
     }
     OfflineBackupError wraps Store {
         Conflict: NotEmpty | DifferentRecords,
@@ -323,7 +323,7 @@ convert! {
         Damage: Missing,
     }
     OpenBackupError wraps Store {
-        NotFound: Unfinished | OutOfRange | TimeOutOfRange | Inconsistent,
+        NotFound: Unfinished | OutOfRange | TimeOutOfRange | AmbiguousTime | Inconsistent,
         Damage: Incomplete,
     }
     RestoreBackupError wraps Copy | Update | Append {

@@ -95,7 +95,7 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
     spoil(&path, "line 400");
     dev.run(&["log", "trim", "500"]).done();
     dev.run(&["cluster", "backup", backup, "--verify"])
-        .refused(10, &["300..", "trimmed", "an empty directory"]);
+        .refused(10, &["300..", "trimmed", "up to date"]);
     dev.run(&["cluster", "backup", backup, "--verify", "--drop-trimmed"])
         .done();
     assert_eq!(
@@ -224,10 +224,12 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
 
     let new = restored(backup, &[]);
     assert_eq!(seen(&new, "300.."), seen(&dev, "300.."));
-    let stream = ["log", "read", "0..", "--stream", "s", "--raw"];
-    assert_eq!(new.run(&stream).done().out, lines(0..900));
+    let stream = ["log", "read", "300..", "--stream", "s", "--raw"];
+    let kept = dev.run(&stream).out;
+    assert!(kept.ends_with(&lines(700..900)));
+    assert_eq!(new.run(&stream).out, kept);
     new.feed(&append, lines(900..910).as_bytes()).done();
-    assert_eq!(new.run(&stream).done().out, lines(0..910));
+    assert_eq!(new.run(&stream).out, kept + &lines(900..910));
     let verified = new.run(&["cluster", "verify", "-o", "json"]).done().json();
     assert_eq!(verified["violations"].as_array().unwrap().len(), 0);
     let layouts = new.run(&["cluster", "status", "-o", "json"]).done().json();
@@ -246,6 +248,7 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
             .out
             .contains("(trimmed)")
     );
+    let stream = ["log", "read", "0..", "--stream", "s", "--raw"];
     assert_eq!(new.run(&stream).out, dev.run(&stream).out);
     let before = ["dev", "--restore", late, "--to", "400", "--dir"];
     let other = home.path().join("other");

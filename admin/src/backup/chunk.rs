@@ -47,8 +47,12 @@ pub(super) struct ChunkRef {
     pub(super) times_ms: Option<(u64, u64)>,
     /// About the bytes that it takes in memory.
     pub(super) weight: u64,
+    /// The number of its records, by which a repair knows that it has lost none.
+    pub(super) records: u64,
     /// Set if it may have records that no restore needs.
     pub(super) needs_pruning: bool,
+    /// Set if it is damaged, and the log has trimmed its span. It stays until that trim expires.
+    pub(super) is_irreparable: bool,
 }
 
 impl ChunkRef {
@@ -89,6 +93,7 @@ impl ChunkRef {
 pub(super) struct ChunkBuilder {
     pub(super) parts: Vec<ChunkPart>,
     payloads: Vec<u8>,
+    records: u64,
     pub(super) weight: u64,
 }
 
@@ -136,6 +141,7 @@ impl ChunkBuilder {
 
     fn push_payloads(&mut self, records: usize, bytes: &[u8]) {
         self.weight += (records * size_of::<u32>() + bytes.len()) as u64;
+        self.records += records as u64;
         self.payloads.extend_from_slice(bytes);
     }
 
@@ -152,7 +158,9 @@ impl ChunkBuilder {
             span,
             times_ms: times.clone().min().zip(times.max()),
             weight: self.weight,
+            records: self.records,
             needs_pruning: false,
+            is_irreparable: false,
         };
         Some((chunk, bytes))
     }

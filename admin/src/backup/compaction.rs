@@ -11,11 +11,14 @@ const GROWTH_MIN: u64 = 4;
 
 /// The neighbouring chunks that are to be rewritten as one, if any.
 pub(super) fn next_rewrite(chunks: &[ChunkRef], chunk_bytes: u64) -> Option<&[ChunkRef]> {
-    if let Some(chunk) = chunks.iter().find(|it| it.needs_pruning) {
+    if let Some(chunk) = chunks
+        .iter()
+        .find(|it| it.needs_pruning && !it.is_irreparable)
+    {
         return Some(std::slice::from_ref(chunk));
     }
     let enough = chunk_bytes / 2;
-    let mut groups = chunks.split(|it| it.weight >= enough);
+    let mut groups = chunks.split(|it| it.weight >= enough || it.is_irreparable);
     let newest = groups.next_back()?;
     if let Some(small) = groups.find(|it| it.len() > 1) {
         return prefix_of_weight(small, enough).or(Some(small));

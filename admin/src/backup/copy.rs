@@ -10,12 +10,12 @@ use milonga_wire::EntryHead;
 use super::checks::{check_mirror, check_same_log, check_same_streams};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
 use super::draft::BackupDraft;
-use super::outcome::{BackupError, BackupNotice};
+use super::outcome::{BackupError, BackupNotice, StoreError};
 use super::pin::BackupPin;
 use crate::Observer;
 
-/// Chunks after which a long copy commits, so that the next one continues there.
-const CHECKPOINT_CHUNKS: usize = 32;
+/// The pause before the end of the log is fetched again.
+const END_PAUSE: Duration = Duration::from_millis(200);
 
 /// The settings of a backup's writer.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +57,10 @@ pub(super) struct RoundCopy<'a> {
     end: Position,
     /// Set when a tombstone is copied.
     has_new_tombstones: bool,
+    /// The first tombstone that the current repair has met.
+    repaired_tombstone: Option<Position>,
+    /// The spans in which repairs have found tombstones for records.
+    lossy_repairs: Vec<Span>,
     /// False once the draft has changed positions of the finished backup (BACKUP-1).
     may_commit: bool,
     pin: Option<BackupPin>,
@@ -77,6 +81,8 @@ impl<'a> RoundCopy<'a> {
             options,
             observer,
             has_new_tombstones: false,
+            repaired_tombstone: None,
+            lossy_repairs: vec![],
             may_commit: true,
             pin: None,
         }
@@ -98,7 +104,7 @@ impl<'a> RoundCopy<'a> {
 
     async fn catch_up(
         &mut self,
-        damaged: &[ChunkRef],
+        mut damaged: &[ChunkRef],
         mut compares_streams: bool,
     ) -> Result<(), BackupError> {
         let log = self.log;
@@ -110,19 +116,21 @@ impl<'a> RoundCopy<'a> {
             if trimmed > Position::FIRST {
                 check_mirror(log, replaces, self.observer).await?;
             }
-            let time_ms = agreed_time(log)
-                .await
-                .unwrap_or_else(|| log.host().clock.wall_ms());
+            let time_ms = agreed_time(log).await;
             let trims = self.fetch_trims(compares_streams).await?;
             if trimmed > self.draft.index.copied().end {
                 self.start_at(trimmed).await?;
+                continue;
+            }
+            if !self.is_lasting(trims.end).await? {
+                log.host().clock.sleep(END_PAUSE).await;
                 continue;
             }
             self.draft.index.note_log_trim(trimmed);
             self.aim_at(&trims);
             // Repair only after the checks: the log may end below the backup, and reads above its
             // end would wait.
-            for chunk in damaged {
+            for chunk in std::mem::take(&mut damaged) {
                 self.repair(chunk, trimmed).await?;
             }
             let new = Span::new(self.draft.index.copied().end, Position(u64::MAX));
@@ -152,6 +160,12 @@ impl<'a> RoundCopy<'a> {
         Ok(trims)
     }
 
+    /// True if no later term can begin below `end` (7.4). A copy would wait there for new records.
+    async fn is_lasting(&self, end: Position) -> Result<bool, BackupError> {
+        Ok(end <= self.draft.index.copied().end
+            || self.log.read(Position(end.0 - 1)).await?.kind != EntryKind::Unwritten)
+    }
+
     /// Begins again, since the log is trimmed beyond the chunks.
     async fn start_at(&mut self, trimmed: Position) -> Result<(), BackupError> {
         let head = self.draft.index.head;
@@ -164,11 +178,13 @@ impl<'a> RoundCopy<'a> {
             .index
             .start_at(trimmed, streams.map_err(BackupError::TrimmedStreams)?);
         self.known = TrimTable::default();
+        self.lossy_repairs.clear();
         self.may_commit &= head.taken_ms.is_none();
         Ok(())
     }
 
-    async fn finish(&mut self, time_ms: u64, source_trims: &TrimTable) {
+    async fn finish(&mut self, time_ms: Option<u64>, source_trims: &TrimTable) {
+        self.note_lossy_repairs();
         let index = &mut self.draft.index;
         // The layout servers may not answer, or have dropped a name that a restore needs.
         index
@@ -179,11 +195,9 @@ impl<'a> RoundCopy<'a> {
             .extend(control::stream_names(self.log).await.into_values());
         let keep_ms = self.options.keep.map_or(index.head.keep_ms, millis);
         index.head.keep_ms = keep_ms;
-        index
-            .head
-            .clock
-            .advance(self.log.host().clock.wall_ms(), time_ms, keep_ms);
-        index.finish(time_ms);
+        let writer_ms = self.log.host().clock.wall_ms();
+        index.head.clock.advance(writer_ms, time_ms, keep_ms);
+        index.finish(time_ms.or(index.next_time_ms()).unwrap_or(writer_ms));
         index.note_forgotten(source_trims);
         index.expire(if self.options.drop_trimmed {
             0
@@ -204,30 +218,63 @@ impl<'a> RoundCopy<'a> {
         self.end = trims.end;
     }
 
-    /// Copies the positions of `chunk` again, if the draft still has it.
+    /// Copies the positions of `chunk` from `trimmed` on again, if it is still used and damaged.
     async fn repair(&mut self, chunk: &ChunkRef, trimmed: Position) -> Result<(), BackupError> {
-        if self
-            .draft
-            .index
-            .chunks
-            .iter()
-            .all(|it| it.object != chunk.object)
-        {
+        let index = &self.draft.index;
+        let Some(at) = index.chunks.iter().position(|it| it.object == chunk.object) else {
+            return Ok(());
+        };
+        let chunk = index.chunks[at];
+        let span = chunk.span.intersect(index.copied());
+        if self.draft.read(chunk).await?.is_some() {
+            self.draft.index.chunks[at].is_irreparable = false;
             return Ok(());
         }
-        self.may_commit = false;
-        let mut span = chunk.span.intersect(self.draft.index.copied());
-        if self.options.drop_trimmed {
-            // This round drops these positions, so any entry can stand for them.
-            let dropped = Span::new(span.start, trimmed.clamp(span.start, span.end));
-            self.draft.chunk.push(SavedEntries::Junk(dropped));
-            span.start = dropped.end;
+        let lost = Span::new(span.start, trimmed.clamp(span.start, span.end));
+        if !lost.is_empty() {
+            let entry = &mut self.draft.index.chunks[at];
+            entry.span.end = lost.end;
+            entry.is_irreparable = true;
+            if !self.options.drop_trimmed {
+                self.observer.notify(BackupNotice::Irreparable(lost));
+            }
         }
-        if !self.copy(span).await? {
-            return Err(BackupError::Irreparable(span));
+        if lost != span {
+            self.copy_again(Span::new(lost.end, span.end), chunk.records)
+                .await?;
         }
-        self.observer.notify(BackupNotice::Repaired(chunk.span));
         Ok(())
+    }
+
+    /// Replaces `span`, which had `records` at most.
+    async fn copy_again(&mut self, span: Span, records: u64) -> Result<(), BackupError> {
+        self.may_commit = false;
+        if !self.copy(span).await? {
+            // The writer begins again, and finds the higher trim point.
+            return Err(StoreError::Superseded.into());
+        }
+        let index = &self.draft.index;
+        let new = &index.chunks[index.overlapping(span)];
+        if let Some(first) = self.repaired_tombstone.take()
+            && new.iter().map(|it| it.records).sum::<u64>() < records
+        {
+            self.lossy_repairs.push(Span::new(first, span.end));
+        }
+        self.observer.notify(BackupNotice::Repaired(span));
+        Ok(())
+    }
+
+    /// Opens a gap, unless all records that repairs have lost were due to be pruned (BACKUP-4).
+    fn note_lossy_repairs(&mut self) {
+        let index = &mut self.draft.index;
+        for span in &self.lossy_repairs {
+            let needed = self
+                .known
+                .points()
+                .map(|trim| index.unexpired_span(trim).intersect(*span));
+            let first = needed.filter(|it| !it.is_empty()).map(|it| it.start).min();
+            index.trims.note(std::iter::empty(), first);
+        }
     }
 
     /// Copies `span`, up to the end of the round. Returns false if the log's own trim point passed
@@ -288,7 +335,7 @@ impl<'a> RoundCopy<'a> {
             }
             if self.draft.is_chunk_full() {
                 self.draft.close_chunk().await?;
-                if self.may_commit && self.draft.new_objects() >= CHECKPOINT_CHUNKS {
+                if self.may_commit && self.draft.new_objects() >= self.draft.checkpoint_chunks() {
                     self.draft.commit().await?;
                 }
             }
@@ -319,9 +366,13 @@ impl<'a> RoundCopy<'a> {
                 self.pin = BackupPin::new(self.log);
             }
         }
-        self.draft
-            .index
+        let index = &mut self.draft.index;
+        let is_new = first.position >= index.head.end;
+        if !is_new {
+            self.repaired_tombstone.get_or_insert(first.position);
+        }
+        index
             .trims
-            .note(trims.table.with_tails(), Some(first.position));
+            .note(trims.table.with_tails(), is_new.then_some(first.position));
     }
 }

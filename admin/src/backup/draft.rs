@@ -32,6 +32,10 @@ use super::version::{BackupVersion, TRANSFERS, list_objects, newest_number, read
 const MANIFESTS_PER_CHUNK: u64 = 256;
 /// Deletions that are in flight at once.
 const DELETIONS: usize = 16;
+/// Chunks after which a long copy or compaction commits, so that the next one continues there.
+const CHECKPOINT_CHUNKS_MIN: usize = 32;
+/// A commit encodes the whole index, so a large backup waits for one in this many of its chunks.
+const CHECKPOINT_SHARE: usize = 128;
 
 /// A backup with changes that are not committed yet.
 pub(super) struct BackupDraft {
@@ -110,6 +114,11 @@ impl BackupDraft {
                 || !base.bad_copies.is_empty()
                 || base.rows() != RowSet::of(&self.index)
         })
+    }
+
+    /// The number of chunks to write between two commits.
+    pub(super) fn checkpoint_chunks(&self) -> usize {
+        CHECKPOINT_CHUNKS_MIN.max(self.index.chunks.len() / CHECKPOINT_SHARE)
     }
 
     /// The number of objects since the last commit.

@@ -17,10 +17,10 @@ use super::*;
 use crate::Observer;
 use crate::restore::PendingRestore;
 
-const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Chunks of four records, and a new layer for each commit.
-fn small(drop_trimmed: bool) -> BackupOptions {
+pub(super) fn small(drop_trimmed: bool) -> BackupOptions {
     BackupOptions {
         chunk_bytes: 400,
         drop_trimmed,
@@ -52,11 +52,14 @@ impl SavedCluster {
         saved
     }
 
-    async fn open(&self, target: RestoreTarget) -> Result<StoredBackup, OpenBackupError> {
-        StoredBackup::open(&self.store.client(), target).await
+    pub(super) async fn open(
+        &self,
+        target: RestoreTarget,
+    ) -> Result<StoredBackup, OpenBackupError> {
+        StoredBackup::open(&self.store.client(), target, &|_, _| ()).await
     }
 
-    async fn content(&self) -> String {
+    pub(super) async fn content(&self) -> String {
         letters(&self.open(RestoreTarget::End).await.unwrap())
             .await
             .unwrap()
@@ -417,7 +420,7 @@ async fn trimmed_records_expire_by_age_and_live_ones_stay() {
         saved.take(small(false)).await.unwrap();
         assert_eq!(
             saved.content().await,
-            if hours < 9 { "ksss" } else { "xxs" },
+            if hours < 9 { "sss" } else { "xxs" },
             "{hours}"
         );
         saved.log.host().clock.sleep(HOUR).await;
@@ -434,12 +437,12 @@ async fn trimmed_records_expire_by_age_and_live_ones_stay() {
 fn a_wrong_clock_ages_a_backup_by_little() {
     let mut clock = AgeClock::default();
     for round in 1..=10 {
-        clock.advance(round % 2 * 1_000_000, round, 800);
+        clock.advance(round % 2 * 1_000_000, Some(round), 800);
     }
-    assert_eq!(clock.age_ms, 5, "one of two writers has a wrong clock");
+    assert_eq!(clock.age_ms, 4, "one of two writers has a wrong clock");
 
-    clock.advance(1_000_000, 1_000_000, 800);
-    assert_eq!(clock.age_ms, 105, "all clocks jump");
+    clock.advance(1_000_000, Some(1_000_000), 800);
+    assert_eq!(clock.age_ms, 104, "all clocks jump");
 }
 
 /// BACKUP-4: rounds are joined, and each tombstone is still explained wherever a log may end.
@@ -458,10 +461,10 @@ fn the_history_of_trims_is_bounded() {
         history.finish(trim.to, round, round);
     }
 
-    assert_eq!(history.rounds.len(), 4_096);
+    assert_eq!((history.rounds.len(), history.gaps.len()), (4_096, 4_096));
     for end in (1..500).map(Position) {
         let is_explained = history.trims_at(end, None).point_of(SHORT) == end;
-        assert_eq!(history.gap_around(end, None).is_none(), is_explained);
+        assert!(is_explained || history.gap_around(end, None).is_some());
     }
 }
 
@@ -525,9 +528,10 @@ async fn an_interrupted_restore_is_continued_although_its_backup_has_grown() {
     let restore = async || {
         saved.append("k").await;
         saved.back_up(false).await;
-        let mut pending = PendingRestore::open(&saved.store.client(), RestoreTarget::End, false)
-            .await
-            .unwrap();
+        let mut pending =
+            PendingRestore::open(&saved.store.client(), RestoreTarget::End, false, &|_, _| ())
+                .await
+                .unwrap();
         pending
             .run(&client(&cluster), &genesis, &Observer::silent())
             .await

@@ -36,6 +36,8 @@ pub async fn follow(
                     lag.send_replace((began, Duration::ZERO));
                     metrics::gauge!("milonga_backup_end_position").set(summary.end as f64);
                     metrics::gauge!("milonga_backup_bytes").set(summary.bytes as f64);
+                    metrics::gauge!("milonga_backup_irreparable_chunks")
+                        .set(summary.irreparable_chunks as f64);
                     if std::mem::take(&mut is_failing) {
                         observer
                             .notify(BackupNotice::Resumed(milonga_client::Position(summary.end)));
@@ -75,8 +77,7 @@ fn is_final(error: &BackupError) -> bool {
         | BackupError::OtherCluster(_)
         | BackupError::TrimmedBeyond(_)
         | BackupError::AboveEnd(_)
-        | BackupError::OtherEntry(_)
-        | BackupError::Irreparable(_) => true,
+        | BackupError::OtherEntry(_) => true,
     }
 }
 
@@ -103,6 +104,10 @@ fn describe_metrics() {
         "First position above the backup."
     );
     metrics::describe_gauge!("milonga_backup_bytes", "Size of the backup's chunks.");
+    metrics::describe_gauge!(
+        "milonga_backup_irreparable_chunks",
+        "Damaged chunks whose records the log has trimmed."
+    );
     metrics::describe_counter!(
         "milonga_backup_failures_total",
         "Rounds that failed, and were repeated."

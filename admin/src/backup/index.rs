@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::{Backpointers, Position, Span, StreamId, TrimTable};
+use milonga_client::{Backpointers, Position, Span, StreamId, StreamTrim, TrimTable};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{ClusterId, Identity, Stamp};
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ pub struct BackupSummary {
     pub chunks: usize,
     /// The size of all chunks.
     pub bytes: u64,
+    /// The number of damaged chunks whose records the log has trimmed.
+    pub irreparable_chunks: usize,
 }
 
 /// Moments that can be restored. Both bounds are included.
@@ -205,29 +207,46 @@ impl BackupIndex {
         records
     }
 
-    /// The tails of the streams with records below the backup. A unit merges those of one stream.
-    pub(super) fn trimmed_streams(&self) -> Vec<(StreamId, Backpointers)> {
-        let pruned = self
-            .streams
-            .iter()
-            .filter(|(_, it)| it.first < self.head.from);
+    /// The tails of the streams with records below `from`. A unit merges those of one stream.
+    pub(super) fn trimmed_streams(&self, from: Position) -> Vec<(StreamId, Backpointers)> {
+        let pruned = self.streams.iter().filter(|(_, it)| it.first < from);
         let pruned = pruned.map(|(stream, it)| (*stream, Backpointers::Known(it.tail.clone())));
         pruned.chain(self.earlier_streams.iter().cloned()).collect()
     }
 
+    /// The trim point of the whole log, if that is restored up to `end`.
+    pub(super) fn log_trimmed_at(&self, end: Position, time_ms: Option<u64>) -> Position {
+        let rounds = self.trims.rounds_at(end, time_ms).iter();
+        rounds
+            .filter_map(|it| it.log_trimmed)
+            .fold(self.head.from, Position::max)
+    }
+
     /// Adds the trim point of the whole log to the open round.
     pub(super) fn note_log_trim(&mut self, to: Position) {
-        let known = self.trims.rounds.iter().rev().find_map(|it| it.log_trimmed);
-        if to > known.unwrap_or(self.head.from) {
+        if to > self.log_trimmed_at(self.head.end, None) {
             self.trims.open.log_trimmed = Some(to);
         }
+    }
+
+    fn last_record_ms(&self) -> Option<u64> {
+        self.chunks.iter().rev().find_map(|it| Some(it.times_ms?.1))
+    }
+
+    /// The earliest time that the open round can have, if a round or a record came before it.
+    pub(super) fn next_time_ms(&self) -> Option<u64> {
+        Some(
+            self.head
+                .taken_ms
+                .max(self.last_record_ms())?
+                .saturating_add(1),
+        )
     }
 
     /// Makes all chunks restorable. They hold the log as it was at `time_ms`.
     pub(super) fn finish(&mut self, time_ms: u64) {
         let end = self.copied().end;
-        let last_record_ms = self.chunks.iter().rev().find_map(|it| Some(it.times_ms?.1));
-        let time_ms = time_ms.max(last_record_ms.unwrap_or_default());
+        let time_ms = time_ms.max(self.last_record_ms().unwrap_or_default());
         if self.head.taken_ms.is_none() && self.head.from > Position::FIRST {
             self.head.restorable_from = end;
             self.head.restorable_since_ms = Some(time_ms);
@@ -250,19 +269,26 @@ impl BackupIndex {
         self.chunks.retain(|it| it.span.end > self.head.from);
         self.mark_for_pruning(Span::new(Position::FIRST, self.head.from));
         for trim in expired.points() {
-            let dead = Span::new(
-                self.trims.expired.point_of(trim.stream).min(trim.to),
-                trim.to,
-            );
-            if trim.stream == StreamId::NONE {
-                self.mark_for_pruning(dead);
-            } else if let Some(copied) = self.streams.get(&trim.stream)
-                && let Some(last) = copied.tail.first()
-            {
-                self.mark_for_pruning(dead.intersect(Span::new(copied.first, last.next())));
-            }
+            self.mark_for_pruning(self.unexpired_span(trim));
         }
         self.trims.expired.extend(expired.with_tails());
+    }
+
+    /// The positions that may have records which are dead by `trim`, but by no expired one.
+    pub(super) fn unexpired_span(&self, trim: StreamTrim) -> Span {
+        let dead = Span::new(
+            self.trims.expired.point_of(trim.stream).min(trim.to),
+            trim.to,
+        );
+        if trim.stream == StreamId::NONE {
+            dead
+        } else if let Some(copied) = self.streams.get(&trim.stream)
+            && let Some(last) = copied.tail.first()
+        {
+            dead.intersect(Span::new(copied.first, last.next()))
+        } else {
+            Span::new(trim.to, trim.to)
+        }
     }
 
     fn mark_for_pruning(&mut self, span: Span) {
@@ -342,8 +368,8 @@ impl BackupIndex {
 
     /// The moments that pass [`Self::check_end`], oldest first.
     pub(super) fn restorable(&self) -> Vec<RestorableRange> {
-        let gaps = self.trims.rounds.iter().rev();
-        let gaps = gaps.filter_map(|it| Some((it.first_tombstone?, it.end, it.time_ms)));
+        let gaps = self.trims.gaps.iter().rev();
+        let gaps = gaps.map(|it| (it.span.start, it.span.end, it.time_ms));
         let first = (
             Position::FIRST,
             self.head.restorable_from,
@@ -385,6 +411,7 @@ impl BackupIndex {
             keep_ms: head.keep_ms,
             chunks: self.chunks.len(),
             bytes: self.chunks.iter().map(|it| it.object.bytes).sum(),
+            irreparable_chunks: self.chunks.iter().filter(|it| it.is_irreparable).count(),
         }
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::chunk::ChunkRef;
 use super::index::{BackupIndex, CopiedStream, IndexHead};
 use super::object::ObjectRef;
-use super::trims::RoundTrims;
+use super::trims::{OpenRound, RoundTrims, TrimGap};
 
 /// One commit of a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +35,8 @@ enum IndexRow {
     Name(String),
     ExpiredTrim(StreamTrim, Backpointers),
     Round(RoundTrims),
-    OpenRound(RoundTrims),
+    OpenRound(OpenRound),
+    Gap(TrimGap),
 }
 
 /// Encoded rows. As a change, it adds those that are absent, and removes those that are present.
@@ -80,6 +81,7 @@ impl RowSet {
                     .map(|(trim, tail)| IndexRow::ExpiredTrim(trim, tail)),
             )
             .chain(trims.rounds.iter().cloned().map(IndexRow::Round))
+            .chain(trims.gaps.iter().cloned().map(IndexRow::Gap))
             .chain([IndexRow::OpenRound(trims.open.clone())]);
         let encode = |row| {
             postcard::to_stdvec(&row)
@@ -102,10 +104,12 @@ impl RowSet {
                 IndexRow::ExpiredTrim(trim, tail) => index.trims.expired.extend([(trim, tail)]),
                 IndexRow::Round(round) => index.trims.rounds.push(round),
                 IndexRow::OpenRound(round) => index.trims.open = round,
+                IndexRow::Gap(gap) => index.trims.gaps.push(gap),
             }
         }
         index.chunks.sort_by_key(|it| it.span);
         index.trims.rounds.sort_by_key(|it| it.number);
+        index.trims.gaps.sort_by_key(|it| it.number);
         is_whole(&index).then_some(index)
     }
 

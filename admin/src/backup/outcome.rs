@@ -90,9 +90,6 @@ pub enum BackupError {
         "the earlier backup may have what the mirror lacks; repeat the backup without --drop-trimmed, or into an empty directory"
     )]
     MirrorLacksRecords,
-    /// This span of the earlier backup is damaged, and the log no longer has it.
-    #[error("positions {0} of the earlier backup are damaged, and already trimmed from the log; use an empty directory, and keep this one: `--to {start}` restores the part below", start = .0.start)]
-    Irreparable(Span),
     /// All replicas have lost this position.
     #[error(
         "no log unit can read position {0}; try `milonga cluster repair`, or `milonga cluster declare-lost`"
@@ -105,6 +102,8 @@ pub enum BackupError {
 pub enum BackupNotice {
     /// These positions were damaged in the backup, and have been copied again.
     Repaired(Span),
+    /// These positions are damaged in the backup, and the log no longer has them.
+    Irreparable(Span),
     /// A continuous backup has failed for this reason, and tries again.
     Interrupted(String),
     /// A continuous backup works again, and has all positions below this one.
@@ -119,6 +118,10 @@ impl fmt::Display for BackupNotice {
             Self::Repaired(span) => write!(
                 f,
                 "positions {span} were damaged in the backup, and are copied again"
+            ),
+            Self::Irreparable(span) => write!(
+                f,
+                "warning: positions {span} are damaged in the backup, and trimmed from the log; the moments between them and that trim cannot be restored"
             ),
             Self::Interrupted(why) => {
                 write!(f, "the backup is interrupted, and keeps trying: {why}")
@@ -273,6 +276,9 @@ pub enum OpenBackupError {
     /// The backup lacks the state of this time, in milliseconds since 1970.
     #[error("cannot restore the state of {}; `milonga inspect` with this backup lists the times and positions that can be restored", format_millis(*.0))]
     TimeOutOfRange(u64),
+    /// Records in this span have wrong times, so the requested time may mean any position in it.
+    #[error("the sequencer's clock was wrong, so this time may mean any position from {start} to {end}; expected a position: `--to {start}` has no record with a later time, and `--to {end}` has all with an earlier one", start = .0.start, end = .0.end)]
+    AmbiguousTime(Span),
     /// Within this span, the backup lacks trimmed records and the snapshots that replace them.
     #[error("cannot restore up to a position between {start} and {end}: streams were trimmed before those records were copied; expected one of these two, or one outside", start = .0.start, end = .0.end)]
     Inconsistent(Span),

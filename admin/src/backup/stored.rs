@@ -13,6 +13,9 @@ use super::outcome::{OpenBackupError, StoreError};
 use super::store::{SharedStore, StoreFuture};
 use super::version::{ATTEMPTS, BackupVersion, TRANSFERS, list_objects, read_chunk};
 
+/// The lead over the cluster's clocks from which the time of a record counts as wrong.
+const AHEAD_MS_MAX: u64 = 600_000;
+
 /// The moment at which a restored log ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RestoreTarget {
@@ -115,10 +118,11 @@ pub(crate) struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Opens the backup, and checks every chunk below `target`.
+    /// Opens the backup, and checks every chunk that `target` needs.
     pub(crate) async fn open(
         store: &SharedStore,
         target: RestoreTarget,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
     ) -> Result<Self, OpenBackupError> {
         let index = ChunkReader::open(store)
             .await?
@@ -137,7 +141,10 @@ impl StoredBackup {
         }
         saved.index.check_end(saved.end, saved.time_ms())?;
         let mut reader = saved.reader(Span::new(saved.trimmed(), saved.end));
-        while saved.read_next(&mut reader).await?.is_some() {}
+        let total = reader.rest.len();
+        while saved.read_next(&mut reader).await?.is_some() {
+            progress(total - reader.rest.len(), total);
+        }
         Ok(saved)
     }
 
@@ -167,22 +174,55 @@ impl StoredBackup {
         ChunkReader::new(&self.store, &self.index, span)
     }
 
-    /// The position of the first record after `time_ms`, or the end.
+    /// The position of the first record after `time_ms`, or the end, if the times allow only one.
     async fn first_after(&self, time_ms: u64) -> Result<Position, OpenBackupError> {
-        let mut chunks = self.index.chunks.iter();
-        let Some(chunk) = chunks.find(|it| it.times_ms.is_some_and(|(_, last)| last > time_ms))
-        else {
-            return Ok(self.end);
+        let chunks = || {
+            self.index
+                .chunks
+                .iter()
+                .filter(|it| it.span.start < self.end)
         };
-        let start = chunk.span.start.clamp(self.trimmed(), self.end);
-        let mut reader = self.reader(Span::new(start, self.end));
+        let chunk = chunks().find(|it| it.times_ms.is_some_and(|(_, last)| last > time_ms));
+        let times = self.read_times(chunk).await?;
+        let Some((later, later_ms)) = times.into_iter().find(|(_, ms)| *ms > time_ms) else {
+            return match chunk {
+                // Its later record lies below the start of the backup.
+                Some(_) => Err(OpenBackupError::TimeOutOfRange(time_ms)),
+                None => Ok(self.end),
+            };
+        };
+        let chunk = chunks().rfind(|it| it.times_ms.is_some_and(|(first, _)| first <= time_ms));
+        let times = self
+            .read_times(chunk.filter(|it| it.span.end > later.start))
+            .await?;
+        let now_ms = self.index.head.clock.cluster_ms.unwrap_or(u64::MAX);
+        let end = match times.into_iter().rfind(|(_, ms)| *ms <= time_ms) {
+            Some((earlier, _)) if earlier.end > later.start => earlier.end,
+            // After a jump ahead, the sequencer's time stands still (Q9).
+            _ if later_ms.saturating_sub(now_ms) > AHEAD_MS_MAX => self.end,
+            _ => return Ok(later.start),
+        };
+        Err(OpenBackupError::AmbiguousTime(Span::new(later.start, end)))
+    }
+
+    /// The positions and times of the records in `chunk`.
+    async fn read_times(
+        &self,
+        chunk: Option<&ChunkRef>,
+    ) -> Result<Vec<(Span, u64)>, OpenBackupError> {
+        let Some(chunk) = chunk else {
+            return Ok(vec![]);
+        };
+        let finished = Span::new(self.index.head.from, self.end);
+        let mut reader = self.reader(chunk.span.intersect(finished));
+        let mut times = vec![];
         while let Some(entries) = self.read_next(&mut reader).await? {
-            let is_later = |it: &&SavedEntries| matches!(it, SavedEntries::Records(slice, _) if slice.time_ms > time_ms);
-            if let Some(later) = entries.iter().find(is_later) {
-                return Ok(later.span().start);
-            }
+            times.extend(entries.iter().filter_map(|it| match it {
+                SavedEntries::Records(slice, _) => Some((slice.span(), slice.time_ms)),
+                SavedEntries::Junk(_) | SavedEntries::Tombstones(_) => None,
+            }));
         }
-        Ok(self.end)
+        Ok(times)
     }
 
     /// The next entries of `reader`, which are explained by the trim points of this restore.
@@ -206,8 +246,8 @@ impl StoredBackup {
             Some((chunk, None)) => Err(OpenBackupError::Incomplete {
                 object: chunk.name(),
                 position: rest.start,
-                wanted: Span::new(self.trimmed(), self.end),
-                is_restorable_below: rest.start > self.trimmed()
+                wanted: Span::new(self.trimmed().min(rest.start), self.end),
+                is_restorable_below: rest.start > self.index.head.from
                     && self.index.check_end(rest.start, None).is_ok(),
             }),
         }
@@ -232,7 +272,7 @@ impl SavedLog for StoredBackup {
     }
 
     fn trimmed(&self) -> Position {
-        self.index.head.from
+        self.index.log_trimmed_at(self.end, self.time_ms())
     }
 
     fn read(&self, span: Span) -> BoxStream<'_, Result<Vec<SavedEntries>, RestoreError>> {
@@ -259,6 +299,6 @@ impl SavedLog for StoredBackup {
     }
 
     fn streams(&self) -> Vec<(StreamId, Backpointers)> {
-        self.index.trimmed_streams()
+        self.index.trimmed_streams(self.trimmed())
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn client(cluster: &Cluster) -> Log {
 
 /// A log, and the store of its backup.
 pub(super) struct SavedCluster {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     pub(super) log: Log,
     pub(super) store: MemoryStore,
 }
@@ -111,7 +111,8 @@ pub(super) async fn restore_onto(
     to: u64,
 ) -> Result<Log, OpenBackupError> {
     let end = Position(to);
-    let backup = StoredBackup::open(&store.client(), RestoreTarget::Position(end)).await?;
+    let backup =
+        StoredBackup::open(&store.client(), RestoreTarget::Position(end), &|_, _| ()).await?;
     let genesis = blank_servers(cluster);
     let log = client(cluster);
     control::init_from_backup(&log, &genesis, &backup, end, &|_, _| ())
@@ -335,10 +336,14 @@ async fn keeps_histories_on_request(saved: SavedCluster) {
         let cluster = Cluster::third();
         let genesis = blank_servers(&cluster);
         let log = client(&cluster);
-        let mut restore =
-            PendingRestore::open(&saved.store.client(), RestoreTarget::End, keeps_all)
-                .await
-                .unwrap();
+        let mut restore = PendingRestore::open(
+            &saved.store.client(),
+            RestoreTarget::End,
+            keeps_all,
+            &|_, _| (),
+        )
+        .await
+        .unwrap();
         Box::pin(restore.run(&log, &genesis, &Observer::silent()))
             .await
             .unwrap();

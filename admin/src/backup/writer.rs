@@ -21,8 +21,6 @@ use crate::Observer;
 const REOPEN_AFTER: Duration = Duration::from_secs(3_600);
 /// The time between two rounds in which the log may have deleted and forgotten a stream.
 const COMPARE_AFTER: Duration = Duration::from_secs(60);
-/// Rewrites of chunks between two commits.
-const REWRITES_MAX: usize = 32;
 /// The pause after another writer has won.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -53,7 +51,7 @@ pub struct BackupWriter {
     store: SharedStore,
     options: BackupOptions,
     last: Option<LastRound>,
-    /// Chunks that have to be copied again.
+    /// Chunks that have to be copied again, unless they can be read by then.
     damaged: Vec<ChunkRef>,
     /// The cluster's time at the end of the backup as this writer found it.
     pub(super) found_ms: Option<u64>,
@@ -136,7 +134,7 @@ impl BackupWriter {
                     draft,
                     opened,
                     began,
-                })
+                });
             }
             Ok(false) | Err(_) => draft.discard().await,
         }
@@ -151,8 +149,12 @@ impl BackupWriter {
         if draft.index.head.cluster != cluster {
             return Err(BackupError::OtherCluster(draft.index.head.cluster));
         }
-        for chunk in draft.suspects.iter().chain(draft.index.chunks.last()) {
-            if !self.damaged.contains(chunk) && draft.read(*chunk).await?.is_none() {
+        let chunks = &draft.index.chunks;
+        let irreparable = chunks.iter().filter(|it| it.is_irreparable);
+        for chunk in irreparable.chain(&draft.suspects).chain(chunks.last()) {
+            if !self.damaged.contains(chunk)
+                && (chunk.is_irreparable || draft.read(*chunk).await?.is_none())
+            {
                 self.damaged.push(*chunk);
             }
         }
@@ -199,7 +201,7 @@ impl BackupWriter {
             && let Some(chunks) =
                 next_rewrite(&draft.index.chunks, draft.chunk_bytes).map(<[_]>::to_vec)
         {
-            if rewrites == REWRITES_MAX {
+            if rewrites >= draft.checkpoint_chunks() {
                 draft.commit().await?;
                 rewrites = 0;
             }

@@ -103,6 +103,10 @@ impl BackupArguments {
                 summary.from, summary.end, self.location
             )
         };
+        if self.verify && !self.follow && summary.irreparable_chunks > 0 {
+            let text = "the backup is up to date, but trimmed records in it are damaged; they expire with --keep, or at once with --drop-trimmed";
+            return Err(Failure::new(FailureKind::Damage, text));
+        }
         context.output.one(&summary, text)
     }
 

@@ -117,6 +117,23 @@ impl<K: Sync> BackupOperator<K> {
         }
     }
 
+    /// Usually takes a first backup, before the faults. Clients with little work may otherwise have
+    /// made their last trim by the time that one has finished, and so overtake no later one.
+    pub(super) async fn begin(&mut self) {
+        if self.random.below(4) == 0 {
+            return;
+        }
+        let (node, log) = self.connect(Role::Trusted, QUIET);
+        let taken = self.take(&log, &self.store.client(), false).await;
+        let world = &self.workload.world;
+        world.count(if taken.is_ok() {
+            "backup before the faults"
+        } else {
+            "backup failed"
+        });
+        world.crash(node);
+    }
+
     /// Continues the backup until `time` has passed, in one of `roles`. A reader cannot pin, so
     /// trims overtake it again and again.
     pub(super) async fn repeat_for(&mut self, time: Duration, roles: &[Role]) {
@@ -158,8 +175,13 @@ impl<K: Sync> BackupOperator<K> {
             }
             world.crash(node);
             if !self.runs.is_empty()
-                && let Err(why) =
-                    PendingRestore::open(&self.store.client(), RestoreTarget::End, false).await
+                && let Err(why) = PendingRestore::open(
+                    &self.store.client(),
+                    RestoreTarget::End,
+                    false,
+                    &|_, _| (),
+                )
+                .await
             {
                 world.violation(format!("BACKUP-1: {why}"));
             }
@@ -236,6 +258,7 @@ impl<K: Sync> BackupOperator<K> {
             &self.store.client(),
             RestoreTarget::Position(Position(end)),
             false,
+            &|_, _| (),
         )
         .await
     }

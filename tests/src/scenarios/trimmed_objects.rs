@@ -105,6 +105,13 @@ fn play_on(world: World, profile: Profile, variant: LedgerVariant) -> BoxFuture<
             Ok((folder, _)) => folder,
             Err(why) => return world.violation(format!("the ledgers cannot be made: {why}")),
         };
+        let mut backups = (variant == LedgerVariant::Backups).then(|| {
+            let history = Arc::clone(&history);
+            BackupOperator::new(&workload, move || history.lock().clone())
+        });
+        if let Some(backups) = &mut backups {
+            backups.begin().await;
+        }
         world.start_faults(profile.network.clone());
         let clients = add_clients(&workload, &history, folder, variant).await;
         let targets = Targets {
@@ -121,10 +128,6 @@ fn play_on(world: World, profile: Profile, variant: LedgerVariant) -> BoxFuture<
             clients,
             every,
         ));
-        let mut backups = (variant == LedgerVariant::Backups).then(|| {
-            let history = Arc::clone(&history);
-            BackupOperator::new(&workload, move || history.lock().clone())
-        });
         match &mut backups {
             Some(backups) => {
                 backups

@@ -77,7 +77,7 @@ async fn taken(
         .await
         .map_err(|error| error.to_string())?;
     Ok(letters(
-        &StoredBackup::open(&store, RestoreTarget::End)
+        &StoredBackup::open(&store, RestoreTarget::End, &|_, _| ())
             .await
             .unwrap(),
     )

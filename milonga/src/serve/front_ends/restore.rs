@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use milonga_admin::Observer;
-use milonga_admin::backup::RestoreTarget;
+use milonga_admin::backup::{RestoreTarget, with_read_retries};
 use milonga_admin::history::format_millis;
 use milonga_admin::restore::PendingRestore;
 use milonga_buckets::BackupLocation;
@@ -14,7 +14,7 @@ use milonga_objects::Objects;
 use milonga_wire::DecidedLayout;
 
 use crate::failure::{Failure, Outcome};
-use crate::output::notice;
+use crate::output::{notice, progress, show_on};
 use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::local_path::path_or_bucket;
 use crate::serve::time::parse_time;
@@ -71,18 +71,18 @@ pub(crate) async fn open_restore(
     to: Option<RestoreTarget>,
     keeps_all: bool,
 ) -> Outcome<PendingRestore> {
-    let pending = PendingRestore::open(
-        &location.open()?,
-        to.unwrap_or(RestoreTarget::End),
-        keeps_all,
-    )
-    .await;
+    let store = with_read_retries(location.open()?, Clock::real());
+    let target = to.unwrap_or(RestoreTarget::End);
+    let bar = progress(Some(0), "positions checked");
+    let pending = PendingRestore::open(&store, target, keeps_all, &show_on(&bar)).await;
+    bar.finish_and_clear();
     let pending = pending.map_err(|why| Failure::from(why).about(location))?;
     if let Some(RestoreTarget::Time(time_ms)) = to {
+        // The position would also name the trims between that time and the next record.
         notice(format_args!(
-            "the state of {} is that of `--to {}`",
-            format_millis(time_ms),
-            pending.end()
+            "restores the positions below {}; to repeat this restore, use `--to {}`",
+            pending.end(),
+            format_millis(time_ms)
         ));
     }
     Ok(pending)
