@@ -38,7 +38,7 @@ PAGES = [
     ("key", "key?key=/shop/config/shipping", '{"free_from":80}'),
     ("leases", "leases", "/shop/leader/"),
     ("locks", "locks", "accounts-1"),
-    ("elections", "locks?keyspace=etcd", "checkout-1"),
+    ("elections", "locks", "checkout-1"),
     ("streams", "streams", "cursor payroll-export"),
     ("missing", "topic?topic=missing", "no such topic"),
     ("cluster", "cluster", "the first layout"),

@@ -12,9 +12,9 @@ export const leaseLink = (keyspace, lease) => lease && link("lease", { keyspace,
 
 export function keysPage(view) {
   return [heading("Keys"), withSource(view, "keyspace", (query, sourceField) => [
-    filters([sourceField, searchField("prefix", "Key begins with")]),
+    filters([sourceField, searchField("prefix", "Key begins with", "case-sensitive")]),
     view.load(async () => {
-      const advice = query.prefix ? "No key that you may see begins with this." : "There are none here that you may see.";
+      const advice = query.prefix ? "No key that you may see begins with this. The search is case-sensitive." : "There are none here that you may see.";
       return pagedTable(await view.list("api/keys", query), keyColumns(query.keyspace), emptyState("No keys", advice));
     }),
   ])];

@@ -12,7 +12,7 @@ export function recordList(view, { topic }) {
   const query = view.params;
   const columns = recordColumns(query);
   const fields = [
-    searchField("search", "Key, value or header contains"),
+    searchField("search", "Key, value or header contains", "case-sensitive"),
     numberField("partition", "Partition", "all"),
     !isLive(view) && [numberField("offset", "From offset", "any"), timeField("time_ms", "From time"), orderField()],
   ];

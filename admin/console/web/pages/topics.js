@@ -26,7 +26,7 @@ export function topicsPage(view) {
         ["Topic", (it) => link("topic", { namespace: query.namespace, topic: it.name }, it.name), "wide"],
         ["Partitions", (it) => number(it.partitions), "number"],
         ["Size", (it) => (it.bytes == null ? null : withBar(bytes(it.bytes), it.bytes, most)), "number"],
-        ["Created at", (it) => positionLink(it.created), "number"],
+        ["Created at position", (it) => positionLink(it.created), "number"],
       ], emptyState("No topics", query.filter ? "No topic that you may see has this in its name." : "Create one with a Kafka client, or ask for a grant."));
     }),
   ])];
@@ -42,7 +42,7 @@ export function topicPage(view) {
         Partitions: number(found.topic.partitions),
         "Size of one copy": found.topic.bytes == null ? null : link("streams", { filter: topic }, bytes(found.topic.bytes)),
         Cleanup: found.settings?.find((it) => it.name === "cleanup.policy")?.value,
-        "Created at": positionLink(found.topic.created),
+        "Created at position": positionLink(found.topic.created),
       }),
       tabs("Parts of the topic", TABS.map(([name, label]) => [label, href("topic", { namespace, topic, tab: name }), name === current])),
       draw(view, found),
