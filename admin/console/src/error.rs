@@ -50,7 +50,9 @@ impl From<LoginError> for ConsoleError {
 
 impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
-        use ExploreError::{BadQuery, Busy, Forbidden, NotFound, Trimmed, Unavailable};
+        use ExploreError::{
+            BadQuery, Busy, Forbidden, NotFound, RecordTrimmed, Trimmed, Unavailable,
+        };
         let (status, code) = match &self {
             Self::LoginRequired => (StatusCode::UNAUTHORIZED, "login-required"),
             Self::WrongPassword => (StatusCode::UNAUTHORIZED, "wrong-password"),
@@ -63,7 +65,7 @@ impl IntoResponse for ConsoleError {
             | Self::ClusterDenied
             | Self::Explore(Forbidden) => (StatusCode::FORBIDDEN, "denied"),
             Self::NoPath | Self::Explore(NotFound(_)) => (StatusCode::NOT_FOUND, "not-found"),
-            Self::Explore(Trimmed { .. }) => (StatusCode::GONE, "trimmed"),
+            Self::Explore(Trimmed { .. } | RecordTrimmed { .. }) => (StatusCode::GONE, "trimmed"),
             Self::Busy | Self::Explore(Busy) => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
             Self::UsersUnreadable | Self::Timeout | Self::Explore(Unavailable(_)) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")

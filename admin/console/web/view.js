@@ -37,6 +37,7 @@ export class View {
       const more = await this.get(path, { ...query, cursor: part.next });
       part.items.push(...more.items);
       part.next = more.next;
+      part.has_trimmed ||= more.has_trimmed;
       if (more.partitions) {
         part.partitions.end = more.partitions.end;
         part.scanned += more.scanned;

@@ -7,7 +7,7 @@ import { currentRoute, href, hrefWith } from "./route.js";
 const TONES = {
   good: ["healthy", "serving", "ready", "up", "Stable", "committed"],
   bad: ["unavailable", "silent", "failed", "replaced", "down", "aborted", "rejected", "deleted", "Dead"],
-  plain: ["Empty", "unknown", "duplicate"],
+  plain: ["Empty", "unknown", "duplicate", "unchanged"],
 };
 const ERROR_TITLES = {
   denied: "You may not see this",

@@ -22,6 +22,7 @@ impl Display for Outcome {
             Self::Applied => "applied",
             Self::Aborted => "aborted",
             Self::Rejected => "rejected",
+            Self::Unchanged => "unchanged",
             Self::Duplicate => "duplicate",
             Self::Unknown => "unknown",
         })

@@ -13,7 +13,7 @@ pub use self::batches::{
 pub use self::catalog::{
     CatalogReader, GroupInfo, MemberInfo, OffsetInfo, TopicInfo, read_catalog,
 };
-pub use self::effects::PRODUCE;
+pub use self::effects::{PRODUCE, committing_producer};
 use crate::state::catalog::Catalog;
 use crate::state::partition::Partition;
 use crate::state::share::partition::SharePartition;

@@ -7,7 +7,7 @@ import { href, hrefWith } from "../route.js";
 import { isLive, liveButton, tail } from "../tail.js";
 import { keyLink, preview, valueViewer } from "../values.js";
 import {
-  badge, buttonLink, emptyPart, emptyState, facts, faint, heading, link, note, pager, positionLink, stateBadge,
+  badge, buttonLink, emptyPart, emptyState, facts, faint, heading, link, note, pager, positionLink, prose, stateBadge,
 } from "../widgets.js";
 import { recordContents } from "./records.js";
 
@@ -33,9 +33,11 @@ export function timelinePage(view) {
       const draw = (events) => events.map((event) => eventItem(event, String(event.position) === params.at));
       const list = element("ol.timeline", draw(part.items));
       const drawNew = (events) => draw(dropRepeats(list, events));
-      if (isLive(view)) return [tail(view, { path: "api/timeline", query, cursor: part.tail, list, draw: drawNew }), list];
+      const gaps = trimNote(part.has_trimmed);
+      if (isLive(view)) return [tail(view, { path: "api/timeline", query, cursor: part.tail, list, draw: drawNew }), gaps, list];
       const empty = emptyState("No changes here", "Changes that you may see appear once they are written. Try `milonga kv put colour red`.");
       return [
+        gaps,
         part.items.length > 0 ? list : emptyPart(part, empty),
         pager(part.next, params.order === "oldest" ? "Newer" : "Older"),
         !part.next && part.start > 0 && note(`The log is trimmed below position ${number(part.start)}.`),
@@ -82,6 +84,13 @@ export function changePage(view) {
       ];
     }),
   ];
+}
+
+// A viewer with limited grants is not told whether this page has such positions.
+function trimNote(hasTrimmed) {
+  if (hasTrimmed == null) return note("Changes that were trimmed from the log are not listed.");
+  return hasTrimmed && note(prose("Positions within this page were trimmed, so their changes are missing. "
+    + "`milonga stream retention NAME --age 1d` keeps a day of them, for a name such as `etcd` or `kafka`."));
 }
 
 // A tail sends the events behind a hole again once that is filled. They replace their former items.
@@ -144,7 +153,19 @@ function changeRow(event, change, index) {
       (value || record) && element("a.quiet", { href: href("change", { position: event.position, skip: index }) }, preview(value)),
       change.detail && !record && faint(change.detail),
       outcome !== event.outcome && outcomeBadge(outcome),
-      ["open", "aborted"].includes(record?.transaction) && stateBadge(record.transaction)));
+      ["open", "aborted"].includes(record?.transaction) && stateBadge(record.transaction),
+      change.committed && committedRecords(change)));
+}
+
+// The first records of a Kafka transaction in one partition. Earlier positions have stored them.
+function committedRecords({ object: namespace, target, committed }) {
+  const place = ({ partition, offset }) => ({ namespace, topic: target.text, partition, offset, at: null });
+  const row = (record) => element("div.effect",
+    record.key && element("span.record-key", preview(record.key)),
+    element("a.quiet", { href: href("record", place(record)) }, preview(record.value)),
+    faint(`offset ${number(record.offset)}, sent at position `, positionLink(record.position)));
+  return element("div.committed", committed.map(row),
+    faint(link("topic", { ...place(committed[0]), order: "oldest" }, "All records of the partition from here")));
 }
 
 function targetLink({ object, target, target_kind: kind }) {

@@ -3,6 +3,9 @@
 use milonga_client::Unavailable;
 use milonga_objects::PlayError;
 
+const RETENTION_ADVICE: &str = "by default, snapshots replace an object's history from about 1 MiB on; \
+    `milonga stream retention NAME --age 1d` keeps a day of it, for a name such as `etcd` or `kafka`";
+
 /// The reason why a query has no answer. It names nothing that the viewer may not see.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ExploreError {
@@ -12,11 +15,19 @@ pub enum ExploreError {
     /// The thing does not exist, or did not at that position.
     #[error("there is no such {0}")]
     NotFound(&'static str),
-    /// The log no longer has that state or record.
-    #[error("that part of the log is trimmed; choose a position from {oldest} on")]
+    /// The log no longer has that state.
+    #[error("that state is trimmed; choose a position from {oldest} on; {RETENTION_ADVICE}")]
     Trimmed {
         /// The oldest position from which on the object that failed can be read.
         oldest: u64,
+    },
+    /// The log no longer has that record. Each stream is trimmed by itself.
+    #[error(
+        "the positions from this one to {last} are trimmed, and later ones may be too; {RETENTION_ADVICE}"
+    )]
+    RecordTrimmed {
+        /// The last of the adjoining positions that are known to be trimmed.
+        last: u64,
     },
     /// Too many queries run, or a large state is still being loaded. Try again.
     #[error("the data is still being loaded; try again")]

@@ -37,6 +37,9 @@ pub struct TimelinePage {
     /// The cursor for events that are newer than these. It always reads forward, and repeats those
     /// behind a hole that the explorer may not fill.
     pub tail: String,
+    /// True if this page has passed trimmed positions. `None` for a viewer with limited grants,
+    /// since their streams are no longer known.
+    pub has_trimmed: Option<bool>,
     /// The position below which the whole log is trimmed.
     pub start: u64,
     /// The end of the log.
@@ -88,6 +91,8 @@ pub enum Outcome {
     Aborted,
     /// It changed nothing: a condition failed, or it was refused.
     Rejected,
+    /// It succeeded, but had nothing to change, such as etcd's deletion of a missing key.
+    Unchanged,
     /// It repeats an earlier one, and changed nothing.
     Duplicate,
     /// It was requested, and its effect was not or cannot be determined.
@@ -113,6 +118,9 @@ pub struct Change {
     pub previous: Option<Blob>,
     /// The record that a topic got.
     pub record: Option<RecordRow>,
+    /// For the commit of a Kafka transaction, its first records in this partition.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub committed: Vec<RecordRow>,
     /// Further facts, such as `revision 7`.
     pub detail: Option<String>,
     /// Its effect.

@@ -58,7 +58,11 @@ impl ChangeList {
             }
             return;
         }
-        self.push(|bytes_max| change_of(write.object, effect, write.outcome, bytes_max));
+        let committed = write.known.and_then(|it| it.committed.get(&write.part));
+        self.push(|bytes_max| Change {
+            committed: committed.cloned().unwrap_or_default(),
+            ..change_of(write.object, effect, write.outcome, bytes_max)
+        });
     }
 
     /// True if no further batch is decompressed.
@@ -153,6 +157,7 @@ pub(super) fn change_of(
         value: effect.value.as_ref().map(|it| Blob::new(it, bytes_max)),
         previous: effect.previous.as_ref().map(|it| Blob::new(it, bytes_max)),
         record: None,
+        committed: vec![],
         detail,
         outcome,
     }

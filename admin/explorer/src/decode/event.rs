@@ -243,6 +243,7 @@ impl<'a> EventDecoder<'a> {
             value: Some(Blob::new(payload, bytes_max)),
             previous: None,
             record: None,
+            committed: vec![],
             detail: None,
             outcome: Outcome::Applied,
         });

@@ -6,6 +6,7 @@ use milonga_objects::inspect::{Observation, RecordContent, Verdict};
 use milonga_objects::{AbortReason, TransactionOutcome};
 use milonga_wire::{Position, StreamId};
 
+use crate::api::kafka::RecordRow;
 use crate::api::timeline::Outcome;
 
 /// The part that one object took in one position.
@@ -18,6 +19,8 @@ pub(crate) struct ObjectOutcome {
     /// Those batches of a partition that its index still has.
     #[cfg(feature = "kafka")]
     pub(crate) batches: milonga_kafka::browse::BatchList,
+    /// The first records of each transaction that it commits, by the number of that write.
+    pub(crate) committed: BTreeMap<usize, Vec<RecordRow>>,
 }
 
 /// Each outcome, or the reason why it is unknown.
@@ -64,6 +67,10 @@ pub(crate) fn record_outcome(
 pub(crate) fn outcome_of(verdict: &Verdict) -> (Outcome, Option<&str>) {
     match verdict {
         Verdict::Applied => (Outcome::Applied, None),
+        #[cfg(feature = "etcd")]
+        Verdict::Rejected(reason) if reason == milonga_etcd::browse::NO_KEY_CHANGED => {
+            (Outcome::Unchanged, Some(reason))
+        }
         Verdict::Rejected(reason) => (Outcome::Rejected, Some(reason)),
         Verdict::Duplicate => (Outcome::Duplicate, Some("it was stored before")),
     }

@@ -8,7 +8,7 @@ use milonga_frontend_server::entries::{is_secret, streams_of};
 use milonga_host::{BoxFuture, Moment};
 use milonga_objects::FORMAT_VERSION;
 use milonga_objects::inspect::RecordContent;
-use milonga_wire::Position;
+use milonga_wire::{Position, StreamId};
 
 use super::event::EventDecoder;
 use crate::api::timeline::Event;
@@ -65,6 +65,11 @@ impl RequestDecoder {
                 Ok(Err(_)) | Err(_) => self.failed = Some(clock.now()),
             }
         })
+    }
+
+    /// The name of the known object whose updates or snapshots are in `stream`.
+    pub fn object_name(&self, stream: StreamId) -> Option<&str> {
+        self.names.owner_of(stream).map(|it| it.name.as_str())
     }
 
     /// `None` unless the entry is a record of a known object.

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use milonga_kafka::{Topic, TopicRecord};
 use milonga_objects::map::{ExpectedValue, MapUpdate};
+use milonga_objects::users::{Operation, ResourceKind};
 use milonga_objects::{IdempotencyKey, Map, PlayError, RetentionPolicy};
 use milonga_wire::{Position, Span, StreamId};
 use serde_json::json;
 
 use super::kafka_client::KafkaClient;
-use super::world::{World, base64, lines};
-use crate::{Outcome, RequestDecoder};
+use super::world::{World, allow, base64, lines};
+use crate::{ExploreError, Outcome, RequestDecoder};
 
 /// Appends a record again. A transaction then conflicts with itself, and has no decision.
 async fn repeat(world: &World, position: Position) {
@@ -102,6 +103,7 @@ async fn etcd_shows_the_changes_that_took_place() {
     etcd.put("l", "v", 1).await;
     etcd.call("lease/revoke", json!({"ID": 1})).await;
     etcd.put("l", "late", 1).await;
+    etcd.delete("nothing", "").await;
 
     assert_eq!(
         lines(&list!(world, timeline, {"order": "oldest", "limit": 2}))[1..],
@@ -111,10 +113,11 @@ async fn etcd_shows_the_changes_that_took_place() {
             "rejected etcd: put k = then (then branch)",
             "applied etcd: delete k, was else (revision 4)",
             "applied etcd: grant lease 0000000000000001 (1000 s)",
-            "applied etcd: put l = v (revision 5)",
+            "applied etcd: put l = v (revision 5, lease 0000000000000001)",
             "applied etcd: revoke lease 0000000000000001",
             "applied etcd: delete l, was v (revision 6)",
             "rejected etcd: put l = late",
+            "unchanged etcd: delete nothing",
         ]
     );
 }
@@ -223,6 +226,39 @@ async fn pages_cross_gaps_in_both_directions_and_a_tail_follows() {
     let tail = ask!(world, timeline, {}).tail;
     let new = world.log.append("new").await.unwrap().0;
     assert_eq!(positions(&list!(world, timeline, {"cursor": tail})), [new]);
+}
+
+/// A short gap lies within one read, and a long one is skipped.
+#[tokio::test(start_paused = true)]
+async fn a_page_tells_only_unlimited_viewers_of_trimmed_positions() {
+    for count in [2, 700] {
+        let world = World::new();
+        let grant = allow(Operation::Read, ResourceKind::Stream, "own");
+        let ann = world.user("ann", &[grant]).await;
+        let stream = StreamId::of_name("bulk");
+        let before = world.log.append("kept").await.unwrap().0;
+        let records = vec![Bytes::from("x"); count];
+        world.log.append_batch(&records, &[stream]).await.unwrap();
+        let after = world.log.append("kept").await.unwrap().0;
+        RetentionPolicy::of(&world.objects)
+            .delete_stream(stream)
+            .await
+            .unwrap();
+
+        for order in ["oldest", "newest"] {
+            let whole = ask!(world, timeline, {"order": order});
+            let first = ask!(world, timeline, {"order": order, "limit": 1});
+            let limited = ask!(world, &ann, timeline, {"order": order}).unwrap();
+            assert_eq!(
+                [whole, first, limited].map(|it| it.has_trimmed),
+                [Some(true), Some(false), None]
+            );
+        }
+        assert_eq!(
+            ask!(world, &world.root, position, {"position": before + 1}),
+            Err(ExploreError::RecordTrimmed { last: after - 1 })
+        );
+    }
 }
 
 /// Any writer can put any bytes into the stream of an object.

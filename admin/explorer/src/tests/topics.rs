@@ -1,10 +1,11 @@
 //! Topics, records and groups.
 
 use milonga_objects::retention::RetentionTask;
+use milonga_objects::users::{Operation, ResourceKind};
 use milonga_wire::Position;
 
 use super::kafka_client::{GZIP, KafkaClient, NO_PRODUCER, TRANSACTIONAL};
-use super::world::{World, lines, texts};
+use super::world::{World, allow, lines, texts};
 use crate::{ExploreError, Outcome, RecordRow, TransactionState};
 
 fn values(records: &[RecordRow]) -> String {
@@ -125,6 +126,40 @@ async fn records_show_how_their_transactions_ended() {
             "duplicate kafka: produce t o (partition 0, in a transaction)",
         ]
     );
+}
+
+/// Another producer writes in between, and the same one has further transactions.
+#[tokio::test(start_paused = true)]
+async fn a_commit_shows_its_own_first_records_to_readers_of_the_topic() {
+    let (world, mut kafka) = with_topic(1).await;
+    for (first, rest, commits) in [
+        ("a", &["b"][..], true),
+        ("x", &["y"], false),
+        ("1", &["2", "3", "4", "5", "6"], true),
+    ] {
+        let producer = kafka.begin("t").await;
+        for (sequence, values) in [(0, &[first][..]), (1, rest)] {
+            let batch = kafka.batch(TRANSACTIONAL, (producer, sequence), values);
+            kafka.send("t", 0, &batch).await;
+            kafka.produce("t", 0, &["other"]).await;
+        }
+        kafka.end(producer, commits).await;
+    }
+
+    for (operation, expected) in [
+        (Operation::Describe, ["", "", ""]),
+        (Operation::Read, ["a b", "", "1 2 3 4 5"]),
+    ] {
+        let grant = allow(operation, ResourceKind::Topic, "t");
+        let ann = world.user("ann", &[grant]).await;
+        let mut ends = list!(world, &ann, timeline, {"order": "oldest"});
+        ends.retain(|it| it.changes[0].action.ends_with("transaction"));
+        let opened = ask!(world, &ann, position, {"position": ends[0].position});
+
+        let shown = ends.iter().map(|it| values(&it.changes[0].committed));
+        assert_eq!(shown.collect::<Vec<_>>(), expected);
+        assert_eq!(opened.unwrap(), ends[0]);
+    }
 }
 
 /// Front ends store compressed batches without unpacking them.

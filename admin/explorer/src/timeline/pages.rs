@@ -85,6 +85,7 @@ impl Inquiry {
             items,
             next: (!scan.left.is_empty()).then(|| encode_cursor(&(order, next))),
             tail: encode_cursor(&(Order::Oldest, tail)),
+            has_trimmed: self.viewer.sees_all().then(|| scan.has_passed_trimmed()),
             start: start.0,
             end: end.0,
         })
@@ -97,12 +98,13 @@ impl Inquiry {
         }
         let entry = self.log().read(position).await?;
         if entry.is_trimmed() {
-            let oldest = self
+            let end = self
                 .log()
                 .skip_trimmed(Span::new(position, self.horizon()))
                 .await?
                 .0;
-            return Err(ExploreError::Trimmed { oldest });
+            let last = end.saturating_sub(1).max(position.0);
+            return Err(ExploreError::RecordTrimmed { last });
         }
         let mut decoder = EventDecoder::new(
             &self.viewer,

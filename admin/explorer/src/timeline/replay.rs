@@ -62,7 +62,7 @@ impl Inquiry {
             while let Some(found) = replays.next().await {
                 outcomes.extend(found);
             }
-            for (entry, content) in entries {
+            for (entry, content) in &mut *entries {
                 // A published decision has the reason for an abort, and outlasts the state.
                 if let Some(content) = content.as_mut().filter(|it| it.outcome.is_none())
                     && record_outcome(entry.position, content, outcomes).0 != Outcome::Applied
@@ -71,6 +71,9 @@ impl Inquiry {
                     content.outcome = published.unwrap_or_default();
                 }
             }
+            #[cfg(feature = "kafka")]
+            self.find_committed(entries, &decoder.readable_partitions, outcomes)
+                .await;
         });
         // The others stay unknown.
         let _ = self.log().host().clock.within(time, search).await;
@@ -191,8 +194,9 @@ impl Inquiry {
                     };
                     *unknown = Ok(ObjectOutcome {
                         observations: batches.iter().map(stored).collect(),
-                        is_repeated: false,
+
                         batches: batches.to_vec(),
+                        ..ObjectOutcome::default()
                     });
                 }
                 Some(_) | None => {}

@@ -20,6 +20,8 @@ pub(super) struct LogScan<'a> {
     pub(super) left: Span,
     /// A position whose record may still come. Only a client that may not fill holes meets one.
     pub(super) lowest_hole: Option<Position>,
+    /// A position of the first trimmed run that it has met.
+    first_trimmed: Option<Position>,
     ready: VecDeque<Entry>,
     window: u64,
     positions: usize,
@@ -33,6 +35,7 @@ impl<'a> LogScan<'a> {
             is_forward,
             left,
             lowest_hole: None,
+            first_trimmed: None,
             ready: VecDeque::new(),
             window: WINDOWS.0,
             positions: 0,
@@ -70,8 +73,14 @@ impl<'a> LogScan<'a> {
             if !entry.is_trimmed() {
                 return Ok(Some(entry));
             }
+            self.first_trimmed.get_or_insert(entry.position);
         }
         Ok(None)
+    }
+
+    pub(super) fn has_passed_trimmed(&self) -> bool {
+        self.first_trimmed
+            .is_some_and(|it| it < self.left.start || it >= self.left.end)
     }
 
     /// Counts bytes that were read for this page.
@@ -100,6 +109,7 @@ impl<'a> LogScan<'a> {
             self.window = count.min(span.len() - count);
         } else if count == span.len() && entries.iter().all(Entry::is_trimmed) {
             self.positions += entries.len();
+            self.first_trimmed.get_or_insert(span.start);
             self.skip_trimmed(span).await?;
         } else {
             self.window = (2 * count).min(WINDOWS.1);

@@ -14,6 +14,19 @@ use crate::state::transaction_table::{TransactionTable, TransactionUpdate};
 /// The action of an effect whose value is a batch of records.
 pub const PRODUCE: &str = "produce";
 
+/// The producer whose transaction this update of a partition commits. The number in its
+/// [`Observation`] is the first offset of that transaction.
+pub fn committing_producer(update: &[u8]) -> Option<i64> {
+    match postcard::from_bytes(update) {
+        Ok(PartitionUpdate::End {
+            producer,
+            committed,
+            ..
+        }) => committed.then_some(producer),
+        _ => None,
+    }
+}
+
 fn observation<T>(result: Result<T, KafkaError>) -> Observation {
     match result {
         Ok(_) => Observation::default(),
@@ -73,7 +86,11 @@ impl Inspect for Partition {
             PartitionUpdate::End { committed, .. } => match number.and(first) {
                 Some(first) => {
                     let detail = format!("offsets {first} to {}", next - 1);
-                    Observation::of(vec![Effect::whole(ending(committed)).with_detail(detail)])
+                    let effect = Effect::whole(ending(committed)).with_detail(detail);
+                    Observation {
+                        number: Some(first),
+                        ..Observation::of(vec![effect])
+                    }
                 }
                 None => Observation::rejected("the transaction had no open records here"),
             },

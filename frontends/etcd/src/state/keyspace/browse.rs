@@ -9,6 +9,9 @@ use milonga_wire::Position;
 
 use super::{KeyVersion, Keyspace};
 
+/// The reason in the verdict on a request that succeeded, but had nothing to change.
+pub const NO_KEY_CHANGED: &str = "it changed no key";
+
 /// The inspector of keyspaces.
 pub fn inspector() -> Inspector {
     Inspector::of::<Keyspace>()

@@ -5,6 +5,7 @@ use milonga_objects::Object;
 use milonga_objects::inspect::{EFFECTS_MAX, Effect, Inspect, Observation, Subject};
 use milonga_wire::Position;
 
+use super::browse::NO_KEY_CHANGED;
 use super::range::version_at;
 use super::{Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect};
 use crate::protocol::{Operation, TxnRequest};
@@ -61,7 +62,7 @@ impl Inspect for Keyspace {
             (Err(error), _) => Observation::rejected(error),
             (_, None) if has_failed => Observation::rejected("a comparison failed"),
             (_, None) if is_jump => Observation::rejected("the revision was reached already"),
-            (Ok(UpdateEffect::Txn(_)), None) => Observation::rejected("it changed no key"),
+            (Ok(UpdateEffect::Txn(_)), None) => Observation::rejected(NO_KEY_CHANGED),
             (Ok(_), _) => Observation {
                 number,
                 effects: effects.map(|it| {
@@ -85,10 +86,14 @@ impl Keyspace {
         let describe = move |(revision, key): &(i64, Bytes)| {
             let versions = self.keys.get(key).map_or(&[][..], Vec::as_slice);
             let value_at = |revision| Some(version_at(versions, revision)?.1.value.clone());
+            let lease = version_at(versions, *revision)
+                .and_then(|it| it.1.lease)
+                .map(|id| format!(", lease {id:016x}"))
+                .unwrap_or_default();
             let branch = if is_else { ", else branch" } else { "" };
             Effect {
                 previous: value_at(before),
-                detail: Some(format!("revision {revision}{branch}")),
+                detail: Some(format!("revision {revision}{lease}{branch}")),
                 ..Effect::write(key.clone(), value_at(*revision))
             }
         };
