@@ -3,15 +3,17 @@
 use clap::Subcommand;
 use milonga_admin::history::{self, format_millis, format_seconds};
 use milonga_admin::status::{ClusterStatus, segments};
-use milonga_client::{EntryKind, Log, control};
-use milonga_explorer::{Event, Explorer};
-use milonga_objects::{AbortReason, ObjectPart, Objects, TransactionOutcome, kind_of_record};
-use milonga_wire::{Layout, Position, ServerName, Term, TokenHolder};
+use milonga_client::{Entry, EntryKind, Log, control};
+use milonga_explorer::{Event, Explorer, RequestDecoder};
+use milonga_objects::{AbortReason, ObjectPart, TransactionOutcome, kind_of_record};
+use milonga_wire::{Layout, Position, ServerName, StreamId, Term, TokenHolder};
 use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::counted;
+use crate::serve::front_ends::topics::namespace_admin;
+use crate::serve::front_ends::with_keyspaces;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ExplainCommand {
@@ -90,6 +92,9 @@ impl PrintedExplanation {
                 self.add("change", change.to_string());
             } else {
                 self.add("request", format!("{change}: {}", change.outcome));
+            }
+            for record in &change.committed {
+                self.add("commits", record.to_string());
             }
         }
         if event.has_more {
@@ -193,19 +198,8 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
                 explained.add_changes(log, position).await;
             }
             explained.add("time", format_millis(*time_ms));
-            let streams = streams
-                .iter()
-                .map(|link| link.stream.to_string())
-                .collect::<Vec<_>>()
-                .join(", ");
-            explained.add(
-                "streams",
-                if streams.is_empty() {
-                    "none".to_owned()
-                } else {
-                    streams
-                },
-            );
+            let streams: Vec<_> = streams.iter().map(|link| link.stream).collect();
+            explained.add("streams", describe_streams(log, &entry, &streams).await);
             explained.add("stamp", stamp.to_string());
             Some(*term)
         }
@@ -250,9 +244,28 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
     Ok(explained)
 }
 
+/// The ids of an entry's streams, each with its own name or its object's, if that is known.
+async fn describe_streams(log: &Log, entry: &Entry, streams: &[StreamId]) -> String {
+    if streams.is_empty() {
+        return "none".to_owned();
+    }
+    let mut decoder = RequestDecoder::new(log);
+    decoder.prepare(std::slice::from_ref(entry)).await;
+    let names = control::stream_names(log).await;
+    let describe = |stream: &StreamId| {
+        let own = names.get(stream).map(String::as_str);
+        match decoder.object_name(*stream).or(own) {
+            Some(name) => format!("{stream} ({})", name.escape_debug()),
+            None => stream.to_string(),
+        }
+    };
+    streams.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
 async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanation> {
     check_issued(log, position).await?;
-    let objects = Objects::new(log);
+    let objects = with_keyspaces(log);
+    namespace_admin::register(&objects);
     let Some(outcome) = Box::pin(objects.transaction_outcome(position)).await? else {
         let text = format!(
             "there is no transaction at position {position}; expected the position that an abort named; try `milonga explain position {position}`"
@@ -261,7 +274,13 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
     };
     let mut explained = PrintedExplanation::of(format!("the transaction at {position}"));
     match outcome {
-        TransactionOutcome::Committed => explained.add("outcome", "committed"),
+        TransactionOutcome::Committed => {
+            explained.add("outcome", "committed");
+            let advice = format!(
+                "`milonga explain position {position}` shows them; the abort of a Kafka transaction is such a change"
+            );
+            explained.add("changes", advice);
+        }
         TransactionOutcome::Aborted(conflict) => {
             explained.add("outcome", "aborted, without any effect");
             match conflict {
