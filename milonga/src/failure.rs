@@ -249,6 +249,38 @@ impl From<ChangeError> for Failure {
     }
 }
 
+impl From<OpenError> for Failure {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Play(error) => error.into(),
+            OpenError::Decide(error) => error.into(),
+            OpenError::NoParent { .. } => Self::not_found(error),
+            OpenError::EmptyName | OpenError::TooLong { .. } => Self::failed(error),
+            OpenError::OtherKind { name, asked, found } => {
+                let advice = match found.as_str() {
+                    "etcd" => "use an etcd client such as `etcdctl` for its keys, or another name",
+                    "kafka" => "use a Kafka client for its topics, or another name",
+                    _ => "use another name",
+                };
+                Self::conflict(format!(
+                    "`{name}` is {}, not {}; {advice}",
+                    describe_kind(&found),
+                    describe_kind(asked)
+                ))
+            }
+        }
+    }
+}
+
+/// The kind of an object, as a noun with its article.
+pub(crate) fn describe_kind(kind: &str) -> String {
+    match kind {
+        "etcd" => "an etcd keyspace".to_owned(),
+        "kafka" => "a Kafka namespace".to_owned(),
+        _ => format!("a {kind}"),
+    }
+}
+
 /// Converts errors by a table: variants that only wrap an error are converted like that one,
 /// perhaps with a subject, and each of the others has a kind.
 macro_rules! convert {
@@ -357,11 +389,6 @@ convert! {
     }
     DecideError wraps Update {
         Unknown: Undecided,
-    }
-    OpenError wraps Play | Decide {
-        NotFound: NoParent,
-        Conflict: OtherKind,
-        Failed: EmptyName | TooLong,
     }
     SnapshotError wraps Play | Update {}
     AtError wraps Play {

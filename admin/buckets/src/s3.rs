@@ -104,6 +104,9 @@ fn explain(error: &Error, server: &str, has_keys: bool) -> StoreError {
         Some("AuthorizationHeaderMalformed" | "PermanentRedirect") => "check AWS_REGION".to_owned(),
         Some("RequestTimeTooSkewed") => "check the clock of this machine".to_owned(),
         Some("NotImplemented") => return StoreError::Unfit("it lacks a request that they need"),
+        None if cause.contains("UnknownIssuer") => return StoreError::Unavailable(format!(
+            "the certificate of {server} is from an unknown authority (UnknownIssuer); set SSL_CERT_FILE to the PEM file of that authority"
+        )),
         _ => {
             let before_body = cause.split(['<', '{', '\n']).next().unwrap_or_default();
             let why = code.unwrap_or(before_body.trim_end_matches([':', ' ']));
