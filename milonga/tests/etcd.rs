@@ -462,7 +462,11 @@ fn a_front_end_stops_when_its_keyspace_is_removed() {
     let mut front = Frontend::start(&dev);
     let mut watch = front.begin("/v3/watch", &json!({"create_request": {"key": "Zm9v"}}));
 
-    dev.run(&["object", "remove", "etcd"]).done();
+    dev.run(&["kv", "put", "k", "v", "--map", "etcd"])
+        .refused(4, &["is an etcd keyspace, not a map", "etcdctl"]);
+    dev.run(&["object", "remove", "etcd"])
+        .refused(4, &["--force"]);
+    dev.run(&["object", "remove", "etcd", "--force"]).done();
 
     let ended = watch.read_to_end(&mut vec![]).map_err(|why| why.kind());
     assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock), "it goes on");

@@ -258,6 +258,30 @@ fn a_map_is_removed_only_after_its_change_feed() {
     dev.run(&["object", "remove", "m"]).done();
 }
 
+/// Regression: the only command that deleted a topic deleted all, and without a question.
+#[test]
+fn a_topic_is_deleted_by_its_full_name_and_a_namespace_only_by_force() {
+    let dev = Dev::start(&SMALL);
+    let mut front = Frontend::start(&dev);
+    let run = |line: &str| dev.run(&line.split(' ').collect::<Vec<_>>());
+    run("object remove kafka").refused(4, &["stream delete kafka/TOPIC", "--force"]);
+
+    for has_position in [false, true] {
+        create_feed(&mut front);
+        let shown = run("stream show t -o json").done().json();
+        let full = shown["name"].as_str().unwrap();
+        assert!(run("stream list").done().out.contains(" topic "));
+        run(&format!("object remove {full}")).refused(4, &["stream delete kafka/TOPIC"]);
+        run("stream delete t").refused(4, &["stream delete kafka/t`"]);
+        run("stream delete kafka/t@0").refused(5, &["there is no"]);
+
+        let name = if has_position { full } else { "kafka/t" };
+        run(&format!("stream delete {name}")).done();
+
+        run("stream delete kafka/t").refused(5, &["there is no"]);
+    }
+}
+
 /// Its front ends would stop, and its open transactions would be lost.
 #[test]
 fn a_part_of_a_namespace_is_removed_only_with_it() {
@@ -269,7 +293,7 @@ fn a_part_of_a_namespace_is_removed_only_with_it() {
         ran.refused(4, &["part of the Kafka namespace"]);
     }
 
-    dev.run(&["object", "remove", "kafka"]).done();
+    dev.run(&["object", "remove", "kafka", "--force"]).done();
     assert!(!dev.run(&["object", "list"]).done().out.contains("kafka"));
 }
 
@@ -341,7 +365,7 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     assert_eq!(trimmed.out, format!("trimmed to {end}"), "{}", trimmed.err);
 
     run(&["object", "remove", "kafka/transactions"]).refused(4, &["Kafka namespace `kafka`"]);
-    run(&["object", "remove", "kafka"]).done();
+    run(&["object", "remove", "kafka", "--force"]).done();
     run(&["object", "remove", "kafka/transactions"]).refused(5, &["there is no object"]);
     assert!(address("the topics or their").contains("the servers keep running"));
     assert_eq!(kafka.stream.read(&mut [0]).unwrap(), 0, "it is closed");

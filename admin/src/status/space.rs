@@ -54,10 +54,26 @@ fn deletable(streams: &[StreamSummary]) -> Vec<&StreamSummary> {
 fn way_to_free(stream: &StreamSummary) -> String {
     let name = quoted(&stream.label());
     match (&stream.kind, stream.parent) {
-        _ if stream.removed => format!("it is removed, and caretakers free it unless `milonga stream show {}` names a cursor", stream.stream),
-        (None, _) => format!("run `milonga stream retention {name} --size SIZE`, or `milonga stream delete {name}`"),
-        (Some(_), Some(_)) => "delete it with the program that owns it; for a topic, use a Kafka client, which can also lower its `retention.bytes`".to_owned(),
-        (Some(_), None) => format!("delete some of its content (in etcd, then compact), or all with `milonga object remove {name}`"),
+        _ if stream.removed => format!(
+            "it is removed, and caretakers free it unless `milonga stream show {}` names a cursor",
+            stream.stream
+        ),
+        (None, _) => format!(
+            "run `milonga stream retention {name} --size SIZE`, or `milonga stream delete {name}`"
+        ),
+        _ if stream.is_topic() => format!(
+            "delete this topic with `milonga stream delete {name}`, or lower its `retention.bytes` with Kafka's tools, which need the `admin` grant on it"
+        ),
+        (Some(_), Some(_)) => "delete it with the program that owns it".to_owned(),
+        (Some(kind), None) if kind == "etcd" => {
+            "delete keys and compact with an etcd client".to_owned()
+        }
+        (Some(kind), None) if kind == "kafka" => {
+            "delete unused groups with Kafka's tools".to_owned()
+        }
+        (Some(_), None) => {
+            format!("delete some of its content, or all with `milonga object remove {name}`")
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use milonga_objects::retention::SNAPSHOT_LOCK;
 use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
 
 use super::context::CommandContext;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, Outcome, describe_kind};
 use crate::output::{notice, printed};
 use crate::serve::front_ends::topics::namespace_admin;
 
@@ -44,6 +44,10 @@ pub(super) enum ObjectCommand {
     Remove {
         /// Name of the object, as in `milonga object list`.
         name: String,
+        /// Needed for a Kafka namespace or an etcd keyspace: all its topics or keys are deleted,
+        /// and its front ends lose their clients.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -89,9 +93,9 @@ impl ObjectCommand {
                     format!("{names} rolled back to {to}, by the record at {position}")
                 })
             }
-            Self::Remove { ref name } => {
+            Self::Remove { ref name, force } => {
                 check_user_object(&objects, name).await?;
-                check_unused(&objects, name).await?;
+                check_unused(&objects, name, force).await?;
                 let mut parts = namespace_admin::parts(&objects).await?;
                 parts.retain(|_, namespace| namespace == name);
                 let parts: Vec<_> = parts.into_keys().collect();
@@ -113,7 +117,8 @@ impl ObjectCommand {
                         "there is no object `{name}`; {rest}"
                     )));
                 };
-                let mut text = format!("removed {name}, which was a {}", removed.kind);
+                let mut text =
+                    format!("removed {name}, which was {}", describe_kind(&removed.kind));
                 if !parts.is_empty() {
                     text += ", with its topics and transactions";
                 }
@@ -154,7 +159,7 @@ async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
         && objects.look_up(namespace).await?.is_some()
     {
         return Err(Failure::conflict(format!(
-            "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; delete topics with a Kafka client, or remove `{namespace}` with all its topics"
+            "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; to delete one topic, run `milonga stream delete {namespace}/TOPIC`"
         )));
     }
     Ok(())
@@ -173,11 +178,28 @@ async fn check_existed(objects: &Objects, name: &str, at: Position) -> Outcome {
     }
 }
 
-/// Refuses a lock that is held, and a map with a change feed.
-async fn check_unused(objects: &Objects, name: &str) -> Outcome {
+/// Refuses the objects of front ends. The log cannot tell that none serves them: one may be
+/// restarting, or unable to renew its entry on a full disk.
+fn check_not_served(name: &str, kind: &str) -> Outcome {
+    match kind {
+        "kafka" => Err(Failure::conflict(format!(
+            "`{name}` is a Kafka namespace, which front ends may be serving; nothing was changed; delete one topic with `milonga stream delete {name}/TOPIC`, or pass --force to delete all its topics and groups"
+        ))),
+        "etcd" => Err(Failure::conflict(format!(
+            "`{name}` is an etcd keyspace, which front ends may be serving; nothing was changed; delete keys and compact with an etcd client, or pass --force to delete all its keys and leases"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a held lock, a map with a change feed, and without `force` what front ends serve.
+async fn check_unused(objects: &Objects, name: &str, force: bool) -> Outcome {
     let Some(listed) = objects.look_up(name).await? else {
         return Ok(());
     };
+    if !force {
+        check_not_served(name, &listed.kind)?;
+    }
     if listed.kind == LockState::KIND {
         let lock: Lock = objects.host(listed.stream);
         // A holder may have read what this client cannot read.

@@ -19,6 +19,7 @@ use super::context::CommandContext;
 use super::log::{deleted_records, parse_age};
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, or_dash, printed};
+use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::size::parse_size_with_unit;
 
 #[derive(Debug, Subcommand)]
@@ -61,9 +62,11 @@ pub(super) enum StreamCommand {
     },
     /// Deletes all records of a stream, and its retention. Exits 4 if something needs them.
     ///
-    /// A later append begins the stream again.
+    /// A later append begins the stream again. `NAMESPACE/TOPIC` deletes one Kafka topic, with its
+    /// settings and committed offsets. Both work on a full disk.
     #[command(after_help = "Example:
-  milonga stream delete orders")]
+  milonga stream delete orders
+  milonga stream delete kafka/clicks")]
     Delete {
         /// Name or id, as in `milonga stream list`.
         stream: StreamArgument,
@@ -108,17 +111,53 @@ impl StreamCommand {
                     .output
                     .one(&shown, || format!("trimmed {} to {trimmed}", found.label()))
             }
-            Self::Delete { stream } => {
-                let found = existing(&streams, &stream)?;
-                let trimmed = policy.delete_stream(found.stream).await;
-                let trimmed = trimmed.map_err(|error| with_advice(error, &found))?;
-                let bytes = found.bytes;
-                let shown = printed! { name: &found.name, stream: found.stream, trimmed, bytes };
-                context.output.one(&shown, || {
-                    format!("deleted {}, with {}", found.label(), BinaryBytes(bytes))
-                })
-            }
+            Self::Delete { stream } => delete(context, &policy, &streams, &stream).await,
         }
+    }
+}
+
+async fn delete(
+    context: &CommandContext,
+    policy: &RetentionPolicy,
+    streams: &[StreamSummary],
+    asked: &StreamArgument,
+) -> Outcome {
+    let found = find(streams, asked)?;
+    let bytes = found.map_or(0, |it| it.bytes);
+    if let Some(name) = topic_path(found, asked)?
+        && Box::pin(namespace_admin::delete_topic(policy.objects(), &name)).await?
+    {
+        let shown = printed! { name: &name, stream: found.map(|it| it.stream), bytes };
+        return context.output.one(&shown, || {
+            format!("deleted the topic {name}, with {}", BinaryBytes(bytes))
+        });
+    }
+    let found = existing(streams, asked)?;
+    let trimmed = policy.delete_stream(found.stream).await;
+    let trimmed = trimmed.map_err(|error| with_advice(error, &found))?;
+    let shown = printed! { name: &found.name, stream: found.stream, trimmed, bytes };
+    context.output.one(&shown, || {
+        format!("deleted {}, with {}", found.label(), BinaryBytes(bytes))
+    })
+}
+
+/// The name of the topic that a deletion may mean. It must have its namespace: otherwise, the
+/// repeated deletion of a stream would hit a topic of the same name.
+fn topic_path(found: Option<&StreamSummary>, asked: &StreamArgument) -> Outcome<Option<String>> {
+    let Some(found) = found else {
+        // A topic has no stream until it is used.
+        return Ok(asked.name().filter(|it| it.contains('/')));
+    };
+    if !found.is_topic() || found.removed {
+        return Ok(None);
+    }
+    let label = found.label();
+    let (path, _) = label.rsplit_once('@').unwrap_or_default();
+    match asked.name() {
+        Some(name) if name != label && name != path => Err(Failure::conflict(format!(
+            "`{name}` is a Kafka topic; nothing was changed; to delete it, run `milonga stream delete {path}`"
+        ))),
+        _ => Ok(Some(label)),
     }
 }
 
@@ -232,14 +271,14 @@ fn with_advice(error: StreamTrimError, stream: &StreamSummary) -> Failure {
         }
         _ if stream.removed => "it is removed already, and the caretakers free it",
         _ if stream.parent.is_some() => {
-            "use the program that owns it, such as a Kafka client for a topic"
+            "use the program that owns it; `milonga stream delete NAMESPACE/TOPIC` deletes a whole topic"
         }
         _ if stream.label().starts_with(INTERNAL_PREFIX) => "the cluster trims its own objects",
         _ if stream.kind.as_deref() == Some("etcd") => {
             "delete keys and compact with an etcd client"
         }
         _ if stream.kind.as_deref() == Some("kafka") => {
-            "delete topics or lower their retention with a Kafka client"
+            "it is a namespace of Kafka topics; delete one of them with `milonga stream delete NAMESPACE/TOPIC`"
         }
         _ => {
             "a long history is trimmed by itself, behind a snapshot; `milonga object remove` deletes the whole object"
@@ -250,7 +289,12 @@ fn with_advice(error: StreamTrimError, stream: &StreamSummary) -> Failure {
 
 fn kind_of(stream: &StreamSummary) -> String {
     let removed = if stream.removed { "removed " } else { "" };
-    format!("{removed}{}", stream.kind.as_deref().unwrap_or("stream"))
+    let kind = if stream.is_topic() {
+        "topic"
+    } else {
+        stream.kind.as_deref().unwrap_or("stream")
+    };
+    format!("{removed}{kind}")
 }
 
 fn print_list(context: &CommandContext, streams: &[StreamSummary]) -> Outcome {

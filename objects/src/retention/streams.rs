@@ -15,9 +15,9 @@ use super::trim_points::{TrimProposal, UsableSnapshots};
 use super::{
     RangeOwner, RequiredRange, Retention, RetentionError, RetentionPolicy, RetentionUpdate,
 };
-use crate::directory::INTERNAL_PREFIX;
+use crate::directory::{Folder, INTERNAL_PREFIX};
 use crate::types::lease_renewal::{LEASES_STREAM, leases_stream};
-use crate::{DecideError, PlayError};
+use crate::{DecideError, Object, PlayError};
 
 /// The name under which the records without a stream are listed.
 pub const NO_STREAM_NAME: &str = "milonga/no-stream";
@@ -61,6 +61,13 @@ impl StreamSummary {
     /// True for a part of another object that has no parts itself, such as a partition of a topic.
     pub fn is_part(&self) -> bool {
         self.parent.is_some() && self.parts == 0
+    }
+
+    /// True for the folder of a Kafka topic, which is named `NAMESPACE/TOPIC@POSITION`.
+    pub fn is_topic(&self) -> bool {
+        let numbered = self.name.as_deref().and_then(|it| it.rsplit_once('@'));
+        self.kind.as_deref() == Some(Folder::KIND)
+            && numbered.is_some_and(|(path, at)| path.contains('/') && at.parse::<u64>().is_ok())
     }
 
     /// Its name, or else its id.

@@ -14,7 +14,7 @@ use milonga_wire::Position;
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
 use crate::state::cache::SharedCache;
-use crate::state::catalog::{Catalog, CatalogUpdate, TopicEntry};
+use crate::state::catalog::{Catalog, CatalogUpdate, TopicEntry, folder_of, object_of};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::settings;
 use crate::state::share::partition::SharePartition;
@@ -87,6 +87,53 @@ pub async fn remove_parts(objects: &Objects, names: &[String]) -> Result<(), Ope
         }
     }
     Ok(())
+}
+
+/// Deletes the topic `NAMESPACE/TOPIC` as `DeleteTopics` does, also on a full disk. With
+/// `@POSITION`, only the one that was created there. Returns false if there is no such topic.
+///
+/// # Errors
+/// [`OpenError`]. If the topic was deleted, a front end removes its records, and so does another
+/// call with `@POSITION`.
+pub async fn delete_topic(objects: &Objects, path: &str) -> Result<bool, OpenError> {
+    let Some((namespace, topic)) = path.rsplit_once('/') else {
+        return Ok(false);
+    };
+    let listed = objects.look_up(namespace).await?;
+    let Some(listed) = listed.filter(|it| it.kind == Catalog::KIND) else {
+        return Ok(false);
+    };
+    register(objects);
+    let catalog: View<Catalog> = objects.host(listed.stream);
+    let (name, created) = match topic.split_once('@') {
+        Some((name, at)) => (name, at.parse().ok().map(Position)),
+        None => (
+            topic,
+            catalog
+                .read(|it| Some(it.topics.get(topic)?.created))
+                .await?,
+        ),
+    };
+    let Some(created) = created else {
+        return Ok(false);
+    };
+    let folder = folder_of(namespace, name, created);
+    // Before the deletion: a topic is older than its folder, so this is not that of a later one.
+    let has_folder = objects
+        .look_up(&folder)
+        .await?
+        .is_some_and(|it| it.parent == Some(listed.stream));
+    let delete = CatalogUpdate::DeleteTopic {
+        name: name.to_owned(),
+        created,
+    };
+    let (_, deleted) = catalog.update(&delete).await?;
+    if deleted.is_err() && !has_folder {
+        return Ok(false);
+    }
+    remove_parts(objects, &[object_of(namespace, name, 0, created)]).await?;
+    objects.remove(&folder).await?;
+    Ok(true)
 }
 
 /// The namespaces that a front end has served in this cluster, not only in one that it was copied

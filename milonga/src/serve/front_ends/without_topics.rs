@@ -59,6 +59,10 @@ pub(crate) mod namespace_admin {
         empty_or_refused(objects).await
     }
 
+    pub(crate) async fn delete_topic(objects: &Objects, _: &str) -> Outcome<bool> {
+        empty_or_refused(objects).await
+    }
+
     pub(crate) async fn served_namespaces(objects: &Objects) -> Outcome<Vec<String>> {
         empty_or_refused(objects).await
     }

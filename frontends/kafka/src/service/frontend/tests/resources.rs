@@ -409,6 +409,37 @@ async fn a_front_end_starts_on_a_full_disk_that_has_only_its_reserve() {
     assert_eq!(consumed(&front, "t").await, [0]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_tool_deletes_one_topic_on_a_disk_that_has_only_its_reserve() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    for topic in ["t", "kept"] {
+        create_with(&front, topic, 1, FOREVER).await;
+        write(&front, topic, batch((7, 0, 0), 0, &["a"]))
+            .await
+            .unwrap();
+    }
+    create_with(&front, "feed", 1, ("milonga.changes", "map:m")).await;
+    drop(front);
+    cluster.in_reserve("u-00");
+    let objects = Objects::new(&connect(&cluster));
+
+    for (path, exists) in [
+        ("kafka/kept@0", false),
+        ("kafka/t", true),
+        ("kafka/t", false),
+        ("kafka/feed", true),
+    ] {
+        let deleted = namespace_admin::delete_topic(&objects, path).await;
+        assert_eq!(deleted.unwrap(), exists, "{path}");
+    }
+
+    let parts = namespace_admin::parts(&objects).await.unwrap();
+    assert!(!parts.keys().any(|it| it.starts_with("kafka/t/")));
+    assert_eq!(Cursors::of(&objects).all().await.unwrap().len(), 0);
+    assert_eq!(consumed(&front_end(&cluster, 1).await, "kept").await, [0]);
+}
+
 /// Otherwise a disk that a compacted topic has filled would stay full.
 #[tokio::test(start_paused = true)]
 async fn only_small_copies_go_on_while_producers_are_refused() {
