@@ -426,3 +426,20 @@ fn flags_that_cannot_work_are_refused_before_anything_is_made() {
 
     assert_eq!(std::fs::read_dir(fleet.dir(1)).unwrap().count(), 0);
 }
+
+/// Regression: the machine went on with a closed port.
+#[test]
+fn a_front_end_that_has_ended_is_started_again() {
+    let mut fleet = Fleet::new();
+    let [kafka, etcd] = [":9092", ":2379"].map(|port| fleet.address(1).replace(":7000", port));
+    fleet.start(1, &["--new-cluster", "--kafka", &kafka, "--etcd", &etcd]);
+
+    for (name, address) in [("kafka", kafka), ("etcd", etcd)] {
+        fleet.run(1, &["object", "remove", name, "--force"]).done();
+
+        // A front end opens its port, and then creates its object.
+        assert!((0..2_000).any(|_| fleet.run(1, &["stream", "show", name]).code == 0));
+        std::net::TcpStream::connect(address).unwrap();
+    }
+    assert_eq!(fleet.stop(1, Signal::TERM), Some(0));
+}

@@ -19,7 +19,7 @@ pub struct KafkaServer {
 /// The namespace no longer exists, so its front end has stopped and closed all connections.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the topics or their transactions were removed, or lost by a forced trim; start the front end again"
+    "the topics or their transactions were removed, or lost by a forced trim; the next start serves new ones"
 )]
 pub struct NamespaceRemoved;
 

@@ -1,12 +1,14 @@
 //! The front ends of a machine, each on a thread of its own, with a client of its own.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
 use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log, Options};
+use milonga_host::Clock;
+use milonga_host::sync::Mutex;
 use milonga_wire::Address;
 use tokio::sync::{oneshot, watch};
 
@@ -25,6 +27,9 @@ use crate::serve::front_ends::kafka::KafkaOptions;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before a front end tries again to start on a full disk.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
+/// Pause before a front end that has ended starts again. It doubles with each failed start.
+const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A front end with its checked flags.
 #[derive(Clone)]
@@ -43,13 +48,39 @@ type CutOffCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The progress of a front end, as other threads see it.
 #[derive(Default)]
-struct FrontendState {
-    started: OnceLock<CutOffCheck>,
-    failure: OnceLock<Failure>,
+enum FrontendState {
+    #[default]
+    Starting,
+    /// Its first start has failed, which ends the machine.
+    Failed(Failure),
+    Serving(CutOffCheck),
+    /// It has served and ended.
+    Restarting(Failure),
+}
+
+impl FrontendState {
+    fn is_serving(&self) -> bool {
+        matches!(self, Self::Serving(_))
+    }
+
+    /// Notes the failure of a run that began after `pause`. Returns the pause before the next one,
+    /// if there is any.
+    fn note_failure(&mut self, failure: Failure, pause: Duration) -> Option<Duration> {
+        let next = match self {
+            Self::Starting | Self::Failed(_) => {
+                *self = Self::Failed(failure);
+                return None;
+            }
+            Self::Serving(_) => RESTART_PAUSE_MIN,
+            Self::Restarting(_) => (pause * 2).min(RESTART_PAUSE_MAX),
+        };
+        *self = Self::Restarting(failure);
+        Some(next)
+    }
 }
 
 pub(super) struct FrontendThreads {
-    planned: Vec<(FrontendPlan, Arc<FrontendState>)>,
+    planned: Vec<(FrontendPlan, Arc<Mutex<FrontendState>>)>,
     stop: watch::Sender<bool>,
     ended: Vec<oneshot::Receiver<()>>,
 }
@@ -122,12 +153,7 @@ impl FrontendThreads {
             let config = config.clone();
             let thread = std::thread::Builder::new().name(plan.name().to_owned());
             let run = move || {
-                let served = crate::serve::runtime_with(plan.threads())
-                    .and_then(|runtime| runtime.block_on(plan.serve(&config, &state, stop)));
-                if let Err(failure) = served {
-                    tracing::error!(%failure, "the front end for {} has ended", plan.name());
-                    let _ = state.failure.set(failure);
-                }
+                plan.keep_serving(&config, &state, &stop);
                 let _ = ends.send(());
             };
             thread.spawn(run).map_err(Failure::failed)?;
@@ -136,13 +162,16 @@ impl FrontendThreads {
         Ok(())
     }
 
-    /// Fails if a front end could not start. One that fails later leaves the servers running.
+    /// Fails if a front end could not start. One that fails later is started again.
     pub(super) fn check_started(&self) -> Outcome {
-        let states = self.planned.iter().map(|(_, state)| state);
-        let mut unstarted = states.filter(|state| state.started.get().is_none());
-        unstarted
-            .find_map(|state| state.failure.get().cloned())
-            .map_or(Ok(()), Err)
+        self.planned
+            .iter()
+            .try_for_each(|(_, state)| match &*state.lock() {
+                FrontendState::Failed(failure) => Err(failure.clone()),
+                FrontendState::Starting
+                | FrontendState::Serving(_)
+                | FrontendState::Restarting(_) => Ok(()),
+            })
     }
 
     /// A check that all front ends serve.
@@ -150,11 +179,14 @@ impl FrontendThreads {
         let planned = self.planned.clone();
         Box::new(move || {
             planned.iter().try_for_each(|(plan, state)| {
-                let trouble = match (state.failure.get(), state.started.get()) {
-                    (Some(failure), _) => format!("has ended: {failure}"),
-                    (None, None) => "is starting".to_owned(),
-                    (None, Some(is_cut_off)) if is_cut_off() => "cannot read the log".to_owned(),
-                    (None, Some(_)) => return Ok(()),
+                let trouble = match &*state.lock() {
+                    FrontendState::Starting => "is starting".to_owned(),
+                    FrontendState::Failed(why) => format!("has ended: {why}"),
+                    FrontendState::Restarting(why) => format!("is starting again: {why}"),
+                    FrontendState::Serving(is_cut_off) if is_cut_off() => {
+                        "cannot read the log".to_owned()
+                    }
+                    FrontendState::Serving(_) => return Ok(()),
                 };
                 Err(format!("the front end for {} {trouble}", plan.name()))
             })
@@ -242,10 +274,40 @@ impl FrontendPlan {
         }
     }
 
+    /// Serves until `stop`. Each run has a runtime of its own, so that no task outlives it.
+    fn keep_serving(
+        &self,
+        config: &ClusterConfig,
+        state: &Mutex<FrontendState>,
+        stop: &watch::Receiver<bool>,
+    ) {
+        let name = self.name();
+        let mut pause = Duration::ZERO;
+        loop {
+            let mut stop = stop.clone();
+            let run = async move {
+                if Clock::real().within(pause, stop.changed()).await.is_ok() {
+                    return Ok(());
+                }
+                self.serve(config, state, stop).await
+            };
+            let runtime = crate::serve::runtime_with(self.threads());
+            let Err(failure) = runtime.and_then(|it| it.block_on(run)) else {
+                return;
+            };
+            tracing::error!(%failure, "the front end for {name} has ended");
+            let Some(next) = state.lock().note_failure(failure, pause) else {
+                return;
+            };
+            pause = next;
+            tracing::info!("the front end for {name} starts again in {pause:?}");
+        }
+    }
+
     async fn serve(
         &self,
         config: &ClusterConfig,
-        state: &FrontendState,
+        state: &Mutex<FrontendState>,
         stop: watch::Receiver<bool>,
     ) -> Outcome {
         let (log, transport) = config.connect_with_transport()?;
@@ -257,7 +319,7 @@ impl FrontendPlan {
         let outcome = loop {
             match self.open_and_run(&log, config, state, stop.clone()).await {
                 Err(failure)
-                    if state.started.get().is_none()
+                    if !state.lock().is_serving()
                         && [FailureKind::Unavailable, FailureKind::Unknown]
                             .contains(&failure.code) =>
                 {
@@ -265,7 +327,7 @@ impl FrontendPlan {
                     log.host().clock.sleep(RETRY_PAUSE).await;
                 }
                 // The machine's servers must run, or no space could be freed.
-                Err(failure) if state.started.get().is_none() && failure.is_disk_full => {
+                Err(failure) if !state.lock().is_serving() && failure.is_disk_full => {
                     tracing::warn!(%failure, "the front end for {} waits for space", self.name());
                     let mut stop = stop.clone();
                     let _ = log
@@ -285,7 +347,7 @@ impl FrontendPlan {
         &self,
         log: &Log,
         config: &ClusterConfig,
-        state: &FrontendState,
+        state: &Mutex<FrontendState>,
         mut stop: watch::Receiver<bool>,
     ) -> Outcome {
         let stopped = async move { drop(stop.wait_for(|stops| *stops).await) }.shared();
@@ -305,7 +367,7 @@ impl FrontendPlan {
                 };
                 tracing::info!("etcd's clients are served at {}", etcd.server.url());
                 let frontend = etcd.server.frontend().clone();
-                let _ = state.started.set(Box::new(move || frontend.is_cut_off()));
+                *state.lock() = FrontendState::Serving(Box::new(move || frontend.is_cut_off()));
                 etcd.run(stopped).await
             }
             #[cfg(feature = "kafka")]
@@ -317,7 +379,7 @@ impl FrontendPlan {
                 };
                 tracing::info!("Kafka's clients are served at {}", server.address());
                 let frontend = server.frontend().clone();
-                let _ = state.started.set(Box::new(move || frontend.is_offline()));
+                *state.lock() = FrontendState::Serving(Box::new(move || frontend.is_offline()));
                 server.run(stopped).await.map_err(Failure::failed)
             }
             #[cfg(feature = "console")]
@@ -329,7 +391,7 @@ impl FrontendPlan {
                 };
                 tracing::info!("the console is at {}", server.url());
                 // It serves during an outage, too.
-                let _ = state.started.set(Box::new(|| false));
+                *state.lock() = FrontendState::Serving(Box::new(|| false));
                 server.run(stopped).await;
                 Ok(())
             }
