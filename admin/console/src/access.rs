@@ -106,7 +106,8 @@ impl ViewerProofs {
                 is_current: true,
             });
         }
-        if !console.is_log_unavailable() {
+        let is_only_full = console.views.borrow().is_only_full();
+        if is_only_full || !console.is_log_unavailable() {
             match self.data_rights(console).await {
                 Err(ConsoleError::UsersUnreadable) if console.is_log_unavailable() => {}
                 read => {

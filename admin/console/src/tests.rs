@@ -16,7 +16,7 @@ use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PasswordHash, PolicyChange, ROOT, ResourceKind,
     ScramMechanism, Users, UsersUpdate,
 };
-use milonga_objects::{Cursors, Objects};
+use milonga_objects::{Cursors, Map, Objects};
 use milonga_wire::{Position, Role};
 use miniature::{Cluster, Fault};
 use tower::ServiceExt;
@@ -344,6 +344,25 @@ fn no_script_parses_markup() {
             "eval(",
         ] {
             assert!(!text.contains(word), "{path} has {word}");
+        }
+    }
+}
+
+/// Regression: only `milonga cluster status` named them.
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_names_the_largest_streams_to_those_who_may_see_them() {
+    let it = Fixture::new().await;
+    let map = Map::open(&it.objects, "payroll").await.unwrap();
+    map.put("key", vec![1_u8; 20_000]).await.unwrap();
+    it.cluster.refuse_bulk("u-00");
+
+    it.observe().await;
+
+    for (user, may_see) in [("root", true), ("operator", false)] {
+        let status = text_of(it.ask(&it.log_in(user).await, "/status.json").await).await;
+        assert!(status.contains("disk-full"), "{status}");
+        for word in ["large-stream", "payroll"] {
+            assert_eq!(status.contains(word), may_see, "{status}");
         }
     }
 }

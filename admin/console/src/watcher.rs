@@ -1,13 +1,14 @@
 //! Live cluster status, with rates between observations.
 //!
 //! Each observation reads descriptions, counters and cursors: it costs little and changes nothing.
+//! While a disk is full, some also survey the streams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use milonga_admin::history::{self, PastLayout};
 use milonga_admin::probe::ServerMetrics;
-use milonga_admin::status::{ClusterHealth, ClusterStatus};
+use milonga_admin::status::{ClusterHealth, ClusterIssue, ClusterStatus};
 use milonga_client::Log;
 use milonga_frontend_server::login::Rights;
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow};
@@ -23,6 +24,9 @@ const SAMPLES_MAX: usize = 120;
 const TERMS: u64 = 50;
 /// Age from which an unwritten position counts as a hole, not as an append in flight.
 const HOLE_AGE_MIN: Duration = Duration::from_secs(5);
+/// Time for which the advice for a full disk is reused: it asks all units about all streams.
+const SPACE_ADVICE_AGE_MAX: Duration = Duration::from_secs(10);
+const SPACE_ADVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One observation of a cluster. The page reads it as JSON.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -30,6 +34,9 @@ pub(crate) struct ClusterView {
     at_ms: u64,
     #[serde(flatten)]
     status: ClusterStatus,
+    /// Advice that names streams and cursors. Those who may see all get it with the other advice.
+    #[serde(skip)]
+    space_advice: Vec<ClusterIssue>,
     /// The front ends that serve clients of etcd and Kafka.
     front_ends: Vec<FrontEndRow>,
     /// Positions issued per second, oldest first.
@@ -55,7 +62,12 @@ impl ClusterView {
         self.status.health
     }
 
-    /// A copy with only those groups and cursors that `rights` may describe.
+    /// True if the log can be read, and full disks are its only issue.
+    pub(crate) fn is_only_full(&self) -> bool {
+        is_full(&self.status) && self.status.issues.iter().all(|it| it.code == "disk-full")
+    }
+
+    /// A copy with only those groups, cursors and streams that `rights` may describe.
     pub(crate) fn visible_with(&self, rights: Option<&Rights>) -> Self {
         let is_visible = |name: &str| {
             let group = Resource::named(ResourceKind::Group, name);
@@ -65,6 +77,9 @@ impl ClusterView {
         view.cursors.retain(|it| is_visible(&it.name));
         for front_end in &mut view.front_ends {
             front_end.lag.retain(|group, _| is_visible(group));
+        }
+        if rights.is_some_and(sees_all_names) {
+            view.status.advice.append(&mut view.space_advice);
         }
         view
     }
@@ -87,6 +102,21 @@ impl ClusterView {
             free_bytes: self.disks.values().filter_map(|it| it.free_bytes).min(),
         }
     }
+}
+
+fn is_full(status: &ClusterStatus) -> bool {
+    status.end.is_some() && status.issues.iter().any(|it| it.code == "disk-full")
+}
+
+fn sees_all_names(rights: &Rights) -> bool {
+    [
+        ResourceKind::Topic,
+        ResourceKind::Group,
+        ResourceKind::Stream,
+        ResourceKind::Object,
+    ]
+    .into_iter()
+    .all(|kind| rights.allows(Operation::Read, Resource::Range(kind, &[], None)))
 }
 
 /// Disk metrics of a unit.
@@ -134,6 +164,7 @@ pub(crate) struct Watcher {
     cursors: Cursors,
     front_ends: FrontEndList,
     before: Option<ClusterCounters>,
+    space_advice: Option<(Moment, Vec<ClusterIssue>)>,
     /// The watermark, and the moment of its last move.
     watermark: Option<(u64, Moment)>,
     appends: VecDeque<u64>,
@@ -151,6 +182,7 @@ impl Watcher {
             front_ends: FrontEndList::new(&objects),
             log,
             before: None,
+            space_advice: None,
             watermark: None,
             appends: VecDeque::new(),
             reads: VecDeque::new(),
@@ -210,11 +242,32 @@ impl Watcher {
             disks,
             streams,
             cursors,
+            space_advice: self.space_advice(&status).await,
             hole: self.hole(&status, now),
             history: self.history.clone(),
             status,
             front_ends,
         }
+    }
+
+    /// The largest streams, while a disk is full.
+    async fn space_advice(&mut self, status: &ClusterStatus) -> Vec<ClusterIssue> {
+        if !is_full(status) {
+            return vec![];
+        }
+        let clock = &self.log.host().clock;
+        if let Some((taken, advice)) = &self.space_advice
+            && clock.now().since(*taken) < SPACE_ADVICE_AGE_MAX
+        {
+            return advice.clone();
+        }
+        let survey = status.space_advice(self.cursors.objects());
+        let advice = clock
+            .within(SPACE_ADVICE_TIMEOUT, survey)
+            .await
+            .unwrap_or_default();
+        self.space_advice = Some((clock.now(), advice.clone()));
+        advice
     }
 
     /// Fetches the terms since the previous observation.

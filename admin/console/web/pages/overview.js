@@ -29,14 +29,18 @@ export function overviewPage(view) {
 }
 
 function clusterFacts(status) {
-  const serving = status.units.filter((unit) => unit.state === "serving");
+  const count = (state) => status.units.filter((unit) => unit.state === state).length;
+  // A full unit refuses bulk writes, and serves all else.
+  const full = count("full");
+  const serving = `${count("serving") + full} of ${status.units.length}${full ? `, ${full} full` : ""}`;
+  const sizes = status.units.map((unit) => unit.bytes).filter((size) => size != null);
   return facts({
     Health: healthBadge(status.health),
     "End of the log": link("timeline", {}, number(status.end)),
     "Trimmed below": number(status.trimmed),
     Term: link("cluster", {}, number(status.term)),
-    "Units serving": link("cluster", {}, status.term == null ? "–" : `${serving.length} of ${status.units.length}`),
-    Streams: link("streams", {}, number(status.streams)),
+    "Units serving": link("cluster", {}, status.term == null ? "–" : serving),
+    Stored: link("streams", {}, sizes.length ? bytes(sizes.reduce((sum, size) => sum + size)) : "–"),
     Mirror: status.mirror ? "read-only" : null,
   });
 }
