@@ -116,8 +116,11 @@ pub(super) fn explain_by_machines(
     let mut seen = BTreeSet::new();
     issues.retain(|issue| !lacks_copies(issue) || seen.insert(issue.code));
     let is_any_full = issues.iter().any(|issue| issue.code == "disk-full");
+    let for_full_disk = fix_for_full_disk(layout, rows, issues);
     for issue in issues.iter_mut() {
-        if let Some(fix) = fix_with_machines(issue.code, is_any_full) {
+        if issue.code == "disk-full" {
+            issue.fix.clone_from(&for_full_disk);
+        } else if let Some(fix) = fix_with_machines(issue.code, is_any_full) {
             fix.clone_into(&mut issue.fix);
         }
     }
@@ -125,6 +128,29 @@ pub(super) fn explain_by_machines(
         .iter()
         .map(|machine| machine_down(layout, rows, machine, short && is_explained));
     issues.splice(0..0, first);
+}
+
+/// More machines help only once as many have room as a record has copies.
+fn fix_for_full_disk(layout: &Layout, rows: &[MachineRow], issues: &[ClusterIssue]) -> String {
+    let full: Vec<ServerName> = issues
+        .iter()
+        .filter(|it| it.code == "disk-full")
+        .filter_map(|it| it.subject.parse().ok())
+        .collect();
+    let with_room = layout
+        .machines
+        .members()
+        .zip(rows)
+        .filter(|(machine, row)| {
+            row.state == "up" && !full.iter().any(|it| it.is_on(&machine.name))
+        });
+    let machines = match usize::from(layout.settings.replicas).saturating_sub(with_room.count()) {
+        0 | 1 => "a machine".to_owned(),
+        lacking => format!("{lacking} machines (fewer do not help)"),
+    };
+    format!(
+        "trim or delete one of the largest streams or topics (`milonga stream list`, `milonga stream delete NAME`), add space or inodes, or add {machines} with `milonga node token`"
+    )
 }
 
 /// The fix of an issue whose usual one changes chains: placement would undo that.
@@ -138,9 +164,6 @@ fn fix_with_machines(code: &str, is_any_full: bool) -> Option<&'static str> {
         }
         "too-few-units" => {
             "start the machines that `milonga node list` shows as down, or add one with `milonga node token`"
-        }
-        "disk-full" => {
-            "trim or delete one of the largest streams in `milonga stream list`, add space or inodes, or add a machine with `milonga node token`"
         }
         "disk-failed" => {
             "check its disk, then restart its machine; or replace that: add one with `milonga node token`, then run `milonga node remove NAME`"
