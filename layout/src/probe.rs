@@ -120,7 +120,9 @@ impl SuspectProber {
             let trouble = self.probe(&suspect, term).await;
             let name = &self.name;
             let of = &suspect.server.name;
-            if let Some(why) = &trouble {
+            if suspect.is_placeholder {
+                tracing::debug!(%name, %of, "suspect is a placeholder");
+            } else if let Some(why) = &trouble {
                 tracing::info!(%name, %of, why, "suspect failed the probe");
             } else {
                 tracing::info!(%name, %of, "suspect is healthy");

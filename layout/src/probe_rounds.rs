@@ -45,6 +45,8 @@ const WAITING_MAX: usize = 4_096;
 pub(crate) struct Suspect {
     pub(crate) server: ServerEntry,
     kind: ServerKind,
+    /// True if it stands for a backup during a restore, so that no answer is expected.
+    pub(crate) is_placeholder: bool,
 }
 
 impl Suspect {
@@ -62,8 +64,11 @@ impl Suspect {
         let newest = newest.ok_or(Refusal::Behind { newest: None })?;
         let layout = &newest.layout;
         if let Some(listed) = listed(layout, of, kind) {
-            let server = listed.clone();
-            return Ok(Self { server, kind });
+            return Ok(Self {
+                server: listed.clone(),
+                kind,
+                is_placeholder: layout.is_placeholder(listed),
+            });
         }
         Err(match layout.term.cmp(&term) {
             Ordering::Less => Refusal::Behind {
@@ -286,7 +291,11 @@ mod tests {
             incarnation: Incarnation(1),
         };
         let kind = ServerKind::LogUnit;
-        Suspect { server, kind }
+        Suspect {
+            server,
+            kind,
+            is_placeholder: false,
+        }
     }
 
     /// E1, E2, H29 (the mistake of H43): a request is not answered by a probe that was already

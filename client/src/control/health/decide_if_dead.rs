@@ -107,7 +107,9 @@ pub(crate) async fn decide_if_dead(
 ) -> DeathVerdict {
     let results = probe_suspect(log, layout, suspect, kind).await;
     let verdict = majority_verdict(&results);
-    tracing::info!(server = %suspect.name, ?verdict, "failure confirmation");
+    if !layout.is_placeholder(suspect) {
+        tracing::info!(server = %suspect.name, ?verdict, "failure confirmation");
+    }
     verdict
 }
 

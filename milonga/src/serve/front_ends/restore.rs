@@ -5,13 +5,13 @@ use std::sync::Arc;
 use milonga_admin::Observer;
 use milonga_admin::backup::{RestoreTarget, with_read_retries};
 use milonga_admin::history::format_millis;
-use milonga_admin::restore::PendingRestore;
+use milonga_admin::restore::{PendingRestore, RestoreBackupError};
 use milonga_buckets::BackupLocation;
-use milonga_client::control::Genesis;
-use milonga_client::{Log, Position};
+use milonga_client::control::{Genesis, RestoreError};
+use milonga_client::{Log, Position, Unavailable};
 use milonga_host::Clock;
 use milonga_objects::Objects;
-use milonga_wire::DecidedLayout;
+use milonga_wire::{DecidedLayout, Refusal};
 
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, progress, show_on};
@@ -99,7 +99,10 @@ pub(crate) async fn restore_with_topics(
         progress,
         notice: &notice,
     };
-    let restored = pending.run(log, genesis, &observer).await?;
+    let restored = pending
+        .run(log, genesis, &observer)
+        .await
+        .map_err(explain_failure)?;
     let objects = Objects::new(log);
     let kafka = namespace_admin::parts(&objects).await;
     if pending.keeps_all() {
@@ -117,6 +120,18 @@ pub(crate) async fn restore_with_topics(
         ));
     }
     Ok(restored.layout)
+}
+
+/// The usual advice for a full disk is a trim, which a partly restored log does not allow.
+fn explain_failure(error: RestoreBackupError) -> Failure {
+    if let RestoreBackupError::Copy(RestoreError::Unavailable(why)) = &error
+        && let Unavailable::Refused(unit, Refusal::DiskFull) = why
+    {
+        return Failure::failed(format!(
+            "the backup does not fit on the disk of {unit}; enlarge that disk and repeat the command, or restore to empty directories on larger disks"
+        ));
+    }
+    error.into()
 }
 
 /// Removes the age limits of Kafka's topics. A repeated restore skips the namespaces that are in
