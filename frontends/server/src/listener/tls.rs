@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use milonga_host::{Clock, Moment};
 use rustix::net::sockopt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -26,6 +27,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Idle time before the first TCP keepalive.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+/// The first byte of a TLS handshake.
+const HANDSHAKE_RECORD: u8 = 22;
+/// Bytes of a request in plain text that are read before its connection is closed.
+const PLAIN_BYTES_MAX: u64 = 64 << 10;
+const PLAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+    Connection: close\r\n\r\nThis port speaks TLS. Use https:// instead of http://.\n";
 
 type Accepted = (TlsConnection, SocketAddr);
 
@@ -104,14 +112,17 @@ impl TlsListener {
 
     fn handshake(
         &self,
-        tcp: TcpStream,
+        mut tcp: TcpStream,
         address: SocketAddr,
     ) -> BoxFuture<'static, io::Result<Accepted>> {
         let clock = self.clock.clone();
         let certificates = self.certificates.clone();
         let config = certificates.server_config(self.is_certificate_optional);
-        let accepted = TlsAcceptor::from(Arc::new(config)).accept(tcp);
         Box::pin(async move {
+            let accepted = async {
+                refuse_plain_text(&mut tcp, &clock).await?;
+                TlsAcceptor::from(Arc::new(config)).accept(tcp).await
+            };
             let stream = clock
                 .within(HANDSHAKE_TIMEOUT, accepted)
                 .await
@@ -166,6 +177,25 @@ impl TlsListener {
             }
         }
     }
+}
+
+/// Fails if the client does not begin with TLS. One that begins like a method of HTTP is told so.
+async fn refuse_plain_text(tcp: &mut TcpStream, clock: &Clock) -> io::Result<()> {
+    let mut first = [0];
+    if tcp.peek(&mut first).await? == 0 || first == [HANDSHAKE_RECORD] {
+        return Ok(());
+    }
+    if first[0].is_ascii_uppercase() {
+        let answer = async {
+            tcp.write_all(USE_HTTPS).await?;
+            tcp.shutdown().await?;
+            // Unread bytes would reset the connection, and the client might lose the answer.
+            tokio::io::copy(&mut tcp.take(PLAIN_BYTES_MAX), &mut tokio::io::sink()).await
+        };
+        let _ = clock.within(PLAIN_CLOSE_TIMEOUT, answer).await;
+    }
+    let why = "the client speaks plain text; it must use TLS, as with https://";
+    Err(io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
 /// Sets `TCP_NODELAY` for small answers, and keepalives to detect dead clients.
