@@ -1,15 +1,37 @@
 #!/usr/bin/env bash
-# Tests an upgrade and a downgrade under load, between this revision and another one: every server
-# runs with both builds, on each other's files.
+# Tests an upgrade and a downgrade under load, between this checkout and another revision: machines
+# and separate servers run with both builds, on each other's files.
 #
-#   deploy/upgrade.sh REVISION
+#   deploy/upgrade.sh [REVISION]
+#
+# The default is the last release with other code than this checkout. A release is the commit that
+# added its files to tests/golden, so a clone needs its history, but no tags.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-revision=${1:?usage: upgrade.sh REVISION}
+last_release() {
+    for release in $(git log --diff-filter=A --format=%H -- 'tests/golden/*/answers.json'); do
+        if ! git diff --quiet "$release" -- '*/src/*' Cargo.lock; then
+            echo "$release"
+            return
+        fi
+    done
+}
+
+revision=${1:-$(last_release)}
+if [ -z "$revision" ]; then
+    echo "skipped: the history of this clone has no release with other code"
+    exit
+fi
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-other=$(mktemp -d)
-trap 'git worktree remove --force "$other"' EXIT
-git worktree add --detach "$other" "$revision"
-(cd "$other" && cargo build --locked -p milonga --target-dir "$target/upgrade")
-MILONGA_OTHER_BUILD=$target/upgrade/debug/milonga cargo test --locked -p milonga --test cluster upgrade:: -- --include-ignored --nocapture
+other=$target/upgrade/milonga-$(git rev-parse "$revision^{commit}")
+if [ ! -x "$other" ]; then
+    sources=$(mktemp -d)
+    trap 'rm -rf "$sources"' EXIT
+    # With new times, or cargo would take the build of another revision for current.
+    git archive "$revision" | tar -x --touch -C "$sources"
+    # A newer clippy may dislike the code of an old release.
+    (cd "$sources" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked -p milonga --target-dir "$target/upgrade")
+    mv "$target/upgrade/debug/milonga" "$other"
+fi
+MILONGA_OTHER_BUILD=$other cargo test --locked -p milonga --test cluster upgraded_and_taken_back -- --ignored

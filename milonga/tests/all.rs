@@ -33,6 +33,7 @@ mod own_object;
 mod quotas;
 mod readiness;
 mod regions;
+mod releases;
 mod retention;
 #[path = "../../objects/examples/cinema/seats.rs"]
 mod seats;

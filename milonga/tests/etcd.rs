@@ -62,12 +62,7 @@ impl Frontend {
 
     /// Sends a head without its length, and a body.
     pub(crate) fn send(&self, head: &str, body: &str) -> TcpStream {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        let limit = Some(Duration::from_secs(60));
-        stream.set_read_timeout(limit).unwrap();
-        let length = body.len();
-        write!(stream, "{head}\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
-        stream
+        send(&self.address, head, body)
     }
 
     /// The whole answer to a request such as `GET /health`, with its head.
@@ -76,12 +71,7 @@ impl Frontend {
     }
 
     fn ask(&self, path: &str, request: &Value) -> Value {
-        let mut answer = String::new();
-        self.begin(path, request)
-            .read_to_string(&mut answer)
-            .unwrap();
-        let (_, body) = answer.split_once("\r\n\r\n").unwrap();
-        serde_json::from_str(body).unwrap()
+        ask(&self.address, path, request)
     }
 
     fn value_of(&self, key: &str) -> Value {
@@ -95,6 +85,27 @@ impl Drop for Frontend {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+fn send(address: &str, head: &str, body: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let limit = Some(Duration::from_secs(60));
+    stream.set_read_timeout(limit).unwrap();
+    let length = body.len();
+    write!(stream, "{head}\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
+    stream
+}
+
+/// Calls a method of the JSON gateway at `address`.
+pub(crate) fn ask(address: &str, path: &str, request: &Value) -> Value {
+    let stream = send(
+        address,
+        &format!("POST {path} HTTP/1.0"),
+        &request.to_string(),
+    );
+    let answer = std::io::read_to_string(stream).unwrap();
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    serde_json::from_str(body).unwrap()
 }
 
 /// Types of frames of HTTP/2.

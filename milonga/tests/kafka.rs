@@ -21,6 +21,11 @@ const TIMEOUT_MS: [u8; 4] = 30_000_u32.to_be_bytes();
 /// A running `milonga kafka`, and a connection to it.
 struct Frontend {
     process: Child,
+    client: Connection,
+}
+
+/// A connection to a front end.
+pub(crate) struct Connection {
     stream: TcpStream,
 }
 
@@ -41,10 +46,30 @@ impl Frontend {
 
     /// Connects to the one that `process` serves at `address`.
     fn at(address: &str, process: Child) -> Self {
+        let client = Connection::open(address);
+        Self { process, client }
+    }
+}
+
+impl Connection {
+    pub(crate) fn open(address: &str) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         let limit = Some(Duration::from_secs(60));
         stream.set_read_timeout(limit).unwrap();
-        Self { process, stream }
+        Self { stream }
+    }
+
+    /// Creates the topic `t`, by asking for its metadata.
+    pub(crate) fn create_topic(&mut self) {
+        self.ask((3, 1), TOPIC);
+    }
+
+    /// Checks that the topic has [`BATCH`] at `offset`.
+    pub(crate) fn check_batch_at(&mut self, offset: u64) {
+        let fetched = self.fetch(offset);
+        let head = [&offset.to_be_bytes(), &BATCH[8..12]].concat();
+        assert!(contains(&fetched, &head), "{fetched:?}");
+        assert!(contains(&fetched, &BATCH[16..]), "{fetched:?}");
     }
 
     /// Sends a request without a client's name. Returns the body of the answer.
@@ -63,7 +88,7 @@ impl Frontend {
     }
 
     /// Sends [`BATCH`], and checks its offset.
-    fn produce_at(&mut self, offset: u64) {
+    pub(crate) fn produce_at(&mut self, offset: u64) {
         let length = 73_u32.to_be_bytes();
         let request = [
             &[0xff; 4],
@@ -104,11 +129,11 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
     let mut one = Frontend::start(&dev);
     let mut other = Frontend::start(&dev);
     // Metadata creates the topic.
-    let metadata = one.ask((3, 1), TOPIC);
+    let metadata = one.client.ask((3, 1), TOPIC);
     assert!(contains(&metadata, b"127.0.0.1"), "{metadata:?}");
 
-    one.produce_at(0);
-    one.produce_at(1);
+    one.client.produce_at(0);
+    one.client.produce_at(1);
 
     // A change and the record that tells of it are one.
     let steps = r#"{"then": [{"put": {"key": "shoes", "value": "6"}},
@@ -127,7 +152,7 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
 
     drop(one);
     let from = 1_u64.to_be_bytes();
-    let fetched = other.fetch(1);
+    let fetched = other.client.fetch(1);
     assert!(contains(&fetched, &[&from[..], &BATCH[8..12]].concat()));
     assert!(contains(&fetched, &BATCH[16..]), "{fetched:?}");
     assert!(contains(&fetched, b"shoes\x10sold one"), "{fetched:?}");
@@ -138,10 +163,10 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
 fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
     let dev = Dev::start(&SMALL);
     let mut front = Frontend::start(&dev);
-    front.ask((3, 1), TOPIC);
-    front.produce_at(0);
+    front.client.create_topic();
+    front.client.produce_at(0);
     let between = dev.run(&["log", "end"]).done().out;
-    front.produce_at(1);
+    front.client.produce_at(1);
     drop(front);
 
     let trim = |to| dev.run(&["log", "trim", to, "--snapshots", "--force"]);
@@ -151,16 +176,16 @@ fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
     assert_eq!(trimmed.out, format!("trimmed to {between}"));
     let mut front = Frontend::start(&dev);
     let out_of_range = [PARTITION, &[0, 1]].concat();
-    assert!(contains(&front.fetch(0), &out_of_range));
-    assert!(contains(&front.fetch(1), &BATCH[16..]));
-    front.produce_at(2);
+    assert!(contains(&front.client.fetch(0), &out_of_range));
+    assert!(contains(&front.client.fetch(1), &BATCH[16..]));
+    front.client.produce_at(2);
 }
 
 /// Regression: the first front end deleted the records of an old backup, despite `--keep-all`.
 #[test]
 fn a_restore_removes_the_age_limits_of_topics_on_request() {
     let dev = Dev::start(&SMALL);
-    Frontend::start(&dev).ask((3, 1), TOPIC);
+    Frontend::start(&dev).client.ask((3, 1), TOPIC);
     let backup = dev.file("backup");
     dev.run(&["cluster", "backup", &backup]).done();
 
@@ -177,7 +202,7 @@ fn a_restore_removes_the_age_limits_of_topics_on_request() {
 #[test]
 fn a_repeated_restore_carries_out_its_last_steps() {
     let dev = Dev::start(&SMALL);
-    Frontend::start(&dev).ask((3, 1), TOPIC);
+    Frontend::start(&dev).client.ask((3, 1), TOPIC);
     let backup = dev.file("backup");
     dev.run(&["cluster", "backup", &backup]).done();
     let restored = Dev::start(&[&SMALL[..], &["--restore", &backup]].concat());
@@ -199,7 +224,7 @@ fn a_repeated_restore_carries_out_its_last_steps() {
     // Regression: a later repetition removed the limits that were set since.
     let setting = b"\0\0\0\x01\0\x0cretention.ms\0\x09604800000\0";
     let alter = [&TOPIC[..4], &[2], &TOPIC[4..], setting].concat();
-    Frontend::start(&restored).ask((33, 1), &alter);
+    Frontend::start(&restored).client.ask((33, 1), &alter);
     repeat("--keep-all").refused(4, &["last steps"]);
     assert!(has_age_limit(&restored));
 }
@@ -207,7 +232,7 @@ fn a_repeated_restore_carries_out_its_last_steps() {
 fn has_age_limit(dev: &Dev) -> bool {
     // `DescribeConfigs` for all settings of the topic.
     let request = [&TOPIC[..4], &[2], &TOPIC[4..], &[0xff; 4], &[0]].concat();
-    let settings = Frontend::start(dev).ask((32, 1), &request);
+    let settings = Frontend::start(dev).client.ask((32, 1), &request);
     assert!(contains(&settings, b"retention.ms"));
     contains(&settings, b"\x0cretention.ms\0\x09604800000")
 }
@@ -220,13 +245,13 @@ fn a_refused_topic_setting_is_named() {
     let shape = b"\0\0\0\x01\0\x01\0\0\0\0";
     let setting = b"\0\0\0\x01\0\x06colour\0\x03red";
 
-    let created = front.ask(
+    let created = front.client.ask(
         (19, 1),
         &[TOPIC, shape, setting, &TIMEOUT_MS, &[0]].concat(),
     );
     let without_settings = [TOPIC, shape, &[0; 4], &TIMEOUT_MS, &[0]].concat();
-    front.ask((19, 1), &without_settings);
-    let altered = front.ask(
+    front.client.ask((19, 1), &without_settings);
+    let altered = front.client.ask(
         (33, 0),
         &[&b"\0\0\0\x01\x02\0\x01t"[..], setting, &[0]].concat(),
     );
@@ -254,7 +279,7 @@ fn a_map_is_removed_only_after_its_change_feed() {
         .refused(4, &["the Kafka topic `t`"]);
 
     dev.run(&["object", "remove", "other"]).done();
-    front.ask((20, 1), &[TOPIC, &TIMEOUT_MS].concat());
+    front.client.ask((20, 1), &[TOPIC, &TIMEOUT_MS].concat());
     dev.run(&["object", "remove", "m"]).done();
 }
 
@@ -300,7 +325,9 @@ fn a_part_of_a_namespace_is_removed_only_with_it() {
 /// Creates the topic as a change feed of the map `m`.
 fn create_feed(front: &mut Frontend) {
     let feed = b"\0\0\0\x01\0\x01\0\0\0\0\0\0\0\x01\0\x0fmilonga.changes\0\x05map:m";
-    front.ask((19, 1), &[TOPIC, feed, &TIMEOUT_MS, &[0]].concat());
+    front
+        .client
+        .ask((19, 1), &[TOPIC, feed, &TIMEOUT_MS, &[0]].concat());
 }
 
 /// Regression: `log trim` advised to move the cursor, after which the feed skipped changes without
@@ -349,7 +376,7 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     let etcd = address("etcd's clients are served at http://");
     let mut kafka = Frontend::at(&address("Kafka's clients are served at "), process);
 
-    let versions = kafka.ask((18, 0), b"");
+    let versions = kafka.client.ask((18, 0), b"");
     assert_eq!(versions[..2], [0, 0], "{versions:?}");
     let mut etcd = TcpStream::connect(etcd).unwrap();
     let request = b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -368,6 +395,10 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     run(&["object", "remove", "kafka", "--force"]).done();
     run(&["object", "remove", "kafka/transactions"]).refused(5, &["there is no object"]);
     assert!(address("the topics or their").contains("the servers keep running"));
-    assert_eq!(kafka.stream.read(&mut [0]).unwrap(), 0, "it is closed");
+    assert_eq!(
+        kafka.client.stream.read(&mut [0]).unwrap(),
+        0,
+        "it is closed"
+    );
     run(&["log", "append", "x"]).done();
 }

@@ -1,168 +1,11 @@
-//! `milonga start` and `milonga node`, as real processes. Each machine has a loopback address of
-//! its own, so all can use one port.
+//! `milonga start` and `milonga node`, as real processes.
 
-use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-use tempfile::TempDir;
+use rustix::process::Signal;
 
-use crate::support::{Ran, milonga, run};
-
-/// The machines of a test, by number. They end with it.
-struct Fleet {
-    children: Vec<Option<Child>>,
-    home: TempDir,
-    network: String,
-}
-
-impl Fleet {
-    fn new() -> Self {
-        static FLEETS: AtomicU32 = AtomicU32::new(0);
-        let number = FLEETS.fetch_add(1, Ordering::Relaxed);
-        Self {
-            children: (0..8).map(|_| None).collect(),
-            home: tempfile::tempdir().unwrap(),
-            network: format!("127.{}.{number}", 1 + std::process::id() % 254),
-        }
-    }
-
-    /// A cluster of the machines 1 to `count`, with one record.
-    fn of(count: usize) -> Self {
-        let mut fleet = Self::new();
-        fleet.start(1, &["--new-cluster"]);
-        fleet.run(1, &["log", "append", "first"]).done();
-        for number in 2..=count {
-            fleet.join(number, 1);
-        }
-        fleet
-    }
-
-    fn address(&self, number: usize) -> String {
-        format!("{}.{number}:7000", self.network)
-    }
-
-    fn dir(&self, number: usize) -> PathBuf {
-        self.home.path().join(number.to_string())
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.home.path().join(name).to_str().unwrap().to_owned()
-    }
-
-    /// The command of the directory `number`, at the address `at`.
-    fn command(&self, number: usize, at: usize, flags: &[&str]) -> Command {
-        let mut command = milonga();
-        command.args(["start", "--listen", &self.address(at), "--dir"]);
-        command.arg(self.dir(number)).args(flags);
-        command.args(["--parent", &std::process::id().to_string()]);
-        command
-    }
-
-    fn spawn(&mut self, number: usize, at: usize, flags: &[&str]) {
-        let log = std::fs::File::create(self.path(&format!("{number}.log"))).unwrap();
-        let mut command = self.command(number, at, flags);
-        self.children[number] = Some(command.stdout(Stdio::piped()).stderr(log).spawn().unwrap());
-    }
-
-    #[track_caller]
-    fn await_ready(&mut self, number: usize) {
-        let stdout = self.children[number]
-            .as_mut()
-            .unwrap()
-            .stdout
-            .take()
-            .unwrap();
-        let mut line = String::new();
-        BufReader::new(stdout).read_line(&mut line).unwrap();
-        let log = std::fs::read_to_string(self.path(&format!("{number}.log"))).unwrap();
-        assert_eq!(line, "ready\n", "{log}");
-    }
-
-    #[track_caller]
-    fn start(&mut self, number: usize, flags: &[&str]) {
-        self.spawn(number, number, flags);
-        self.await_ready(number);
-    }
-
-    /// Runs a start that must fail.
-    fn try_start(&self, number: usize, flags: &[&str]) -> Ran {
-        let mut command = self.command(number, number, flags);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        let stdout = BufReader::new(child.stdout.take().unwrap());
-        if stdout.lines().any(|line| line.unwrap() == "ready") {
-            child.kill().unwrap();
-        }
-        child.wait_with_output().unwrap().into()
-    }
-
-    fn token(&self, from: usize) -> String {
-        self.run(from, &["node", "token"])
-            .done()
-            .out
-            .trim()
-            .to_owned()
-    }
-
-    #[track_caller]
-    fn join(&mut self, number: usize, from: usize) {
-        self.start(number, &["--join", &self.token(from)]);
-    }
-
-    /// Sends `signal`, and returns the exit code.
-    fn stop(&mut self, number: usize, signal: Signal) -> Option<i32> {
-        let child = self.children[number].as_ref().unwrap();
-        kill_process(Pid::from_child(child), signal).unwrap();
-        self.await_end(number)
-    }
-
-    fn await_end(&mut self, number: usize) -> Option<i32> {
-        self.children[number].take().unwrap().wait().unwrap().code()
-    }
-
-    fn wipe(&mut self, number: usize) {
-        self.stop(number, Signal::KILL);
-        std::fs::remove_dir_all(self.dir(number)).unwrap();
-    }
-
-    /// Runs a command with the cluster file of a machine.
-    fn run(&self, number: usize, args: &[&str]) -> Ran {
-        let file = self.path(&format!("{number}/milonga.toml"));
-        run(&[&["--cluster", &file, "--deadline", "60s"], args].concat())
-    }
-
-    /// The values of `key` in `node list`.
-    fn list(&self, from: usize, key: &str) -> Vec<Value> {
-        let rows = self
-            .run(from, &["node", "list", "-o", "json"])
-            .done()
-            .lines();
-        rows.iter().map(|row| row[key].clone()).collect()
-    }
-
-    /// Checks that the cluster becomes healthy, and still has its first record.
-    #[track_caller]
-    fn check(&self, from: usize) {
-        self.run(from, &["cluster", "status", "--wait"]).done();
-        self.run(from, &["cluster", "verify"]).done();
-        let read = self.run(from, &["log", "read", "0.."]).done();
-        assert!(read.out.contains("first"), "{read:?}");
-    }
-}
-
-impl Drop for Fleet {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
+use crate::support::fleet::Fleet;
+use crate::support::run;
 
 #[test]
 fn one_machine_keeps_its_records_through_a_crash_and_a_new_address() {
@@ -293,11 +136,10 @@ fn a_rolling_restart_is_a_hand_over_and_a_return_for_each_machine() {
 #[test]
 fn a_machine_that_was_frozen_gets_its_place_back_without_waiting() {
     let mut fleet = Fleet::of(3);
-    let frozen = Pid::from_child(fleet.children[3].as_ref().unwrap());
-    kill_process(frozen, Signal::STOP).unwrap();
+    fleet.signal(3, Signal::STOP);
     fleet.run(1, &["log", "append", "meanwhile"]).done();
 
-    kill_process(frozen, Signal::CONT).unwrap();
+    fleet.signal(3, Signal::CONT);
 
     fleet.check(1);
     let terms = fleet.run(1, &["cluster", "layouts", "-o", "json"]).done();

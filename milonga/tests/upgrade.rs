@@ -5,14 +5,13 @@
 //! and only shows that restarts cost no append. `deploy/upgrade.sh` builds another revision and
 //! runs this with it.
 
-use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::support::golden::{self, contents, unpack};
 use crate::support::load::{Load, Wait};
-use crate::support::{Dev, Ran, SMALL, run};
+use crate::support::{Dev, Ran, SMALL, other_build};
 use milonga_client::ClusterConfig;
 use serde_json::json;
 
@@ -29,11 +28,6 @@ const SHAPE: [&str; 11] = [
     "0",
     "--writes=chain",
 ];
-
-fn other_build() -> String {
-    let named = std::env::var("MILONGA_OTHER_BUILD").ok();
-    named.unwrap_or_else(|| env!("CARGO_BIN_EXE_milonga").to_owned())
-}
 
 /// Runs a command of the other build.
 fn other(dev: &Dev, args: &[&str]) -> Ran {
@@ -59,73 +53,11 @@ async fn restart_all(dev: &Dev, load: &Load, program: Option<&str>) {
     }
 }
 
-/// Copies the files under `tests/golden/NAME`, and appends the zeros that are omitted there.
-fn unpack(golden: &Path, to: &Path) {
-    let lengths = std::fs::read_to_string(golden.join("lengths")).unwrap();
-    for (name, length) in lengths.lines().map(|line| line.split_once(' ').unwrap()) {
-        let file = to.join(name);
-        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-        std::fs::copy(golden.join(name), &file).unwrap();
-        let file = std::fs::File::options().write(true).open(file).unwrap();
-        file.set_len(length.parse().unwrap()).unwrap();
-    }
-}
-
-/// Files of every earlier version give the same answers as then: stores, layouts, backups, and the
-/// records and snapshots of objects. `tests/golden/make.sh` adds a version; a released one stays.
-#[test]
-fn files_of_earlier_versions_are_read_as_they_were() {
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden");
-    let versions: Vec<_> = std::fs::read_dir(all)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.is_dir() && !path.ends_with("refused"))
-        .collect();
-    assert!(!versions.is_empty());
-    for version in versions {
-        let files = tempfile::tempdir().unwrap();
-        unpack(&version, files.path());
-        let file = |name: &str| files.path().join(name).to_str().unwrap().to_owned();
-        for directory in ["unit-1", "layout-1", "backup"] {
-            run(&["inspect", &file(directory)]).done();
-        }
-        let backup = file("backup");
-        let dev = Dev::start(&[&SMALL[..], &["--restore", &backup]].concat());
-        let said = std::fs::read_to_string(version.join("said")).unwrap();
-        for asked in said.split("$ ").skip(1) {
-            let (command, answer) = asked.split_once('\n').unwrap();
-            let words: Vec<&str> = command.split(' ').collect();
-            assert_eq!(
-                dev.run(&words).done().out,
-                answer,
-                "{}: {command}",
-                version.display()
-            );
-        }
-    }
-}
-
-/// Every folder below `dir`, and every file with its bytes.
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
-    let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(contents(&path));
-        }
-        found.insert(path.clone(), std::fs::read(path).ok());
-    }
-    found
-}
-
 /// Files of an old format are not damage. The program that wrote them must find them as they were.
 #[test]
 fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
     let old = tempfile::tempdir().unwrap();
-    unpack(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/refused"),
-        old.path(),
-    );
+    unpack(&golden::folder().join("refused"), old.path());
     std::fs::write(old.path().join("dev.json"), r#"{"initialised":true}"#).unwrap();
     let before = contents(old.path());
     let dev = Dev::start(&SMALL);

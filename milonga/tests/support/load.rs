@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use milonga_client::{AppendError, ClusterConfig, Layout, Log, Position, Span};
+use milonga_client::{AppendError, ClusterConfig, EntryKind, Layout, Log, Position, Span};
 use milonga_host::{Clock, Moment};
 
 /// Timeout of every wait. It only bounds tests that fail.
@@ -99,7 +99,12 @@ impl AppendOutcomes {
         let entries = log.read_range(Span::new(Position::FIRST, end)).await;
         let mut seen = BTreeMap::new();
         for entry in &entries.unwrap() {
-            if let Some(payload) = entry.payload() {
+            // A load names no stream. Objects do, and may repeat a record.
+            if let EntryKind::Data {
+                streams, payload, ..
+            } = &entry.kind
+                && streams.is_empty()
+            {
                 let before = seen.insert(payload.clone(), entry.position);
                 assert_eq!(before, None, "also at {}", entry.position);
             }

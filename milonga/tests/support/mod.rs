@@ -4,6 +4,8 @@
 
 pub(crate) mod browser;
 pub(crate) mod field;
+pub(crate) mod fleet;
+pub(crate) mod golden;
 pub(crate) mod link;
 pub(crate) mod load;
 pub(crate) mod machines;
@@ -33,9 +35,22 @@ pub(crate) const SMALL: [&str; 10] = [
     "0",
 ];
 
+/// The path of the binary under test.
+pub(crate) const THIS_BUILD: &str = env!("CARGO_BIN_EXE_milonga");
+
 /// The binary under test.
 pub(crate) fn milonga() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_milonga"));
+    command_of(THIS_BUILD)
+}
+
+/// The path of an earlier build, from `deploy/upgrade.sh`; otherwise that of this one.
+pub(crate) fn other_build() -> String {
+    std::env::var("MILONGA_OTHER_BUILD").unwrap_or_else(|_| THIS_BUILD.to_owned())
+}
+
+/// A build of the binary, without the settings of this environment.
+pub(crate) fn command_of(program: &str) -> Command {
+    let mut command = Command::new(program);
     command
         .env_remove("MILONGA_CLUSTER")
         .env_remove("MILONGA_LOG")

@@ -1,0 +1,137 @@
+//! The promise of docs/releases.md: this build carries on with the directories and backups of every
+//! release, and shares a cluster with the last one.
+
+mod samples;
+
+use std::path::Path;
+
+use milonga_certs::Validity;
+use milonga_host::Clock;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use self::samples::{Answers, ETCD_PORT, KAFKA_PORT, SampleClient};
+use crate::support::fleet::Fleet;
+use crate::support::load::{Load, connect};
+use crate::support::{THIS_BUILD, golden, other_build};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// With `MILONGA_WRITE_GOLDEN=1`, this first adds the files of this version.
+#[test]
+fn the_directory_and_the_backup_of_each_release_give_the_same_answers() {
+    let own = golden::folder().join(VERSION);
+    if std::env::var_os("MILONGA_WRITE_GOLDEN").is_some() {
+        write_golden(&own);
+    }
+    assert!(own.exists(), "see docs/releases.md for a new version");
+
+    for entry in std::fs::read_dir(golden::folder()).unwrap() {
+        let release = entry.unwrap().path();
+        if release.is_dir() && !release.ends_with("refused") {
+            println!("checking {}", release.display());
+            check_golden(&release);
+        }
+    }
+}
+
+/// W3. After each step, every machine reads what the restarted one has written.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn machines_are_upgraded_and_taken_back_while_their_clients_go_on() {
+    let mut fleet = Fleet::new();
+    fleet.program = other_build();
+    let answers = start(&mut fleet, 1, &["--new-cluster"]).write();
+    for machine in [2, 3] {
+        let token = fleet.token(1);
+        start(&mut fleet, machine, &["--join", &token]);
+    }
+    let file = fleet.dir(1).join("milonga.toml");
+    let load = Load::start(&file, 2);
+
+    let programs = [THIS_BUILD.to_owned(), other_build()];
+    let steps = programs.iter().flat_map(|it| [(it, 1), (it, 2), (it, 3)]);
+    for (step, (program, machine)) in (1..).zip(steps) {
+        fleet.run(machine, &["cluster", "status", "--wait"]).done();
+        assert_eq!(fleet.stop(machine, Signal::TERM), Some(0));
+        fleet.program.clone_from(program);
+        let restarted = start(&mut fleet, machine, &[]);
+        restarted.kafka().produce_at(step);
+        restarted.etcd("kv/put", &json!({"key": "c3RlcA=="}));
+        restarted.run("kv snapshot", "");
+        load.goes_on(20).await;
+        for machine in 1..=3 {
+            let fleet = &fleet;
+            let client = SampleClient { fleet, machine };
+            client.check(&answers);
+            client.kafka().check_batch_at(step);
+            let found = client.etcd("kv/range", &json!({"key": "c3RlcA=="}));
+            assert_eq!(found["kvs"][0]["version"], step.to_string());
+        }
+    }
+
+    let outcomes = load.stop();
+    outcomes.all_acknowledged();
+    outcomes.is_in(&connect(&file)).await;
+    fleet.check(1);
+}
+
+/// Starts a machine with both front ends.
+fn start<'a>(fleet: &'a mut Fleet, machine: usize, flags: &[&str]) -> SampleClient<'a> {
+    let etcd = fleet.port(machine, ETCD_PORT);
+    let kafka = fleet.port(machine, KAFKA_PORT);
+    fleet.start(
+        machine,
+        &[&["--etcd", &etcd, "--kafka", &kafka], flags].concat(),
+    );
+    SampleClient { fleet, machine }
+}
+
+fn write_golden(release: &Path) {
+    let files = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new();
+    let answers = start(&mut fleet, 1, &["--new-cluster"]).write();
+    let backup = files.path().join("backup");
+    fleet
+        .run(1, &["cluster", "backup", backup.to_str().unwrap()])
+        .done();
+    fleet.stop(1, Signal::TERM);
+    // Certificates expire, and private keys do not belong in a repository.
+    std::fs::remove_dir_all(fleet.dir(1).join("certs")).unwrap();
+    std::fs::rename(fleet.dir(1), files.path().join("machine")).unwrap();
+    golden::pack(files.path(), release);
+    let text = serde_json::to_string_pretty(&answers).unwrap();
+    std::fs::write(release.join("answers.json"), text + "\n").unwrap();
+}
+
+/// Starts one machine on the directory of a release, and another with its backup.
+fn check_golden(release: &Path) {
+    let text = std::fs::read_to_string(release.join("answers.json")).unwrap();
+    let answers: Answers = serde_json::from_str(&text).unwrap();
+    let mut fleet = Fleet::new();
+    golden::unpack(release, fleet.path("golden").as_ref());
+    std::fs::rename(fleet.path("golden/machine"), fleet.dir(1)).unwrap();
+    add_authority(&fleet.dir(1));
+    let backup = fleet.path("golden/backup");
+
+    for (machine, flags) in [(1, &[][..]), (2, &["--restore", &backup])] {
+        let client = start(&mut fleet, machine, flags);
+        client.check(&answers);
+        client.kafka().produce_at(1);
+        fleet.check(machine);
+        fleet.stop(machine, Signal::KILL);
+    }
+}
+
+/// Gives the directory of a machine a new authority for its cluster.
+fn add_authority(dir: &Path) {
+    let text = std::fs::read_to_string(dir.join("machine.json")).unwrap();
+    let mut record: Value = serde_json::from_str(&text).unwrap();
+    let cluster = serde_json::from_value(record["member"][0].take()).unwrap();
+    let valid = Validity {
+        from_ms: Clock::real().wall_ms(),
+        days: 3_650,
+    };
+    let authority = milonga_certs::new_authority(cluster, valid).unwrap();
+    milonga_certs::store_authority(&dir.join("certs"), &authority).unwrap();
+}
