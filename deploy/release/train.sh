@@ -85,9 +85,17 @@ seq -f %0100g 500000 | kcat -b "$address" -t large -P -X batch.num.messages=200
 seq -f %0100g 5000 | kcat -b "$address" -t small -P -X batch.num.messages=1
 kcat -b "$address" -G group -o beginning -e -q large small >/dev/null
 
+echo "training: the console" >&2
+start_front_end console
+for query in keys timeline 'records?topic=large&search=absent'; do
+    curl --silent --show-error --fail --retry 10 "$address/api/$query" >/dev/null
+done
+
 echo "training: maintenance" >&2
 milonga retain --once
 milonga dev restart unit-2
 milonga cluster replace unit-1 unit-7 --wait
 milonga cluster verify
 milonga cluster backup backup
+milonga log read 0..20000
+start restored.out '^ready' "$MILONGA" dev --dir restored --restore backup
