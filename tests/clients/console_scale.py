@@ -109,7 +109,7 @@ def main():
     parser.add_argument("--console-program", help="another build, for the console alone")
     parser.add_argument("--partitions", type=int, default=10_000)
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--memory-mib", type=int, default=1536, help="the limit of the console's peak")
+    parser.add_argument("--memory-mib", type=int, default=1024, help="the limit of the console's peak")
     options = parser.parse_args()
     with chromium() as browser, Cluster(options.program) as cluster:
         positions = fill(cluster, options.partitions, options.keys)
