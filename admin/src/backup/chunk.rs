@@ -60,7 +60,8 @@ impl ChunkRef {
         self.object.name(CHUNKS)
     }
 
-    /// The entries of the chunk; `None` unless they are valid, and cover exactly its span.
+    /// The entries of the chunk; `None` unless they are valid, and cover its span. A repair may
+    /// have shortened that.
     pub(super) fn entries(
         &self,
         parts: Vec<ChunkPart>,
@@ -82,9 +83,9 @@ impl ChunkRef {
                 return None;
             }
             end = next.span().end;
-            entries.push(next);
+            entries.extend(next.within(self.span));
         }
-        (end == self.span.end && payloads.is_empty()).then_some(entries)
+        (end >= self.span.end && payloads.is_empty()).then_some(entries)
     }
 }
 

@@ -142,6 +142,23 @@ async fn damage_below_the_trim_point_stops_neither_backups_nor_later_restores() 
     assert_eq!(saved.back_up(true).await.irreparable_chunks, 0);
 }
 
+/// The log has replaced the upper part of one of them meanwhile.
+#[tokio::test(start_paused = true)]
+async fn lost_chunks_that_are_put_back_give_their_moments_again() {
+    let saved = SavedCluster::new("ssssssks").await;
+    saved.take(small(false)).await.unwrap();
+    let mut intact = saved.store.objects().clone();
+    intact.retain(|name, _| name.starts_with(super::CHUNKS));
+    saved.log.trim(Position(6)).await.unwrap();
+    saved.lose_chunks();
+    saved.append("k").await;
+    saved.back_up(false).await;
+
+    saved.store.objects().extend(intact);
+
+    assert_eq!(saved.restored(8).await.unwrap(), "ssssssks 0");
+}
+
 /// BACKUP-4: the chunk had the tombstone before, or its record was due to be pruned.
 #[tokio::test(start_paused = true)]
 async fn a_repair_that_loses_no_needed_record_gives_up_no_moment() {
