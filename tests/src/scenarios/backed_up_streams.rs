@@ -11,7 +11,7 @@ use std::time::Duration;
 use milonga_admin::Observer;
 use milonga_admin::backup::{
     self, BackupError, BackupOptions, BackupSummary, MemoryStore, OpenBackupError, RestoreTarget,
-    SharedStore, StoreError, StoreFault,
+    SharedStore, StoreError, StoreFault, VerifyDepth,
 };
 use milonga_admin::restore::PendingRestore;
 use milonga_client::{
@@ -263,6 +263,17 @@ impl<K: Sync> BackupOperator<K> {
         .await
     }
 
+    /// The end of the backup. A run that was killed after its commit has raised it unnoticed.
+    async fn stored_end(&self) -> Result<u64, String> {
+        let reported = self.runs.last().map_or(0, |(it, _)| it.end);
+        match backup::verify(&self.store.client(), VerifyDepth::Contents, &|_, _| ()).await {
+            Ok(found) if found.summary.end >= reported && found.damaged.is_empty() => {
+                Ok(found.summary.end)
+            }
+            other => Err(format!("BACKUP-1: a run ended at {reported}: {other:?}")),
+        }
+    }
+
     /// Draws the end of the backup, that of an earlier run, or any position that it allows.
     async fn draw_end(&self, last: u64) -> u64 {
         let wanted = match self.random.below(4) {
@@ -290,7 +301,7 @@ impl<K: Sync> BackupOperator<K> {
                 .await
                 .map_err(|why| format!("I23: no backup of a quiet cluster: {why}"))?;
         }
-        let last = self.runs.last().map_or(0, |(it, _)| it.end);
+        let last = self.stored_end().await?;
         let end = Some(self.draw_end(last).await)
             .filter(|end| *end > 0)
             .unwrap_or(last);
