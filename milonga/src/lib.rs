@@ -26,7 +26,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! milonga = { version = "0.2", default-features = false }
+//! milonga = { version = "0.3", default-features = false }
 //! ```
 
 #![cfg_attr(
