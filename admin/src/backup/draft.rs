@@ -207,6 +207,11 @@ impl BackupDraft {
         let bytes = object::encode(&name, &next.manifest, &[]);
         self.create(&name, &bytes).await?;
         let manifests = self.store.list(MANIFESTS).await?;
+        if !manifests.contains_key(&name) && self.store.get(&name).await?.as_ref() == Some(&bytes) {
+            return Err(StoreError::Unfit(
+                "its listing omits an object that exists, as that of SeaweedFS does in a bucket with versioning",
+            ));
+        }
         let is_newest = manifests.keys().filter_map(|it| number_in(it)).max() == Some(next.number);
         if !is_newest || !self.base_exists().await? {
             return Err(StoreError::Superseded);

@@ -195,6 +195,31 @@ async fn a_store_may_repeat_requests_but_not_overwrite() {
     assert_eq!(take_with(StoreFault::Repeated).await.unwrap().end, 2);
 }
 
+/// A server ends its listings early once a versioned bucket has a thousand deleted objects:
+/// `findings/seaweedfs-listing-ends-at-deleted-keys.sh`.
+#[tokio::test(start_paused = true)]
+async fn a_store_whose_listings_hide_a_commit_is_refused_and_can_still_be_read() {
+    let saved = SavedCluster::new("sk").await;
+    saved.back_up(false).await;
+    let store = saved
+        .store
+        .faulty_client(|| Box::pin(async { Some(StoreFault::ShortListing) }));
+
+    for end in [3, 4] {
+        saved.append("k").await;
+        let refused = take(&saved.log, &store, small(false), &Observer::silent()).await;
+
+        assert!(
+            matches!(refused, Err(BackupError::Store(StoreError::Unfit(_)))),
+            "{refused:?}"
+        );
+        let found = verify(&store, VerifyDepth::Contents, &|_, _| ())
+            .await
+            .unwrap();
+        assert_eq!((found.summary.end, found.damaged.len()), (end, 0));
+    }
+}
+
 /// BACKUP-5: after several rounds of the other writer, the number of the paused one is free again.
 #[tokio::test(start_paused = true)]
 async fn a_writer_that_pauses_at_any_step_destroys_nothing_of_another() {

@@ -20,6 +20,8 @@ pub enum StoreFault {
     Repeated,
     /// It ignores that the object exists.
     Overwrite,
+    /// It lists only the first two objects, and claims to be complete.
+    ShortListing,
 }
 
 type StoredObjects = BTreeMap<String, Bytes>;
@@ -92,7 +94,7 @@ impl BackupStore for MemoryStore {
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {
-        self.call(move |objects, _| {
+        self.call(move |objects, fault| {
             let listed =
                 objects
                     .iter()
@@ -100,7 +102,8 @@ impl BackupStore for MemoryStore {
                         top if folder.is_empty() => Some((top.to_owned(), 0)),
                         top => (top == folder).then(|| (name.clone(), bytes.len() as u64)),
                     });
-            listed.collect()
+            let is_short = fault == Some(StoreFault::ShortListing);
+            listed.take(if is_short { 2 } else { usize::MAX }).collect()
         })
     }
 

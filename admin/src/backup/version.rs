@@ -45,6 +45,7 @@ impl BackupVersion {
             let Some(number) = newest_number(store).await?.max(proven) else {
                 return Ok(None);
             };
+            let number = skip_to_unlisted(store, number).await?;
             match Self::read_number(store, number).await {
                 Err(StoreError::DamagedIndex(_)) if failed != Some(number) => failed = Some(number),
                 read => return read.map(Some),
@@ -122,6 +123,18 @@ pub(super) async fn newest_number(store: &dyn BackupStore) -> Result<Option<u64>
         .keys()
         .filter_map(|it| number_in(it))
         .max())
+}
+
+/// The last of the manifests that follow `number`, in case the store's listing has ended early.
+async fn skip_to_unlisted(store: &dyn BackupStore, mut number: u64) -> Result<u64, StoreError> {
+    for _ in 0..ATTEMPTS {
+        let next = number.saturating_add(1);
+        if store.get(&manifest_name(next)).await?.is_none() {
+            break;
+        }
+        number = next;
+    }
+    Ok(number)
 }
 
 /// The names and sizes of all chunks and layers.
