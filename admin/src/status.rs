@@ -7,10 +7,10 @@ mod space;
 use std::fmt;
 use std::time::Duration;
 
-use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
+use milonga_client::control::{ClusterProbe, ProbedServer, UpgradeObstacles, probe_all};
 use milonga_client::{Log, Unavailable, control};
 use milonga_wire::{
-    Address, Chain, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
+    Address, Chain, FeatureLevel, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
 };
 use serde::Serialize;
 
@@ -61,6 +61,8 @@ pub struct ClusterStatus {
     pub health: ClusterHealth,
     /// The term of the newest layout.
     pub term: Option<u64>,
+    /// The newest formats that the cluster may write.
+    pub feature_level: Option<FeatureLevel>,
     /// The confirmed end of the log.
     pub end: Option<u64>,
     /// Everything below this position is on every replica of its chain.
@@ -254,6 +256,7 @@ impl ClusterStatus {
             machines,
             health: health(layout, &probe, &issues),
             term: Some(layout.term.0),
+            feature_level: Some(layout.level),
             end: end.ok().map(|end| end.position.0),
             watermark: watermark.ok().map(|watermark| watermark.0),
             trimmed: probe.trimmed().map(|trimmed| trimmed.0),
@@ -289,6 +292,29 @@ impl ClusterStatus {
                 .chain(wasteful_writers(&probe))
                 .collect(),
             metrics,
+        })
+    }
+
+    /// Advice for a cluster below the feature level of this program: to raise it, or to remove the
+    /// `obstacles` first.
+    pub fn upgrade_advice(&self, obstacles: &UpgradeObstacles) -> Option<ClusterIssue> {
+        let newest = FeatureLevel::NEWEST;
+        let level = self.feature_level.filter(|level| *level < newest)?;
+        let text = format!("has feature level {level} of {newest}");
+
+        Some(match obstacles.remedy() {
+            Some(remedy) => issue(
+                "upgrade-waits",
+                "the cluster",
+                text,
+                format!("to raise it, first {remedy}"),
+            ),
+            None => issue(
+                "upgrade-ready",
+                "the cluster",
+                text,
+                "all servers and front ends are ready for `milonga cluster upgrade`, after which older programs are refused",
+            ),
         })
     }
 

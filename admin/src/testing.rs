@@ -43,6 +43,8 @@ pub(crate) fn layout(
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level: milonga_wire::FeatureLevel::FIRST,
+        previous: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         origin: LayoutOrigin::default(),

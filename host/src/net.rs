@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures_util::future::maybe_done;
 use milonga_wire::{
-    Address, Caller, ClusterId, MachineServer, Payload, Refusal, Reply, ReplyHead, Request,
-    RequestHead, RequestTarget, ServerEntry, ServerKind, ServerName, Term,
+    Address, Caller, ClusterId, FeatureLevel, MachineServer, Payload, Refusal, Reply, ReplyHead,
+    Request, RequestHead, RequestTarget, ServerEntry, ServerKind, ServerName, Term,
 };
 use tracing::Span;
 
@@ -176,6 +176,16 @@ pub trait Network: Send + Sync + 'static {
     fn heard_at(&self, _peer: &Peer) -> Option<Moment> {
         None
     }
+
+    /// The highest feature level that both this program and that of `peer` support. Ask after a
+    /// call to it has succeeded: without a connection the result is `None`.
+    fn level_of(&self, _peer: &Peer) -> Option<FeatureLevel> {
+        Some(FeatureLevel::NEWEST)
+    }
+
+    /// Refuses new connections from and to programs that lack `level` (LEVEL-2). A lower level than
+    /// in an earlier call has no effect.
+    fn require_level(&self, _level: FeatureLevel) {}
 }
 
 /// Timeout for a probe of `peer`: `least`, or longer on slow paths.

@@ -31,6 +31,7 @@ mod byte_streams;
 mod client;
 mod close;
 mod frames;
+mod levels;
 mod options;
 mod queue;
 mod quinn_runtime;

@@ -44,9 +44,6 @@ use tokio::sync::{Notify, watch};
 use crate::certificates::{self, Certificate, CertificateError, CertificateSubject};
 use crate::{Clock, Peer};
 
-/// ALPN name and version of the protocol.
-pub const PROTOCOL: &[u8] = b"milonga/5";
-
 /// Warnings start this long before a certificate expires.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
 
@@ -382,9 +379,9 @@ impl Credentials {
         self.0.current.load().reset_secret
     }
 
-    /// TLS configuration of a server of the log.
-    pub(crate) fn server_config(&self) -> rustls::ServerConfig {
-        self.config_for(provider(), &[&version::TLS13], &[PROTOCOL])
+    /// TLS configuration of a server of the log, which offers `protocols`.
+    pub(crate) fn server_config(&self, protocols: Vec<Vec<u8>>) -> rustls::ServerConfig {
+        self.config_for(provider(), &[&version::TLS13], protocols)
     }
 
     /// TLS configuration of a server of other programs, over HTTP. They prove certificates of this
@@ -399,7 +396,11 @@ impl Credentials {
         let mut provider = CryptoProvider::clone(&provider());
         provider.cipher_suites.extend(older);
         let versions = [&version::TLS13, &version::TLS12];
-        self.config_for(Arc::new(provider), &versions, &[b"h2", b"http/1.1"])
+        self.config_for(
+            Arc::new(provider),
+            &versions,
+            vec!["h2".into(), "http/1.1".into()],
+        )
     }
 
     /// Configuration of a server (TLS-1, TLS-3).
@@ -407,14 +408,14 @@ impl Credentials {
         &self,
         provider: Arc<CryptoProvider>,
         versions: &[&'static SupportedProtocolVersion],
-        protocols: &[&[u8]],
+        protocols: Vec<Vec<u8>>,
     ) -> rustls::ServerConfig {
         let mut config = rustls::ServerConfig::builder_with_details(provider, self.time_provider())
             .with_protocol_versions(versions)
             .expect("there are suites of each version")
             .with_client_cert_verifier(Arc::new(CallerCheck(self.clone())))
             .with_cert_resolver(Arc::new(OwnCertificate(self.clone())));
-        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+        config.alpn_protocols = protocols;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
@@ -422,7 +423,11 @@ impl Credentials {
     }
 
     /// TLS configuration for calls to `peer` (TLS-1, TLS-2, TLS-3).
-    pub(crate) fn client_config(&self, peer: &Peer) -> rustls::ClientConfig {
+    pub(crate) fn client_config(
+        &self,
+        peer: &Peer,
+        protocols: Vec<Vec<u8>>,
+    ) -> rustls::ClientConfig {
         let check = ServerCheck {
             credentials: self.clone(),
             peer: peer.clone(),
@@ -434,7 +439,7 @@ impl Credentials {
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(check))
                 .with_client_cert_resolver(Arc::new(OwnCertificate(self.clone())));
-        config.alpn_protocols = vec![PROTOCOL.to_vec()];
+        config.alpn_protocols = protocols;
         config.resumption = rustls::client::Resumption::disabled();
         // The server name carries the path of the address, as for virtual hosts.
         config.enable_sni = peer.address.server().is_some();
@@ -488,7 +493,7 @@ pub(crate) fn explain(reason: &str, owner: CertificateOwner) -> String {
     } else if has("peer sent no certificates") {
         format!("{other} received no certificate; configure one on this node")
     } else if has("known protocol") {
-        "the two ends speak different versions of the protocol; run the same build at both"
+        "the two ends speak different versions of the protocol; upgrade the older program"
             .to_owned()
     } else {
         format!("the handshake failed: {reason}")
@@ -956,11 +961,12 @@ mod tests {
         let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
         let credentials =
             Credentials::from_pem(texts(&leaf(&ca, "a"), &ca), &clock(NOW_MS)).unwrap();
-        let mut config = credentials.client_config(&Peer::at("a:1".parse().unwrap(), None));
-        config.alpn_protocols = vec![b"milonga/1".to_vec()];
+        let peer = Peer::at("a:1".parse().unwrap(), None);
+        let config = credentials.client_config(&peer, vec!["milonga/1".into()]);
         let mut client =
             rustls::ClientConnection::new(config.into(), "a".try_into().unwrap()).unwrap();
-        let mut server = rustls::ServerConnection::new(credentials.server_config().into()).unwrap();
+        let config = credentials.server_config(vec!["milonga/5".into()]);
+        let mut server = rustls::ServerConnection::new(config.into()).unwrap();
 
         let mut hello = vec![];
         client.write_tls(&mut hello).unwrap();
@@ -989,7 +995,7 @@ mod tests {
                 "certificate does not allow extended key usage for server authentication",
                 "--role server",
             ),
-            ("peer doesn't support any known protocol", "the same build"),
+            ("peer doesn't support any known protocol", "upgrade"),
             ("other error: it names b, expected a", "it names b"),
         ] {
             for owner in [CertificateOwner::Ours, CertificateOwner::Theirs] {

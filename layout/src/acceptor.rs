@@ -52,6 +52,16 @@ pub enum DurableChange {
     Decided(Arc<DecidedLayout>),
 }
 
+impl DurableChange {
+    /// The layout that it stores, if any.
+    pub fn layout(&self) -> Option<&Layout> {
+        match self {
+            Self::Vote(vote) => vote.accepted.as_ref().map(|(_, layout)| &**layout),
+            Self::Decided(decided) => Some(&decided.layout),
+        }
+    }
+}
+
 /// An answer, and the change that must be durable first.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AcceptorStep {
@@ -181,6 +191,10 @@ impl Acceptor {
     pub fn propose(&self, term: Term, rank: Rank, layout: Layout) -> Result<AcceptorStep, Refusal> {
         self.check_layout(term, &layout)?;
         self.check_vote(term)?;
+        if let Some(previous) = self.newest() {
+            layout.check_follows(&previous.layout)?;
+        }
+
         let vote = self.vote();
         check_rank(vote, rank)?;
         if let Some((at, other)) = vote.and_then(|vote| vote.accepted.as_ref())

@@ -44,6 +44,8 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level: milonga_wire::FeatureLevel::FIRST,
+        previous: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

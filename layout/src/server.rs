@@ -14,12 +14,13 @@ use metrics::{Counter, Gauge, Histogram};
 use milonga_host::disk::CommitError;
 use milonga_host::sync::Mutex;
 use milonga_host::{
-    Clock, Disk, Host, Moment, Responder, ServerMetrics, Service, WeakTasks, net, run_blocking,
+    Clock, Disk, Host, Moment, Network, Responder, ServerMetrics, Service, WeakTasks, net,
+    run_blocking,
 };
 use milonga_wire::{
-    Caller, ClusterId, DecidedLayout, HealthReport, Identity, Incarnation, LayoutReply,
-    LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription, ServerKind, ServerName,
-    ServerState, StreamAccess, StreamId, Term, admit,
+    Caller, ClusterId, DecidedLayout, FeatureLevel, HealthReport, Identity, Incarnation,
+    LayoutReply, LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription, ServerKind,
+    ServerName, ServerState, StreamAccess, StreamId, Term, admit,
 };
 
 use tokio::sync::{Notify, mpsc};
@@ -53,6 +54,7 @@ pub struct LayoutService {
     identity: Identity,
     incarnation: Incarnation,
     clock: Clock,
+    net: Arc<dyn Network>,
     /// Weak: with [`milonga_host::Tasks`], the tasks would keep themselves alive.
     tasks: WeakTasks,
     /// Weak reference to this server, for its tasks.
@@ -129,6 +131,9 @@ impl LayoutService {
         let acceptor = Acceptor::recover(cluster, identity, found.decided, found.vote)?;
         let metrics = LayoutMetrics::new(&config.name);
         metrics.set_term(&acceptor);
+        if let Some(newest) = acceptor.newest() {
+            host.net.require_level(newest.layout.level);
+        }
         let newest = acceptor.newest().map(|newest| newest.layout.term);
         tracing::info!(name = %config.name, %identity, ?newest, "layout server started");
         let leases = EndLeases::recover(found.has_leased, host.clock.now());
@@ -146,6 +151,7 @@ impl LayoutService {
             identity,
             incarnation: Incarnation(host.random.next()),
             clock: host.clock.clone(),
+            net: Arc::clone(&host.net),
             tasks: host.tasks.downgrade(),
             server: Weak::clone(server),
             readiness: Mutex::new(state.ready()),
@@ -187,6 +193,15 @@ impl LayoutService {
         if let Err(why) = save_progress(&*self.disk, &progress) {
             tracing::warn!(name = %self.name, %why, "cannot save the progress of log units");
         }
+    }
+
+    /// Makes programs that lack `level` refuse the directory, also if this server is told no
+    /// layouts. Blocks while the disk works.
+    ///
+    /// # Errors
+    /// [`CommitError`].
+    pub fn require_level(&self, level: FeatureLevel) -> Result<(), CommitError> {
+        self.state.lock().store.require_level(level)
     }
 
     /// Client reports for the caretaker beside it.
@@ -401,6 +416,7 @@ impl LayoutService {
                 let origin = &decided.layout.origin;
                 tracing::info!(name = %self.name, %term, by = origin.by, change = origin.change, "layout decided");
                 self.prober.note_decision(decided);
+                self.net.require_level(decided.layout.level);
             }
             state.acceptor.apply(change);
             *self.last_decided.lock() = state.acceptor.newest().cloned();

@@ -12,6 +12,9 @@
 //! a magic number, the format version, the length of the body (postcard) and a crc32 over all of
 //! them.
 //!
+//! The version of `identity` follows the cluster's feature level. It is read first, so an older
+//! program refuses the directory as one of another format, and does not take it for damaged.
+//!
 //! - VOTE-1 After [`LayoutStore::commit`] returns `Ok`, the change survives any crash.
 //! - VOTE-2 After [`CommitError::Failed`] every later commit fails, since the state of the disk is
 //!   unknown (D3). A full disk changes nothing: each file is new, and counts once it has its name.
@@ -23,7 +26,9 @@ use std::sync::Arc;
 
 use milonga_host::Disk;
 use milonga_host::disk::{CommitError, is_full, replace_file};
-use milonga_wire::{ClusterId, DecidedLayout, Identity, ServerName, Term, UnreadableFormat};
+use milonga_wire::{
+    ClusterId, DecidedLayout, FeatureLevel, Identity, ServerName, Term, UnreadableFormat,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +37,7 @@ use crate::progress::ProgressTable;
 use crate::stream_names::StreamNames;
 
 const MAGIC: [u8; 8] = *b"milongaL";
-/// The format version that is written and read.
+/// The format version of files at the first feature level. Each further level adds one.
 const VERSION: u32 = 3;
 /// Magic, version, length of the body, crc.
 const HEADER: usize = 20;
@@ -65,6 +70,8 @@ pub struct StoreOwner {
 pub struct DirectoryContent {
     /// The owner.
     pub format: StoreOwner,
+    /// The feature level that a program must support to use the directory.
+    pub level: FeatureLevel,
     /// Decided layouts, from term 0.
     pub decided: Vec<DecidedLayout>,
     /// The last vote.
@@ -146,8 +153,11 @@ pub enum OpenError {
 /// An open directory.
 pub struct LayoutStore {
     disk: Arc<dyn Disk>,
+    owner: StoreOwner,
     bytes: u64,
     failed: Option<String>,
+    /// The level that the directory requires.
+    level: FeatureLevel,
 }
 
 impl LayoutStore {
@@ -165,18 +175,20 @@ impl LayoutStore {
             io::ErrorKind::ResourceBusy => OpenError::Locked,
             _ => io_error("take the lock")(why),
         })?;
-        let found = Self::read(disk.as_ref())?;
-        let mut store = Self {
-            disk,
-            bytes: 0,
-            failed: None,
-        };
-        let found = match found {
+
+        let found = match Self::read(&*disk)? {
             Some(found) => found,
-            None => store.format(cluster, name, identity)?,
+            None => Self::format(&*disk, cluster, name, identity)?,
         };
         check_owner(&found.format, cluster, name)?;
-        store.bytes = found.bytes;
+
+        let store = Self {
+            disk,
+            owner: found.format.clone(),
+            bytes: found.bytes,
+            failed: None,
+            level: found.level,
+        };
         Ok((store, found))
     }
 
@@ -194,7 +206,7 @@ impl LayoutStore {
             };
         }
         let mut bytes = 0;
-        let format: StoreOwner = read_file(disk, IDENTITY, &mut bytes)?;
+        let (format, level) = read_with_level(disk, IDENTITY, &mut bytes)?;
         let mut vote = None;
         if names.iter().any(|name| name == VOTE) {
             vote = Some(read_file(disk, VOTE, &mut bytes)?);
@@ -216,6 +228,7 @@ impl LayoutStore {
         }
         Ok(Some(DirectoryContent {
             format,
+            level,
             decided,
             vote,
             progress,
@@ -230,12 +243,28 @@ impl LayoutStore {
     /// # Errors
     /// [`CommitError`] (VOTE-2).
     pub fn commit(&mut self, change: &DurableChange) -> Result<(), CommitError> {
+        if let Some(layout) = change.layout() {
+            self.require_level(layout.level)?;
+        }
+
         match change {
             DurableChange::Vote(vote) => self.replace(VOTE, vote),
             DurableChange::Decided(decided) => {
                 self.replace(&decided_name(decided.layout.term), decided.as_ref())
             }
         }
+    }
+
+    /// Makes programs that lack `level` refuse the directory.
+    ///
+    /// # Errors
+    /// [`CommitError`] (VOTE-2).
+    pub fn require_level(&mut self, level: FeatureLevel) -> Result<(), CommitError> {
+        if level > self.level {
+            self.replace_at(IDENTITY, &self.owner.clone(), level)?;
+            self.level = level;
+        }
+        Ok(())
     }
 
     /// Records that leases of the end may be granted from now on.
@@ -247,17 +276,27 @@ impl LayoutStore {
     }
 
     fn replace(&mut self, name: &str, value: &impl Serialize) -> Result<(), CommitError> {
+        self.replace_at(name, value, self.level)
+    }
+
+    fn replace_at(
+        &mut self,
+        name: &str,
+        value: &impl Serialize,
+        level: FeatureLevel,
+    ) -> Result<(), CommitError> {
         if let Some(why) = &self.failed {
             return Err(CommitError::Failed(why.clone()));
         }
-        self.write_whole(name, value).map_err(|error| {
+        self.bytes += write_whole(&*self.disk, (NEW, name), value, level).map_err(|error| {
             if is_full(&error) {
                 return CommitError::Full;
             }
             let why = error.to_string();
             self.failed = Some(why.clone());
             CommitError::Failed(why)
-        })
+        })?;
+        Ok(())
     }
 
     /// The first failure, after which no change is accepted.
@@ -271,7 +310,7 @@ impl LayoutStore {
     }
 
     fn format(
-        &mut self,
+        disk: &dyn Disk,
         cluster: ClusterId,
         name: &ServerName,
         identity: Identity,
@@ -281,22 +320,18 @@ impl LayoutStore {
             name: name.clone(),
             identity,
         };
-        self.write_whole(IDENTITY, &format)
+        let bytes = write_whole(disk, (NEW, IDENTITY), &format, FeatureLevel::FIRST)
             .map_err(io_error("write a new identity"))?;
         Ok(DirectoryContent {
             format,
+            level: FeatureLevel::FIRST,
             decided: Vec::new(),
             vote: None,
             progress: ProgressTable::default(),
             stream_names: StreamNames::default(),
             has_leased: false,
-            bytes: self.bytes,
+            bytes,
         })
-    }
-
-    fn write_whole(&mut self, name: &str, value: &impl Serialize) -> io::Result<()> {
-        self.bytes += write_whole(&*self.disk, (NEW, name), value)?;
-        Ok(())
     }
 }
 
@@ -305,7 +340,13 @@ impl LayoutStore {
 /// # Errors
 /// The disk's error. The previous file remains, and nothing depends on it.
 pub(crate) fn save_progress(disk: &dyn Disk, progress: &ProgressTable) -> io::Result<()> {
-    write_whole(disk, (PROGRESS.1, PROGRESS.0), progress).map(drop)
+    write_whole(
+        disk,
+        (PROGRESS.1, PROGRESS.0),
+        progress,
+        FeatureLevel::FIRST,
+    )
+    .map(drop)
 }
 
 /// Saves the names of streams in the same way.
@@ -313,7 +354,13 @@ pub(crate) fn save_progress(disk: &dyn Disk, progress: &ProgressTable) -> io::Re
 /// # Errors
 /// Those of [`save_progress`].
 pub(crate) fn save_stream_names(disk: &dyn Disk, names: &StreamNames) -> io::Result<()> {
-    write_whole(disk, (STREAM_NAMES.1, STREAM_NAMES.0), names).map(drop)
+    write_whole(
+        disk,
+        (STREAM_NAMES.1, STREAM_NAMES.0),
+        names,
+        FeatureLevel::FIRST,
+    )
+    .map(drop)
 }
 
 /// Reads a file that a layout server can do without; the default if it is missing or damaged.
@@ -333,8 +380,13 @@ fn read_optional<T: DeserializeOwned + Default>(
 }
 
 /// Writes `value` to a file with the first name and renames it to the second. Returns its size.
-fn write_whole(disk: &dyn Disk, names: (&str, &str), value: &impl Serialize) -> io::Result<u64> {
-    let bytes = encode(value)?;
+fn write_whole(
+    disk: &dyn Disk,
+    names: (&str, &str),
+    value: &impl Serialize,
+    level: FeatureLevel,
+) -> io::Result<u64> {
+    let bytes = encode(value, level)?;
     replace_file(disk, names, &bytes)?;
     Ok(bytes.len() as u64)
 }
@@ -376,11 +428,15 @@ fn io_error(doing: &'static str) -> impl Fn(io::Error) -> OpenError {
     move |why| OpenError::Io { doing, why }
 }
 
-fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+fn version_of(level: FeatureLevel) -> u32 {
+    VERSION + u32::from(level.0 - FeatureLevel::FIRST.0)
+}
+
+fn encode(value: &impl Serialize, level: FeatureLevel) -> io::Result<Vec<u8>> {
     let body = postcard::to_stdvec(value).map_err(io::Error::other)?;
     let mut bytes = Vec::with_capacity(HEADER + body.len());
     bytes.extend(MAGIC);
-    bytes.extend(VERSION.to_le_bytes());
+    bytes.extend(version_of(level).to_le_bytes());
     bytes.extend((body.len() as u32).to_le_bytes());
     bytes.extend(crc(&bytes, &body).to_le_bytes());
     bytes.extend(body);
@@ -400,6 +456,15 @@ fn read_file<T: DeserializeOwned>(
     name: &str,
     total_bytes: &mut u64,
 ) -> Result<T, OpenError> {
+    Ok(read_with_level(disk, name, total_bytes)?.0)
+}
+
+/// The value in a file, and the feature level of its format.
+fn read_with_level<T: DeserializeOwned>(
+    disk: &dyn Disk,
+    name: &str,
+    total_bytes: &mut u64,
+) -> Result<(T, FeatureLevel), OpenError> {
     let damaged = |why: &str| OpenError::Damaged {
         file: name.to_owned(),
         why: why.to_owned(),
@@ -432,14 +497,17 @@ fn read_file<T: DeserializeOwned>(
         return Err(damaged("its checksum is wrong"));
     }
     // The header is the same in every format, so damage is not taken for another format.
-    if number(8) != VERSION {
-        return Err(OpenError::Format(UnreadableFormat {
+    let mut levels = FeatureLevel::FIRST.and_higher();
+    let level = levels
+        .find(|level| version_of(*level) == number(8))
+        .ok_or(UnreadableFormat {
             found: number(8),
-            known: VERSION,
-        }));
-    }
+            known: version_of(FeatureLevel::NEWEST),
+        })?;
+
     *total_bytes += size;
-    postcard::from_bytes(body).map_err(|error| damaged(&error.to_string()))
+    let value = postcard::from_bytes(body).map_err(|error| damaged(&error.to_string()))?;
+    Ok((value, level))
 }
 
 #[cfg(test)]

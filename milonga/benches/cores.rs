@@ -67,6 +67,8 @@ fn serving() -> PositionCounter {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level: milonga_wire::FeatureLevel::FIRST,
+        previous: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

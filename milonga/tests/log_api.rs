@@ -6,6 +6,7 @@ use std::process::Command;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
+use milonga_wire::FeatureLevel;
 use serde_json::{Value, json};
 
 use crate::etcd::Frontend;
@@ -133,8 +134,12 @@ fn the_api_runs_alone_and_is_listed_in_the_status() {
     }
     assert!(!dev.run(&["object", "list"]).done().out.contains("etcd"));
 
-    let own =
-        json!({"protocol": "http", "address": format!("http://{}", front.address), "lag": {}});
+    let own = json!({
+        "protocol": "http",
+        "address": format!("http://{}", front.address),
+        "lag": {},
+        "feature_level": FeatureLevel::NEWEST,
+    });
     let lists_both = || {
         let status = dev.run(&["cluster", "status", "-o", "json"]).json();
         let listed = status["front_ends"].as_array().unwrap();

@@ -57,6 +57,8 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level: milonga_wire::FeatureLevel::FIRST,
+        previous: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -20,8 +20,8 @@ use crate::limits::{
     WINDOW_POSITIONS,
 };
 use crate::{
-    Address, ClusterId, Identity, Incarnation, InvalidName, MachineEntry, MachineTable, Position,
-    ServerName, Span, Spread, Stripes, Term,
+    Address, ClusterId, ContentDigest, FeatureLevel, Identity, Incarnation, InvalidName,
+    MachineEntry, MachineTable, Position, ServerName, Span, Spread, Stripes, Term,
 };
 
 /// Server, as listed in a layout.
@@ -298,6 +298,11 @@ pub struct Layout {
     pub settings: ClusterSettings,
     /// Author and reason.
     pub origin: LayoutOrigin,
+    /// The newest formats that may be written in this term.
+    pub level: FeatureLevel,
+    /// The [digest](Layout::digest) of the layout of the term before. None in term 0, and below
+    /// [`FeatureLevel::CHAINED_LAYOUTS`].
+    pub previous: Option<ContentDigest>,
 }
 
 /// Reason why a layout is not valid.
@@ -421,6 +426,37 @@ impl Layout {
         })
     }
 
+    /// The SHA-256 of its encoding. Through [`Layout::previous`] it covers earlier layouts, too.
+    pub fn digest(&self) -> ContentDigest {
+        ContentDigest::of_record(&postcard::to_stdvec(self).expect("all of it can be encoded"))
+    }
+
+    /// The value of [`Layout::previous`] in the next layout, if that has `level`.
+    pub fn link_for(&self, level: FeatureLevel) -> Option<ContentDigest> {
+        (level >= FeatureLevel::CHAINED_LAYOUTS).then(|| self.digest())
+    }
+
+    /// Checks that this layout was made from `previous`, as far as its level can tell.
+    ///
+    /// # Errors
+    /// It has another cluster, term or predecessor, or a lower level (LEVEL-1).
+    pub fn check_follows(&self, previous: &Self) -> Result<(), InvalidLayout> {
+        let why = if self.cluster != previous.cluster {
+            "it belongs to another cluster".to_owned()
+        } else if self.term != previous.term.next() {
+            format!("it does not follow term {}", previous.term)
+        } else if self.level < previous.level {
+            format!("its feature level is below {}", previous.level)
+        } else if self.previous != previous.link_for(self.level) {
+            format!("it follows another layout of term {}", previous.term)
+        } else {
+            return Ok(());
+        };
+
+        let term = self.term;
+        Err(InvalidLayout { term, why })
+    }
+
     /// Checks L1, L2 and all limits.
     ///
     /// # Errors
@@ -430,6 +466,12 @@ impl Layout {
             term: self.term,
             why,
         };
+        if !(FeatureLevel::FIRST..=FeatureLevel::NEWEST).contains(&self.level) {
+            return Err(wrong(format!(
+                "this program lacks feature level {}",
+                self.level
+            )));
+        }
         if !matches!(self.layout_servers.len(), 1 | 3 | 5) {
             let count = self.layout_servers.len();
             return Err(wrong(format!("{count} layout servers; expected 1, 3 or 5")));
@@ -599,8 +641,8 @@ pub struct DecidedLayout {
 }
 
 impl DecidedLayout {
-    /// Checks the proof that this layout follows `previous`: it is valid, of the next term and the
-    /// same cluster, and a majority of the previous layout's servers accepted it at one rank.
+    /// Checks the proof that this layout follows `previous`: it is valid, was made from that one,
+    /// and a majority of that one's layout servers accepted it at one rank.
     ///
     /// # Errors
     /// The first missing condition.
@@ -610,12 +652,8 @@ impl DecidedLayout {
             why: why.to_owned(),
         };
         self.layout.validate()?;
-        if self.layout.cluster != previous.cluster {
-            return Err(wrong("it belongs to another cluster"));
-        }
-        if self.layout.term != previous.term.next() {
-            return Err(wrong(&format!("it does not follow term {}", previous.term)));
-        }
+        self.layout.check_follows(previous)?;
+
         let ranks: BTreeSet<Rank> = self
             .acceptances
             .iter()
@@ -696,6 +734,8 @@ pub(crate) mod tests {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            level: FeatureLevel::FIRST,
+            previous: None,
             machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

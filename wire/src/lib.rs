@@ -12,9 +12,11 @@
 mod access;
 mod codec;
 mod description;
+mod digest;
 mod entry;
 mod identity;
 mod layout;
+mod level;
 pub mod limits;
 mod machine;
 mod message;
@@ -33,6 +35,7 @@ pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame,
 pub use description::{
     CaretakerStatus, ServerDescription, ServerKind, ServerState, SpaceClass, TokenRequests,
 };
+pub use digest::ContentDigest;
 pub use entry::{BatchSlice, EntryHead, PositionHolder, Session, Stamp};
 pub use identity::{
     Address, ClusterId, Identity, Incarnation, InvalidName, MachineServer, ServerName, TraceId,
@@ -41,6 +44,7 @@ pub use layout::{
     Acceptance, Chain, ChainSpans, ClusterMode, ClusterSettings, DecidedLayout, InvalidLayout,
     Layout, LayoutOrigin, Rank, Segment, ServerEntry, TermCause, WriteMode,
 };
+pub use level::FeatureLevel;
 pub use machine::{MachineEntry, MachineState, MachineTable, UsedToken};
 pub use message::layout::{
     HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,
@@ -71,4 +75,4 @@ pub use stream::{
 pub use stream_access::{COMMON_STREAMS, USERS_STREAM};
 pub use testing::Frame;
 pub use versioned::UnreadableFormat;
-pub use voucher::{ContentDigest, VouchedStep, VouchedWrite, Voucher, VoucherKey};
+pub use voucher::{VouchedStep, VouchedWrite, Voucher, VoucherKey};

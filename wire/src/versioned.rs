@@ -10,9 +10,10 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, Identity, Incarnation, Layout,
-    LayoutOrigin, MachineTable, Position, Segment, ServerDescription, ServerEntry, ServerKind,
-    ServerName, ServerState, SpaceClass, Span, Spread, Term, TokenRequests,
+    CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest, FeatureLevel,
+    Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position, Segment,
+    ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, SpaceClass, Span, Spread,
+    Term, TokenRequests,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -85,6 +86,12 @@ impl From<VersionedSettings> for ClusterSettings {
 #[derive(Serialize, Deserialize)]
 enum VersionedLayout {
     V1(#[serde(with = "LayoutV1")] Layout),
+    V2 {
+        #[serde(with = "LayoutV1")]
+        layout: Layout,
+        level: FeatureLevel,
+        previous: Option<ContentDigest>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -105,11 +112,22 @@ struct LayoutV1 {
     machines: MachineTable,
     settings: ClusterSettings,
     origin: LayoutOrigin,
+    #[serde(skip)]
+    level: FeatureLevel,
+    #[serde(skip)]
+    previous: Option<ContentDigest>,
 }
 
 impl From<Layout> for VersionedLayout {
     fn from(layout: Layout) -> Self {
-        Self::V1(layout)
+        match layout.level {
+            FeatureLevel::FIRST => Self::V1(layout),
+            level => Self::V2 {
+                level,
+                previous: layout.previous,
+                layout,
+            },
+        }
     }
 }
 
@@ -117,6 +135,15 @@ impl From<VersionedLayout> for Layout {
     fn from(versioned: VersionedLayout) -> Self {
         match versioned {
             VersionedLayout::V1(layout) => layout,
+            VersionedLayout::V2 {
+                layout,
+                level,
+                previous,
+            } => Self {
+                level,
+                previous,
+                ..layout
+            },
         }
     }
 }

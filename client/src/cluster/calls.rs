@@ -7,8 +7,8 @@ use std::time::Duration;
 use milonga_host::net::probe_timeout;
 use milonga_host::{CallError, Host, Peer};
 use milonga_wire::{
-    Address, ClusterId, LayoutReply, LayoutRequest, MachineReply, MachineRequest, Payload, Refusal,
-    Reply, Request, RequestHead, RequestTarget, SequencerReply, SequencerRequest,
+    Address, ClusterId, FeatureLevel, LayoutReply, LayoutRequest, MachineReply, MachineRequest,
+    Payload, Refusal, Reply, Request, RequestHead, RequestTarget, SequencerReply, SequencerRequest,
     ServerDescription, ServerEntry, ServerKind, ServerName, SpaceClass, Span, Term, TraceId,
     UnitReply, UnitRequest,
 };
@@ -114,6 +114,20 @@ impl Calls {
     /// The round trip time to a server, if it is known.
     pub(crate) fn round_trip(&self, server: &ServerEntry, kind: ServerKind) -> Option<Duration> {
         self.host.net.round_trip(&Peer::listed(server, kind))
+    }
+
+    /// The highest feature level of `peer`, which has just answered a call.
+    pub(crate) fn level_of(&self, peer: &Peer) -> Result<FeatureLevel, ServerFailure> {
+        let lost = || CallError::Lost {
+            peer: peer.to_string(),
+            why: "it ended after its last answer".to_owned(),
+        };
+        Ok(self.host.net.level_of(peer).ok_or_else(lost)?)
+    }
+
+    /// Makes no more connections with programs that lack `level` (LEVEL-2).
+    pub(crate) fn require_level(&self, level: FeatureLevel) {
+        self.host.net.require_level(level);
     }
 
     /// True if the round trip to `sequencer` is long enough to be worth more requests.

@@ -256,6 +256,7 @@ impl Layouts {
             .as_ref()
             .is_none_or(|known| known.layout.term < decided.layout.term)
         {
+            self.calls.require_level(decided.layout.level);
             *newest = Some(Arc::new(decided));
             self.adopted.notify_waiters();
         }

@@ -59,6 +59,7 @@ pub use machines::restart::{HandOverError, check_machine_ready, hand_over};
 pub use machines::survey::describe_machine;
 pub use request::apply::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use request::relocate::relocate;
+pub use request::upgrade::UpgradeObstacles;
 
 pub use crate::cluster::phases::ChangeTimings;
 pub use request::kinds::{ChangeRequest, ChangeRequestError};

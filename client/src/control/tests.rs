@@ -576,6 +576,7 @@ async fn the_accepted_layout_of_the_highest_rank_is_adopted() {
             };
             let mut layout = Layout {
                 term,
+                previous: genesis.link_for(genesis.level),
                 ..genesis.clone()
             };
             layout.origin.change = format!("rank {number}");

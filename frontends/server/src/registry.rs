@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
-use milonga_objects::{Keys, Map, Objects};
+use milonga_objects::{Keys, Map, Objects, OpenError};
+use milonga_wire::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 /// The name of the map that holds the list.
@@ -26,6 +27,9 @@ pub struct FrontEndRow {
     pub address: String,
     /// Lag in records of the consumer groups that have most, in this front end's partitions.
     pub lag: BTreeMap<String, u64>,
+    /// The highest feature level that its program supports.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
 }
 
 impl FrontEndRow {
@@ -35,6 +39,7 @@ impl FrontEndRow {
             protocol: protocol.to_owned(),
             address: address.to_owned(),
             lag: BTreeMap::new(),
+            feature_level: FeatureLevel::NEWEST,
         }
     }
 }
@@ -84,19 +89,35 @@ impl FrontEndList {
 
     /// All front ends that run; none if the log cannot be read.
     pub async fn read(&mut self) -> Vec<FrontEndRow> {
+        self.try_read().await.unwrap_or_default()
+    }
+
+    /// All front ends that run, or did so half a minute ago.
+    ///
+    /// # Errors
+    /// [`OpenError`] if the log cannot be read.
+    pub async fn try_read(&mut self) -> Result<Vec<FrontEndRow>, OpenError> {
         if self.map.is_none() {
-            self.map = self.objects.find(LIST).await.ok().flatten();
+            self.map = self.objects.find(LIST).await?;
         }
         let Some(map) = &self.map else {
-            return vec![];
+            return Ok(vec![]);
         };
-        let listed = map.scan(&Keys::all(), LISTED_MAX).await.unwrap_or_default();
-        listed
-            .entries
-            .into_iter()
-            .filter_map(|(_, row)| serde_json::from_slice(&row.value).ok())
-            .collect()
+
+        let listed = map.scan(&Keys::all(), LISTED_MAX).await?.entries;
+        let rows = listed
+            .iter()
+            .filter_map(|(_, row)| serde_json::from_slice(&row.value).ok());
+        Ok(rows.collect())
     }
+}
+
+/// Names those of `front_ends` whose program lacks the newest feature level.
+pub fn outdated(front_ends: &[FrontEndRow]) -> impl Iterator<Item = String> {
+    front_ends
+        .iter()
+        .filter(|row| row.feature_level < FeatureLevel::NEWEST)
+        .map(|row| format!("the {} front end at {}", row.protocol, row.address))
 }
 
 /// Keeps the hundred groups with most lag, so that a row fits in a record.

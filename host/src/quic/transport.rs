@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_wire::Address;
+use milonga_wire::{Address, FeatureLevel};
 use quinn::Runtime;
 
 use super::byte_streams::{ByteReceiver, ByteSender, ByteService, halves};
@@ -116,6 +116,7 @@ impl Transport {
                 tasks,
                 endpoint: endpoint.map_err(BindError::Network)?,
                 ports,
+                level: Arc::default(),
                 peers: Mutex::default(),
             }),
             shared,
@@ -153,8 +154,9 @@ impl Transport {
             pool.credentials.clone(),
             pool.clock.clone(),
             handler,
+            Arc::clone(&pool.level),
         );
-        let config = state.configs.network.as_ref().clone();
+        let config = state.configs().network.as_ref().clone();
         let endpoint = if self.shared {
             pool.endpoint.set_server_config(Some(config));
             pool.endpoint.clone()
@@ -240,5 +242,14 @@ impl Network for Transport {
 
     fn heard_at(&self, peer: &Peer) -> Option<Moment> {
         self.pool.heard_at(peer)
+    }
+
+    fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {
+        self.pool.level_of(peer)
+    }
+
+    fn require_level(&self, level: FeatureLevel) {
+        let mut required = self.pool.level.lock();
+        *required = level.clamp(*required, FeatureLevel::NEWEST);
     }
 }

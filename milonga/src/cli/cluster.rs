@@ -11,7 +11,7 @@ use milonga_wire::Address;
 use super::change::{ChangeCommand, ChangeOptions, connect_for_change};
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
-use super::{backup, latency, mirror, status, verify};
+use super::{backup, latency, mirror, status, upgrade, verify};
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, notice, printed};
 
@@ -49,6 +49,13 @@ The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`
     Layouts,
     #[command(flatten)]
     Change(ChangeCommand),
+    /// Raises the feature level after all programs were upgraded, or names those that are too old.
+    ///
+    /// The cluster then uses new formats, and refuses older programs. This cannot be undone.
+    #[command(after_help = "Example:
+  milonga cluster upgrade --plan
+  milonga cluster upgrade")]
+    Upgrade(ChangeOptions),
     /// Compares the entries and streams of all log units. Read-only.
     #[command(after_help = "Example:
   milonga cluster verify
@@ -146,6 +153,7 @@ impl ClusterCommand {
             Self::Mirror(mirror) => mirror.run(context).await,
             Self::Promote(promote) => promote.run(context).await,
             Self::Status { wait } => status::run(context, wait).await,
+            Self::Upgrade(options) => upgrade::run(context, &options).await,
             Self::Latency => latency::run(context).await,
             Self::Layouts => print_layouts(context).await,
             Self::Verify(verify) => verify.run(context).await,

@@ -39,6 +39,7 @@ mod retain;
 mod servers;
 mod status;
 mod stream;
+mod upgrade;
 mod user;
 mod verify;
 

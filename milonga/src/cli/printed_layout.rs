@@ -18,6 +18,7 @@ pub(super) fn printed_layout(layout: &Layout) -> impl Serialize {
     printed! {
         cluster: layout.cluster,
         term: layout.term,
+        feature_level: layout.level,
         layout_servers: &layout.layout_servers,
         sequencer: &layout.sequencer,
         standbys: &layout.standbys,

@@ -11,6 +11,7 @@ use milonga_objects::Objects;
 use serde::Serialize;
 
 use super::context::CommandContext;
+use super::upgrade::find_obstacles;
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, json, line, or_dash, table};
 
@@ -48,6 +49,9 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
                 );
                 front_ends = rows.unwrap_or_default();
                 status.advice.extend(space.unwrap_or_default());
+
+                let obstacles = find_obstacles(&log, &front_ends).await?;
+                status.advice.extend(status.upgrade_advice(&obstacles));
             }
             print(&status, &front_ends, context)?;
             return check_health(&status, wait);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{BoxFuture, CallError, Clock, Host, Moment, Network, Peer, Responder, Service};
-use milonga_wire::{Address, Caller, Request, ServerName};
+use milonga_wire::{Address, Caller, FeatureLevel, Request, ServerName};
 use tokio::sync::oneshot;
 
 /// The machine's network, with a shortcut to its layout server.
@@ -80,6 +80,14 @@ impl Network for LocalCalls {
 
     fn heard_at(&self, peer: &Peer) -> Option<Moment> {
         self.net.heard_at(peer)
+    }
+
+    fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {
+        self.net.level_of(peer)
+    }
+
+    fn require_level(&self, level: FeatureLevel) {
+        self.net.require_level(level);
     }
 
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {

@@ -34,7 +34,9 @@ use milonga_admin::restore::PendingRestore;
 use milonga_client::control::{self, MembershipError, NotReady};
 use milonga_client::{ClusterConfig, Log, Options, Unavailable};
 use milonga_host::{CredentialFiles, ServerHandle};
-use milonga_wire::{Address, DecidedLayout, MachineServer, MachineState, Role, WriteMode};
+use milonga_wire::{
+    Address, DecidedLayout, FeatureLevel, MachineServer, MachineState, Role, WriteMode,
+};
 use sd_notify::NotifyState;
 
 use self::directory::{MachineDirectory, Stage};
@@ -111,6 +113,8 @@ struct Machine {
     front_ends: FrontendThreads,
     /// Set once the machine has held its share, since this start.
     has_caught_up: Arc<AtomicBool>,
+    /// The feature level that the directory is known to require.
+    level: FeatureLevel,
 }
 
 impl Machine {
@@ -165,6 +169,7 @@ impl Machine {
             caretaker: None,
             front_ends,
             has_caught_up: Arc::default(),
+            level: FeatureLevel::FIRST,
         })
     }
 
@@ -301,6 +306,11 @@ impl Machine {
         if state.is_none_or(|state| state == MachineState::Removed) {
             return Ok(false);
         }
+
+        if layout.level > self.level && self.servers.require_level(layout.level).await {
+            self.level = layout.level;
+        }
+
         let votes = layout.layout_servers.iter().any(|it| it.name.is_on(name));
         match self.caretaker.take() {
             Some(caretaker) if !votes => caretaker.stop().await,

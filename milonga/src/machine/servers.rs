@@ -16,7 +16,8 @@ use milonga_logunit::{UnitConfig, UnitService, UnitSettings};
 use milonga_sequencer::{Sequencer, SequencerConfig};
 use milonga_wire::limits::MACHINE_UNITS_MAX;
 use milonga_wire::{
-    Address, Caller, CaretakerStatus, DecidedLayout, MachineServer, MachineSpace, ServerState,
+    Address, Caller, CaretakerStatus, DecidedLayout, FeatureLevel, MachineServer, MachineSpace,
+    ServerState,
 };
 use tokio::sync::watch;
 
@@ -222,6 +223,13 @@ impl MachineServers {
         own.into_iter()
             .chain(read)
             .max_by_key(|decided| decided.layout.term)
+    }
+
+    /// Makes programs that lack `level` refuse the machine's directory. False if the disk refuses.
+    pub(super) async fn require_level(&self, level: FeatureLevel) -> bool {
+        let server = Arc::clone(&self.layout_server);
+        let recorded = tokio::task::spawn_blocking(move || server.require_level(level));
+        matches!(recorded.await, Ok(Ok(())))
     }
 
     /// The room on the disk, as the units see it.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Tasks};
 use milonga_wire::{
-    BootstrapPage, Chain, ClusterId, ClusterSettings, DecidedLayout, Layout, LayoutOrigin,
-    LayoutRequest, Position, Request, Segment, SequencerRequest, ServerEntry, Term, UnitRequest,
-    WriteMode,
+    BootstrapPage, Chain, ClusterId, ClusterSettings, DecidedLayout, FeatureLevel, Layout,
+    LayoutOrigin, LayoutRequest, Position, Request, Segment, SequencerRequest, ServerEntry, Term,
+    UnitRequest, WriteMode,
 };
 
 use crate::servers::layout_server_number;
@@ -101,6 +101,8 @@ impl Cluster {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            level: FeatureLevel::NEWEST,
+            previous: None,
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),

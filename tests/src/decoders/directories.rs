@@ -7,8 +7,8 @@ use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{SlotContent, Storage, StorageChange};
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
-    Backpointers, ClusterId, EntryHead, Identity, Payload, Position, Session, Span, Stamp,
-    StreamId, StreamLink, Term,
+    Backpointers, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity, Payload, Position,
+    Session, Span, Stamp, StreamId, StreamLink, Term,
 };
 
 use super::samples;
@@ -139,11 +139,18 @@ pub(super) fn unit(bytes: &[u8]) -> bool {
     found == ENTRIES
 }
 
+/// The layout in the corpus, which the first release has written.
+fn stored_layout() -> DecidedLayout {
+    let mut decided = samples::decided();
+    decided.layout.level = FeatureLevel::FIRST;
+    decided
+}
+
 fn layout_files() -> &'static Files {
     static FILES: OnceLock<Files> = OnceLock::new();
     FILES.get_or_init(|| {
         let disk = MemoryDisk::new(DISK_BYTES);
-        let decided = samples::decided();
+        let decided = stored_layout();
         let name = "l-1".parse().expect("a server name");
         let cluster = decided.layout.cluster;
         let identity = Identity([5; 16]);
@@ -168,7 +175,7 @@ pub(super) fn layout(bytes: &[u8]) -> bool {
         return false;
     };
     for decided in &found.decided {
-        assert_eq!(*decided, samples::decided());
+        assert_eq!(*decided, stored_layout());
     }
     !found.decided.is_empty()
 }

@@ -133,6 +133,8 @@ mod tests {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            level: milonga_wire::FeatureLevel::FIRST,
+            previous: None,
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

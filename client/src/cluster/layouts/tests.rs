@@ -82,6 +82,8 @@ fn of_term(term: u64) -> DecidedLayout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level: milonga_wire::FeatureLevel::FIRST,
+        previous: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, join_all};
+use milonga_host::{BoxFuture, Peer, join_all};
 use milonga_wire::{
-    Address, Chain, ClusterSettings, DecidedLayout, Identity, InvalidLayout, Layout, LayoutOrigin,
-    LayoutReply, LayoutRequest, MachineEntry, MachineState, MachineTable, Position, Segment,
-    ServerEntry, ServerKind, ServerName, Spread, Term, TermCause, WriteMode,
+    Address, Chain, ClusterSettings, DecidedLayout, FeatureLevel, Identity, InvalidLayout, Layout,
+    LayoutOrigin, LayoutReply, LayoutRequest, MachineEntry, MachineState, MachineTable, Position,
+    Segment, ServerEntry, ServerKind, ServerName, Spread, Term, TermCause, WriteMode,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -121,8 +121,10 @@ pub(crate) async fn init_with(
         let described = calls.describe_at(address, kind.into());
         (address, kind, described.await)
     }));
+    let mut level = FeatureLevel::NEWEST;
     for (address, kind, description) in found.await {
         let description = description?;
+        level = level.min(calls.level_of(&Peer::at(address.clone(), Some(kind)))?);
         if description.kind != kind {
             return Err(InitError::WrongKind {
                 address: address.clone(),
@@ -144,7 +146,7 @@ pub(crate) async fn init_with(
         let server = described_server(&description, address);
         servers.insert(address.clone(), server);
     }
-    let mut layout = first_layout(log, genesis, &servers);
+    let mut layout = first_layout(log, genesis, &servers, level);
     adjust(&mut layout);
     layout.validate()?;
     check_spread(&layout)?;
@@ -252,7 +254,12 @@ fn list_machines(servers: &BTreeMap<Address, ServerEntry>) -> MachineTable {
     table
 }
 
-fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, ServerEntry>) -> Layout {
+fn first_layout(
+    log: &Log,
+    genesis: &Genesis,
+    servers: &BTreeMap<Address, ServerEntry>,
+    level: FeatureLevel,
+) -> Layout {
     let listed = |addresses: &[Address]| {
         addresses
             .iter()
@@ -291,6 +298,8 @@ fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, Server
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level,
+        previous: None,
         machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {

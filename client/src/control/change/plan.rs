@@ -39,9 +39,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::limits::REMOVED_MAX;
 use milonga_wire::{
-    Address, Chain, ClusterMode, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin,
-    MachineTable, Position, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread,
-    Stripes, TermCause, WriteMode,
+    Address, Chain, ClusterMode, ClusterSettings, FeatureLevel, Identity, Incarnation, Layout,
+    LayoutOrigin, MachineTable, Position, SealReply, Segment, ServerEntry, ServerKind, ServerName,
+    Span, Spread, Stripes, TermCause, WriteMode,
 };
 
 use crate::chain::spans;
@@ -132,6 +132,8 @@ pub struct LayoutEdit {
     pub machines: Option<MachineTable>,
     /// Seconds for which a silent machine keeps its place.
     pub rebuild_after_seconds: Option<u32>,
+    /// The least feature level. Set it only if all servers support it (LEVEL-1).
+    pub level: FeatureLevel,
     /// The cause that the next layout records.
     pub cause: TermCause,
 }
@@ -316,8 +318,11 @@ pub fn next(
         .map(present)
         .collect();
     let lost = merge_lost(old, change, start, given_up)?;
+    let level = old.level.max(change.level);
     let mut layout = Layout {
         term: old.term.next(),
+        level,
+        previous: old.link_for(level),
         removed: removed_units(old, change, &named, &spares),
         units: units.map(present).collect(),
         spares,

@@ -170,6 +170,9 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
     let before = &old.settings;
     let after = &new.settings;
     let mut words = vec![];
+    if old.level != new.level {
+        words.push(format!("feature level {}", new.level));
+    }
     if old.writes() != new.writes() {
         words.push(format!("writes {}", new.writes()));
     }

@@ -45,6 +45,8 @@ impl Fleet {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            level: milonga_wire::FeatureLevel::FIRST,
+            previous: None,
             removed: vec![],
             machines: MachineTable::default(),
             settings: ClusterSettings::new(1),

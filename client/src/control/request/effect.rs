@@ -15,6 +15,7 @@ pub(crate) fn is_already_set(change: &LayoutEdit, layout: &Layout) -> bool {
         min_replicas: change.min_replicas,
         trust_restarted: change.trust_restarted,
         spread: change.spread,
+        level: change.level,
         rebuild_after_seconds: change.rebuild_after_seconds,
         relocate: change.relocate.clone(),
         ..LayoutEdit::default()
@@ -34,6 +35,7 @@ fn has_settings(change: &LayoutEdit, layout: &Layout) -> bool {
         && change.replicas.is_none_or(|it| has.replicas == it)
         && (change.min_replicas).is_none_or(|it| has.min_replicas == Some(it))
         && (change.trust_restarted).is_none_or(|it| has.trust_restarted == it)
+        && change.level <= layout.level
         && change.spread.is_none_or(|it| has.spread == it)
         && (change.rebuild_after_seconds).is_none_or(|it| has.rebuild_after_seconds == it)
 }

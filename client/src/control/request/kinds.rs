@@ -114,6 +114,9 @@ pub enum ChangeRequest {
     Spread(Spread),
     /// Sets the seconds for which a silent machine keeps its place.
     RebuildAfter(u32),
+    /// Raises the feature level to the newest of this program, forever. All servers and machines
+    /// must answer, and support it. Clients that do not are refused from then on.
+    Upgrade,
     /// Gives up what these positions held and no unit that answers holds.
     DeclareLost(Span),
     /// Sets new addresses of servers: [`relocate`](crate::control::relocate) finds out which ones,
@@ -125,10 +128,10 @@ pub enum ChangeRequest {
 }
 
 impl ChangeRequest {
-    /// The least role that may ask for it. Only admins may lose data.
+    /// The least role that may ask for it. Only admins may lose data, or lock older programs out.
     pub fn needs(&self) -> Role {
         let trusts = matches!(self, Self::ContinueOnTrust | Self::TrustRestarted(true));
-        if self.may_lose() || trusts {
+        if self.may_lose() || trusts || *self == Self::Upgrade {
             Role::Admin
         } else {
             Role::Control

@@ -11,6 +11,7 @@ pub(crate) mod lookup;
 pub(crate) mod preview;
 pub(crate) mod relocate;
 pub(crate) mod translate;
+pub(crate) mod upgrade;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{BoxFuture, CallError, Host, Network, Peer, join_all};
 use milonga_wire::{
-    Address, Layout, LayoutReply, LayoutRequest, ServerDescription, ServerEntry, ServerKind,
-    ServerName, Term,
+    Address, FeatureLevel, Layout, LayoutReply, LayoutRequest, ServerDescription, ServerEntry,
+    ServerKind, ServerName, Term,
 };
 
 use crate::control::request::kinds::{ChangeRequest, ChangeRequestError};
@@ -184,6 +184,15 @@ impl Network for RelocatedNetwork {
             None => self.net.call(peer, request, within),
             Some(now) => Box::pin(async move { self.net.call(&now, request, within).await }),
         }
+    }
+
+    fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {
+        self.net
+            .level_of(self.relocate_peer(peer).as_ref().unwrap_or(peer))
+    }
+
+    fn require_level(&self, level: FeatureLevel) {
+        self.net.require_level(level);
     }
 
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {

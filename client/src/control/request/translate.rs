@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
 use milonga_wire::{
-    Address, Identity, Layout, MachineTable, ServerEntry, ServerKind, ServerName, Spread,
+    Address, FeatureLevel, Identity, Layout, MachineTable, ServerEntry, ServerKind, ServerName,
+    Spread,
 };
 
 use crate::control::change::plan::LayoutEdit;
@@ -20,6 +21,7 @@ use crate::control::request::kinds::ChangeRequestError::{self, Invalid, NotFound
 use crate::control::request::lookup::{
     ServerLookup, check_kind, find_server, is_named, names, replaced_by_itself,
 };
+use crate::control::request::upgrade::UpgradeObstacles;
 use crate::log::Log;
 
 /// Maximum units of a chain: more would only add cost.
@@ -52,6 +54,10 @@ pub(crate) async fn translate(
     };
     match request {
         ChangeRequest::Rebuild => {}
+        ChangeRequest::Upgrade => {
+            UpgradeObstacles::find(log, layout).await.check()?;
+            change.level = FeatureLevel::NEWEST;
+        }
         ChangeRequest::Heal => change.heal = true,
         ChangeRequest::ContinueOnTrust => {
             change.heal = true;

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
-use milonga_wire::{Payload, ReplyHead, next_frame};
+use milonga_wire::{FeatureLevel, Payload, ReplyHead, next_frame};
 
 use super::pending::{CallOutcome, PendingCalls};
 use super::port_check::{PORT_CLOSED, PortCheck};
 use crate::net::NetworkResponse;
 use crate::quic::close::{CloseReason, explain_close};
 use crate::quic::frames::{CHUNKS_PER_READ, UnreadableHead, read_reply};
+use crate::quic::levels::negotiated_level;
 use crate::quic::options::TransportOptions;
 use crate::sync::Mutex;
 use crate::{Clock, Moment, WeakTasks};
@@ -63,6 +64,11 @@ impl ClientConnection {
     /// Round trip time, as QUIC measures it.
     pub(crate) fn round_trip(&self) -> Duration {
         self.quic.rtt()
+    }
+
+    /// The highest feature level that both ends support.
+    pub(crate) fn level(&self) -> Option<FeatureLevel> {
+        negotiated_level(&self.quic)
     }
 
     /// Starts the tasks of a new connection.

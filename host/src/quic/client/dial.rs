@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::connection::{ClientConnection, QuicStream};
 use super::pool::ConnectionPool;
 use crate::quic::close::{explain_close, is_crypto};
+use crate::quic::levels::protocol_names;
 use crate::quic::options::is_loopback;
 use crate::{CallError, Peer};
 
@@ -142,7 +143,8 @@ impl ConnectionPool {
     ) -> impl Future<Output = Result<(quinn::Connection, QuicStream), DialError>> + Send + use<>
     {
         let loopback = is_loopback(address);
-        let crypto = QuicClientConfig::try_from(self.credentials.client_config(peer))
+        let protocols = protocol_names(*self.level.lock());
+        let crypto = QuicClientConfig::try_from(self.credentials.client_config(peer, protocols))
             .expect("the provider has AES-128-GCM, which QUIC starts with");
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(self.options.transport_config(loopback, true)));

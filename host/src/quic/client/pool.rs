@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use milonga_wire::FeatureLevel;
 use tokio::sync::Semaphore;
 
 use super::connection::ClientConnection;
@@ -13,6 +14,7 @@ use super::pending::{CallOutcome, PendingCall};
 use super::port_check::PortCheck;
 use crate::net::{NetworkRequest, NetworkResponse, timeout_min};
 use crate::quic::close::CloseReason;
+use crate::quic::levels::RequiredLevel;
 use crate::quic::options::TransportOptions;
 use crate::sync::Mutex;
 use crate::{CallError, Clock, Credentials, Moment, Peer, Random, WeakTasks};
@@ -32,6 +34,7 @@ pub(crate) struct ConnectionPool {
     pub(crate) tasks: WeakTasks,
     pub(crate) endpoint: quinn::Endpoint,
     pub(crate) ports: PortCheck,
+    pub(crate) level: RequiredLevel,
     pub(crate) peers: Mutex<BTreeMap<Peer, PeerState>>,
 }
 
@@ -143,6 +146,14 @@ impl ConnectionPool {
             // It has answered the handshake that is in progress.
             PeerState::Dialing { round_trip, .. } => round_trip.get().map(|_| self.clock.now()),
             PeerState::Down { .. } => None,
+        }
+    }
+
+    /// See [`crate::Network::level_of`].
+    pub(crate) fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {
+        match self.peers.lock().get(peer)? {
+            PeerState::Up { connection, .. } => connection.level(),
+            PeerState::Dialing { .. } | PeerState::Down { .. } => None,
         }
     }
 

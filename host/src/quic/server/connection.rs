@@ -29,9 +29,9 @@ pub(crate) async fn serve_connection(
     let remote = incoming.remote_address();
     let within = state.options.handshake_within;
     let config = if is_loopback(remote) {
-        &state.configs.loopback
+        &state.configs().loopback
     } else {
-        &state.configs.network
+        &state.configs().network
     };
     let handshake = async {
         let connection = incoming.accept_with(config.clone())?.await?;

@@ -5,11 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use milonga_wire::{Caller, MachineServer, Role, ServerName};
+use milonga_wire::{Caller, FeatureLevel, MachineServer, Role, ServerName};
 use quinn::crypto::rustls::QuicServerConfig;
 use tokio::sync::Semaphore;
 
 use crate::quic::byte_streams::ByteService;
+use crate::quic::levels::{RequiredLevel, protocol_names};
 use crate::quic::options::TransportOptions;
 use crate::quic::quinn_runtime::WallClock;
 use crate::sync::Mutex;
@@ -45,7 +46,9 @@ pub(crate) struct ServerState {
     pub(crate) credentials: Credentials,
     pub(crate) clock: Clock,
     pub(crate) service: StreamHandler,
-    pub(crate) configs: ServerConfigs,
+    /// By the level that they require.
+    configs: BTreeMap<FeatureLevel, ServerConfigs>,
+    level: RequiredLevel,
     /// A permit for each connection that the server may still accept.
     pub(crate) room: Arc<Semaphore>,
     /// Connections by client name.
@@ -67,9 +70,17 @@ impl ServerState {
         credentials: Credentials,
         clock: Clock,
         service: StreamHandler,
+        level: RequiredLevel,
     ) -> Self {
+        let configs = |level| {
+            (
+                level,
+                ServerConfigs::new(&options, &credentials, &clock, level),
+            )
+        };
         Self {
-            configs: ServerConfigs::new(&options, &credentials, &clock),
+            configs: FeatureLevel::FIRST.and_higher().map(configs).collect(),
+            level,
             room: Arc::new(Semaphore::new(
                 options.connections_max + RESERVED_CONNECTIONS,
             )),
@@ -80,6 +91,11 @@ impl ServerState {
             clients: Mutex::default(),
             draining: AtomicBool::new(false),
         }
+    }
+
+    /// The configurations for new connections.
+    pub(crate) fn configs(&self) -> &ServerConfigs {
+        &self.configs[&*self.level.lock()]
     }
 
     /// Number of connections, including handshakes in progress.
@@ -95,8 +111,13 @@ pub(crate) struct ServerConfigs {
 }
 
 impl ServerConfigs {
-    fn new(options: &TransportOptions, credentials: &Credentials, clock: &Clock) -> Self {
-        let crypto = QuicServerConfig::try_from(credentials.server_config())
+    fn new(
+        options: &TransportOptions,
+        credentials: &Credentials,
+        clock: &Clock,
+        level: FeatureLevel,
+    ) -> Self {
+        let crypto = QuicServerConfig::try_from(credentials.server_config(protocol_names(level)))
             .expect("the provider has AES-128-GCM, which QUIC starts with");
         let crypto = Arc::new(crypto);
         let config = |loopback| {

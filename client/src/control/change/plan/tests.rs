@@ -34,6 +34,8 @@ fn old() -> Layout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        level: milonga_wire::FeatureLevel::FIRST,
+        previous: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(2),

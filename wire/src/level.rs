@@ -1,0 +1,45 @@
+//! The feature level of a cluster: the newest formats that its members may write.
+//!
+//! A program reads every level up to [`FeatureLevel::NEWEST`], and writes only what the level in
+//! the layout allows. So an upgrade of the programs changes no bytes, and can be taken back until
+//! an admin raises the level.
+//!
+//! - LEVEL-1 The level never falls, and rises only when all servers support the new one.
+//! - LEVEL-2 A node that knows the level makes no connection with a program that lacks it.
+//!
+//! Source: Kafka's `metadata.version` (KIP-778), and etcd's cluster version.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A set of formats. Each level includes the lower ones; `docs/formats.md` lists them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
+pub struct FeatureLevel(pub u16);
+
+impl FeatureLevel {
+    /// The formats of release 0.3.0, which knew no levels.
+    pub const FIRST: Self = Self(1);
+    /// Each layout names the digest of the one before it.
+    pub const CHAINED_LAYOUTS: Self = Self(2);
+    /// The highest level that this program supports.
+    pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
+
+    /// This level and the higher ones that this program supports, in ascending order.
+    pub fn and_higher(self) -> impl DoubleEndedIterator<Item = Self> {
+        (self.0..=Self::NEWEST.0).map(Self)
+    }
+}
+
+/// The level of data that names none.
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
