@@ -6,8 +6,8 @@
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
 //! the sequencer to the region of most clients. In a cluster of machines it places the servers. It
-//! exports the cluster's status as metrics. Several caretakers may act at once: each step is
-//! idempotent, and random pauses usually let one be first.
+//! compares replicas and histories, and exports the cluster's status as metrics. Several caretakers
+//! may act at once: each step is idempotent, and random pauses usually let one be first.
 
 mod grants;
 mod placement;
@@ -21,7 +21,9 @@ use futures_util::{FutureExt, StreamExt, stream};
 use metrics::{describe_gauge, gauge};
 use milonga_client::control::{
     CheckOutcome, ClusterWatchdog, pending_restore, place_servers, replace_slow_units,
+    set_other_histories_aside,
 };
+use milonga_client::verify::BackgroundComparison;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
@@ -40,6 +42,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(15);
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// Interval between two updates of the metrics of the cluster's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between two steps of the comparison of replicas.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 /// Most positions resolved per report; readers report the rest again.
 const RESOLVED_MAX: u64 = 65_536;
 /// Reports of holes that are handled at a time, and that may wait.
@@ -124,6 +128,10 @@ impl Caretaker {
             let fills = restart_after_panic(clock, (&log, reported), |(log, reported)| {
                 Box::pin(resolve_reported(log, reported))
             });
+            let comparisons =
+                restart_after_panic(clock, (&log, Arc::clone(&reports)), |(log, reports)| {
+                    Box::pin(compare_replicas(log, reports))
+                });
             let grants = restart_after_panic(clock, (&log, reports), |(log, reports)| {
                 Box::pin(answer_grants(log, reports))
             });
@@ -133,6 +141,8 @@ impl Caretaker {
                 () = checks => {}
                 () = fills => {}
                 () = grants => {}
+                () = comparisons => {}
+                () = restart_after_panic(clock, &log, |log| set_other_histories_aside(log)) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(replace_slow_units(log))) => {}
                 () = restart_after_panic(clock, &log, |log| place_servers(log)) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
@@ -229,6 +239,19 @@ fn split_reports(
         }
     }
     (suspects, holes)
+}
+
+/// Compares the replicas bit by bit, and leaves a difference where `cluster status` asks for it.
+async fn compare_replicas(log: &Log, reports: &ReportList) {
+    let log = log.with_deadline(COMPARISON_INTERVAL).with_outdated_reads();
+    let mut comparison = BackgroundComparison::default();
+    loop {
+        log.host().clock.sleep(COMPARISON_INTERVAL).await;
+        match comparison.step(&log).await {
+            Ok(divergence) => reports.set_divergence(divergence),
+            Err(error) => tracing::debug!(%error, "the replicas were not compared"),
+        }
+    }
 }
 
 /// Writes due snapshots, ends leases that are not renewed, and trims.

@@ -1,5 +1,6 @@
 //! Cluster status: the newest layout, the state of each server, and a fix for each issue.
 
+mod histories;
 mod issues;
 mod machines;
 mod space;
@@ -14,6 +15,7 @@ use milonga_wire::{
 };
 use serde::Serialize;
 
+use self::histories::find_history_issues;
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
 use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
@@ -212,7 +214,7 @@ impl ClusterStatus {
         };
         let layout = &decided.layout;
         let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
-        let (machines, probe, removed, metrics, end, watermark, alone) = tokio::join!(
+        let (machines, probe, removed, metrics, end, watermark, alone, histories) = tokio::join!(
             biased;
             machine_rows(log, layout),
             ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
@@ -220,9 +222,17 @@ impl ClusterStatus {
             probe::metrics(log, layout, ANSWER_TIMEOUT),
             quick.end(),
             quick.watermark(),
-            control::find_sole_copies(&quick, ANSWER_TIMEOUT)
+            control::find_sole_copies(&quick, ANSWER_TIMEOUT),
+            find_history_issues(log, layout)
         );
         let mut issues = find_issues(layout, &probe);
+        // Another history explains why a server is silent, or lags behind.
+        issues.retain(|issue| {
+            !["silent", "lagging"].contains(&issue.code)
+                || histories.iter().all(|it| it.subject != issue.subject)
+        });
+        issues.extend(histories);
+
         // Terms may have passed between the first read of the layout and the probe.
         if stale_layouts(&probe, layout.term).is_some()
             && let Ok(again) = quick.newest_layout().await

@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod config;
+pub(crate) mod history;
 pub(crate) mod layouts;
 pub(crate) mod metrics;
 pub(crate) mod options;

@@ -12,14 +12,14 @@ groups:
           summary: "the log takes no appends, or no caretaker can tell"
           fix: "`milonga cluster status`"
       - alert: MilongaDataIssue
-        expr: max by (code) (milonga_cluster_issues{code=~"disk-full|lost|set-aside|unreachable"}) > 0
+        expr: max by (code) (milonga_cluster_issues{code=~"disk-full|diverged|lost|other-history|set-aside|unreachable"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "records are refused or missing: {{ $labels.code }}"
+          summary: "records are refused, missing or in conflict: {{ $labels.code }}"
           fix: "`milonga cluster status`"
       - alert: MilongaIssue
-        expr: max by (code) (milonga_cluster_issues{code!~"disk-full|lost|set-aside|unreachable|silent"}) > 0
+        expr: max by (code) (milonga_cluster_issues{code!~"disk-full|diverged|lost|other-history|set-aside|unreachable|silent"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

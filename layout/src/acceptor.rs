@@ -240,6 +240,15 @@ impl Acceptor {
             });
         }
         self.check_next(&decided).map_err(Refusal::malformed)?;
+        if self
+            .decided_alone()
+            .is_some_and(|own| *own != decided.layout)
+        {
+            return Err(Refusal::malformed(format!(
+                "this server has decided another layout of term {term}"
+            )));
+        }
+
         Ok(AcceptorStep {
             durable: Some(DurableChange::Decided(Arc::new(decided))),
             reply: LayoutReply::Learned { newest: term },
@@ -326,6 +335,12 @@ impl Acceptor {
         self.vote
             .as_ref()
             .filter(|vote| vote.term == self.next_term())
+    }
+
+    /// The layout that this server has accepted as the only voter. Its proposer may be using it.
+    fn decided_alone(&self) -> Option<&Layout> {
+        let (_, accepted) = self.vote()?.accepted.as_ref()?;
+        (self.newest()?.layout.majority() == 1).then_some(accepted)
     }
 
     fn next_term(&self) -> Term {

@@ -8,7 +8,7 @@ use std::mem::{Discriminant, discriminant};
 use milonga_host::Responder;
 use milonga_host::sync::Mutex;
 use milonga_wire::limits::{SPANS_MAX, TEXT_BYTES_MAX};
-use milonga_wire::{HealthReport, Refusal, ServerName, Span, StreamAccess, StreamId};
+use milonga_wire::{Divergence, HealthReport, Refusal, ServerName, Span, StreamAccess, StreamId};
 use tokio::sync::{Notify, mpsc};
 
 /// A report and its sender.
@@ -40,6 +40,7 @@ pub struct ReportList {
     count_max: usize,
     arrived: Notify,
     questions: Mutex<Option<mpsc::Sender<GrantsQuestion>>>,
+    divergence: Mutex<Option<Divergence>>,
 }
 
 impl ReportList {
@@ -50,6 +51,7 @@ impl ReportList {
             count_max: count_max.max(1),
             arrived: Notify::new(),
             questions: Mutex::default(),
+            divergence: Mutex::default(),
         }
     }
 
@@ -105,6 +107,15 @@ impl ReportList {
             Some(Ok(room)) => room.send(question),
             Some(Err(_)) | None => question.respond.send(Err(Refusal::GrantsUnknown)),
         }
+    }
+
+    /// Keeps the result of the caretaker's last comparison of replicas, for `cluster status`.
+    pub fn set_divergence(&self, divergence: Option<Divergence>) {
+        *self.divergence.lock() = divergence;
+    }
+
+    pub(crate) fn divergence(&self) -> Option<Divergence> {
+        self.divergence.lock().clone()
     }
 
     /// Number of reports.

@@ -18,12 +18,12 @@ use milonga_host::{
     run_blocking,
 };
 use milonga_wire::{
-    Caller, ClusterId, DecidedLayout, FeatureLevel, HealthReport, Identity, Incarnation,
-    LayoutReply, LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription, ServerKind,
-    ServerName, ServerState, StreamAccess, StreamId, Term, admit,
+    Address, Caller, ClusterId, DecidedLayout, FeatureLevel, Findings, HealthReport, Identity,
+    Incarnation, LayoutReply, LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription,
+    ServerKind, ServerName, ServerState, StreamAccess, StreamId, Term, admit,
 };
 
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::acceptor::{Acceptor, AcceptorStep, DurableChange};
 use crate::lease::EndLeases;
@@ -46,6 +46,10 @@ const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 const FREE_MIN: u64 = 256 << 10;
 /// Shortest interval between two messages about a full disk.
 const FULL_LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// The answer of a server that was set aside.
+const SET_ASIDE: &str =
+    "it has another history than its cluster, and was set aside; see `milonga cluster status`";
 
 /// A running layout server, the [`Service`] of a transport.
 pub struct LayoutService {
@@ -80,6 +84,7 @@ pub struct LayoutService {
     /// The last result of [`LayoutService::ready`].
     readiness: Mutex<Result<(), String>>,
     last_decided: Mutex<Option<Arc<DecidedLayout>>>,
+    is_set_aside: watch::Sender<bool>,
 }
 
 /// An admitted request.
@@ -128,6 +133,7 @@ impl LayoutService {
         let (store, found) = LayoutStore::open(Arc::clone(&disk), cluster, &config.name, fresh)?;
         let identity = found.format.identity;
         let progress = found.progress;
+        let is_set_aside = watch::Sender::new(LayoutStore::read_set_aside(&*disk)?.is_some());
         let acceptor = Acceptor::recover(cluster, identity, found.decided, found.vote)?;
         let metrics = LayoutMetrics::new(&config.name);
         metrics.set_term(&acceptor);
@@ -157,6 +163,7 @@ impl LayoutService {
             readiness: Mutex::new(state.ready()),
             last_decided: Mutex::new(state.acceptor.newest().cloned()),
             state: Mutex::new(state),
+            is_set_aside,
             progress: Mutex::new(progress),
             stream_names: Mutex::new(found.stream_names),
             name_quotas: Mutex::default(),
@@ -220,11 +227,29 @@ impl LayoutService {
         self.last_decided.lock().clone()
     }
 
+    /// Waits until this server is set aside.
+    pub fn until_set_aside(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_set_aside = self.is_set_aside.subscribe();
+        async move {
+            if is_set_aside.wait_for(|it| *it).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// True if this server has another history than its cluster, and so serves nothing.
+    pub fn is_set_aside(&self) -> bool {
+        *self.is_set_aside.borrow()
+    }
+
     /// Succeeds if the server votes.
     ///
     /// # Errors
     /// The reason why it does not, for operators.
     pub fn ready(&self) -> Result<(), String> {
+        if self.is_set_aside() {
+            return Err(SET_ASIDE.to_owned());
+        }
         let since = *self.writing_since.lock();
         if since.is_some_and(|since| self.clock.now().since(since) >= WRITE_TIME_MAX) {
             return Err("its disk does not finish a write; check it".to_owned());
@@ -275,6 +300,14 @@ impl LayoutService {
                 access,
                 streams,
             } => return Ok(PendingAnswer::ByCaretaker(user, access, streams)),
+            LayoutRequest::SetAside {
+                incarnation,
+                cluster,
+            } => self.set_aside(incarnation, cluster)?,
+            LayoutRequest::Findings => LayoutReply::Findings(Findings {
+                is_set_aside: self.is_set_aside(),
+                divergence: self.reports.divergence(),
+            }),
             LayoutRequest::Newest => self.state.lock().acceptor.newest_reply(),
             LayoutRequest::At => self.state.lock().acceptor.at(term),
             LayoutRequest::Confirm => {
@@ -318,6 +351,20 @@ impl LayoutService {
             }
         };
         Ok(PendingAnswer::Now(reply))
+    }
+
+    /// Stops serving, even if the disk cannot record that: a caretaker would find the server again.
+    fn set_aside(&self, asked: Incarnation, cluster: Vec<Address>) -> Result<LayoutReply, Refusal> {
+        let here = self.incarnation;
+        if asked != here {
+            return Err(Refusal::WrongIncarnation { asked, here });
+        }
+        Refusal::check_count("layout servers", cluster.len(), 1..=5)?;
+
+        let is_durable = self.state.lock().store.set_aside(&cluster).is_ok();
+        tracing::error!(name = %self.name, is_durable, "{SET_ASIDE}");
+        self.is_set_aside.send_replace(true);
+        Ok(LayoutReply::Noted)
     }
 
     /// Promises `rank`, and suspends new leases for a while (A7).
@@ -519,6 +566,7 @@ impl LayoutService {
         match request {
             LayoutRequest::Report(_)
             | LayoutRequest::Progress { .. }
+            | LayoutRequest::Findings
             | LayoutRequest::Grants { .. } => DiskUse::None,
             LayoutRequest::Lease { .. } if is_first() => DiskUse::Write,
             _ if request.writes() => DiskUse::Write,
@@ -544,6 +592,10 @@ impl LayoutService {
     }
 
     fn respond(&self, caller: &Caller, term: Term, request: Request, respond: Responder) {
+        if self.is_set_aside() && request != Request::Layout(LayoutRequest::Findings) {
+            return respond.send(Err(Refusal::declined(SET_ASIDE)));
+        }
+
         let reply = match request {
             Request::Layout(request) => match self.answer(caller, term, request) {
                 Ok(PendingAnswer::Now(reply)) => Ok(Reply::Layout(reply)),

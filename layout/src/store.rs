@@ -6,6 +6,7 @@
 //! decided-00000000000000000000   the layout of term 0, and so on without a gap
 //! progress                       the progress that log units reported
 //! stream-names                   the names of streams
+//! set-aside                      only if it has another history than its cluster
 //! new                            one of these, incomplete
 //! ```
 //! Each file is written as `new`, synced, and renamed, so it is complete or absent. Its header has
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use milonga_host::Disk;
 use milonga_host::disk::{CommitError, is_full, replace_file};
 use milonga_wire::{
-    ClusterId, DecidedLayout, FeatureLevel, Identity, ServerName, Term, UnreadableFormat,
+    Address, ClusterId, DecidedLayout, FeatureLevel, Identity, ServerName, Term, UnreadableFormat,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,7 @@ const PROGRESS: (&str, &str) = ("progress", "progress.new");
 const STREAM_NAMES: (&str, &str) = ("stream-names", "stream-names.new");
 /// Present once leases of the end may have been granted (A7).
 const LEASES: &str = "leases";
+const SET_ASIDE: &str = "set-aside";
 const NEW: &str = "new";
 
 /// Owner of a directory.
@@ -236,6 +238,24 @@ impl LayoutStore {
             has_leased: names.iter().any(|name| name == LEASES),
             bytes,
         }))
+    }
+
+    /// The layout servers of the cluster that has set this directory aside, if it has.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn read_set_aside(disk: &dyn Disk) -> Result<Option<Vec<Address>>, OpenError> {
+        let names = disk.list().map_err(io_error("list the files"))?;
+        let found = names.iter().find(|name| *name == SET_ASIDE);
+        found.map(|name| read_file(disk, name, &mut 0)).transpose()
+    }
+
+    /// Records that the directory has another history than the layout servers at `cluster`.
+    ///
+    /// # Errors
+    /// [`CommitError`] (VOTE-2).
+    pub fn set_aside(&mut self, cluster: &[Address]) -> Result<(), CommitError> {
+        self.replace(SET_ASIDE, &cluster)
     }
 
     /// Makes a change durable (VOTE-1).

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, CallError, Network, Peer, net};
 use milonga_wire::{
-    ClusterId, DecidedLayout, Layout, LayoutReply, LayoutRequest, Refusal, Reply, Request,
-    RequestTarget, ServerKind, Term,
+    ClusterId, DecidedLayout, Layout, LayoutReply, LayoutRequest, Reply, Request, RequestTarget,
+    ServerKind, Term,
 };
 
 /// Maximum changes of the layout servers that one search for a layout follows.
@@ -29,7 +29,7 @@ pub(crate) enum ConfirmOutcome {
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum SkipOutcome {
     /// A layout of that term or a later one is decided.
-    Shown(Box<DecidedLayout>),
+    Shown,
     /// A majority of the layout servers answered, and none knows such a layout.
     Denied,
     /// Too few answered.
@@ -67,7 +67,18 @@ impl LayoutClient {
         let servers = peers.iter().zip(&layout.layout_servers);
         let calls = servers.map(|(peer, server)| -> BoxFuture<'_, _> {
             let to = Some(RequestTarget::listed(server));
-            Box::pin(self.call(peer, to, term, request.clone()))
+            let called = self.call(peer, to, term, request.clone());
+            Box::pin(async move {
+                let reply = called.await.ok()?.reply;
+                // The term of another history would end this one, and many to come (HISTORY-1).
+                if let Err(refusal) = &reply
+                    && refusal.layout_after(term).is_some()
+                    && !self.holds(peer, layout).await
+                {
+                    return None;
+                }
+                Some(reply)
+            })
         });
         let mut confirmed = 0;
         let mut leased = 0;
@@ -75,27 +86,23 @@ impl LayoutClient {
         let mut outcome = ConfirmOutcome::Unconfirmed;
         net::run_until(calls.collect(), |answer| {
             pending -= 1;
-            match answer.map(|response| response.reply) {
-                Ok(Ok(Reply::Layout(LayoutReply::Confirmed { term: of }))) if of == term => {
+            match answer {
+                Some(Ok(Reply::Layout(LayoutReply::Confirmed { term: of }))) if of == term => {
                     confirmed += 1;
                 }
-                Ok(Ok(Reply::Layout(LayoutReply::Leased { term: of }))) if of == term => {
+                Some(Ok(Reply::Layout(LayoutReply::Leased { term: of }))) if of == term => {
                     confirmed += 1;
                     leased += 1;
                 }
-                Ok(Err(
-                    Refusal::Decided { newest }
-                    | Refusal::StaleTerm {
-                        newest: Some(newest),
-                        ..
-                    },
-                )) if newest.layout.term > term => {
-                    outcome = ConfirmOutcome::Newer(newest);
-                    return true;
+                // A layout that is accepted and undecided counts as no answer: a control client
+                // will finish it.
+                Some(Err(refusal)) => {
+                    if let Some(newest) = refusal.layout_after(term) {
+                        outcome = ConfirmOutcome::Newer(newest.clone().into());
+                        return true;
+                    }
                 }
-                // A layout that is accepted and undecided counts as no answer, too: a control
-                // client will finish it.
-                Ok(Ok(_) | Err(_)) | Err(_) => {}
+                Some(Ok(_)) | None => {}
             }
             if confirmed >= layout.majority() {
                 let is_leased = leased >= layout.majority();
@@ -108,6 +115,12 @@ impl LayoutClient {
         outcome
     }
 
+    /// True if `layout` is in the history of the layout server `peer`.
+    async fn holds(&self, peer: &Peer, layout: &Layout) -> bool {
+        let answer = self.call(peer, None, layout.term, LayoutRequest::At).await;
+        matches!(answer.map(|response| response.reply), Ok(Ok(Reply::Layout(LayoutReply::At { decided: Some(held) }))) if held.layout == *layout)
+    }
+
     /// Searches `peers`, and the layout servers that their answers name, for a decided layout of
     /// `term` or later.
     pub(crate) async fn find_layout(&self, mut peers: Vec<Peer>, term: Term) -> SkipOutcome {
@@ -117,7 +130,7 @@ impl LayoutClient {
                 return SkipOutcome::without_layout(answered, peers.len());
             };
             if newest.layout.term >= term {
-                return SkipOutcome::Shown(newest);
+                return SkipOutcome::Shown;
             }
             let next = peers_of(&newest.layout);
             let asked = |peer: &Peer| peers.iter().any(|asked| asked.address == peer.address);

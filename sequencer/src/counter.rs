@@ -421,6 +421,12 @@ impl PositionCounter {
         {
             self.newest = Some(Arc::new(decided.clone()));
         }
+        self.note_term(term);
+    }
+
+    /// Ends all terms below `term`, which a layout server knows as decided. Its layout may be of
+    /// another history, and is not kept.
+    pub fn note_term(&mut self, term: Term) {
         if term > self.term {
             self.raise(term);
         }

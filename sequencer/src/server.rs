@@ -357,8 +357,8 @@ impl SequencerState {
             shared.jumps.fetch_sub(1, Ordering::Relaxed);
             let current = shared.counter.lock().term();
             respond.send(match jump {
-                SkipOutcome::Shown(decided) => {
-                    shared.counter.lock().note_decided(&decided);
+                SkipOutcome::Shown => {
+                    shared.counter.lock().note_term(needs);
                     work(&shared)
                 }
                 SkipOutcome::Denied => Err(Refusal::TermJump { asked, current }),

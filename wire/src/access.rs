@@ -128,6 +128,7 @@ impl RequiredRole {
                 | LayoutRequest::At
                 | LayoutRequest::Confirm
                 | LayoutRequest::Progress { .. }
+                | LayoutRequest::Findings
                 | LayoutRequest::StreamNames { .. } => Self::Anyone,
                 LayoutRequest::NameStreams { .. } => Self::AtLeast(Role::Writer),
                 LayoutRequest::Report(
@@ -137,13 +138,14 @@ impl RequiredRole {
                 LayoutRequest::Prepare { .. }
                 | LayoutRequest::Propose { .. }
                 | LayoutRequest::Learn { .. }
+                | LayoutRequest::SetAside { .. }
                 | LayoutRequest::ProbeSuspect { .. } => Self::AtLeast(Role::Control),
                 LayoutRequest::Lease { .. } => Self::AtLeastOrServer(Role::Control),
                 LayoutRequest::Grants { .. } => Self::Server,
                 LayoutRequest::Genesis { .. } => Self::AdminOrMachine,
             },
             Request::Machine(request) => match request {
-                MachineRequest::Describe => Self::Anyone,
+                MachineRequest::Describe | MachineRequest::FindSetAside => Self::Anyone,
                 MachineRequest::OpenUnit { .. } => Self::AtLeast(Role::Control),
                 MachineRequest::IssueToken { .. } => Self::AtLeast(Role::Admin),
                 MachineRequest::Join(_) => Self::Token,

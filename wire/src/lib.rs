@@ -47,7 +47,8 @@ pub use layout::{
 pub use level::FeatureLevel;
 pub use machine::{MachineEntry, MachineState, MachineTable, UsedToken};
 pub use message::layout::{
-    HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,
+    Divergence, Findings, HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress,
+    UnitProgress,
 };
 pub use message::machine::{
     JoinRequest, MachineDescription, MachineReply, MachineRequest, MachineSpace, SecretText,

@@ -377,6 +377,18 @@ impl Refusal {
         Err(Self::too_large(what, asked, *allowed.end() as u32))
     }
 
+    /// The decided layout that comes with this refusal, if it is of a later term than `term`.
+    pub fn layout_after(&self, term: Term) -> Option<&DecidedLayout> {
+        match self {
+            Self::Decided { newest }
+            | Self::StaleTerm {
+                newest: Some(newest),
+                ..
+            } if newest.layout.term > term => Some(newest),
+            _ => None,
+        }
+    }
+
     /// Makes a [`Refusal::TooLarge`].
     pub fn too_large(what: &str, asked: usize, limit: u32) -> Self {
         Self::TooLarge {

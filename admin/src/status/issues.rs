@@ -569,8 +569,11 @@ fn lagging_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue
         issue(
             "lagging",
             probed.listed.name.as_str(),
-            format!("knows the layouts up to term {} of {}", description.term, layout.term),
-            "wait for a caretaker, or run `milonga cluster rebuild-sequencer`; if it stays behind, its history differs: give it an empty directory, then run `milonga cluster set layout-servers=A,B,C` with all names",
+            format!(
+                "knows the layouts up to term {} of {}",
+                description.term, layout.term
+            ),
+            "wait for a caretaker, or run `milonga cluster rebuild-sequencer`",
         )
     })
 }

@@ -4,7 +4,8 @@
 //! layout's own servers confirm it, or if it comes with acceptances that follow from the known one.
 //! A read begins at the configured servers. Their layout may name others, which are read next,
 //! until a layout's own servers know nothing newer. So a client finds the cluster from any server
-//! that ever was a layout server, and trusts none of them alone.
+//! that ever was a layout server, and trusts none of them alone. It never changes to another
+//! history (HISTORY-1).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,12 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, CallError, join_all};
-use milonga_wire::{
-    Address, DecidedLayout, Layout, LayoutReply, LayoutRequest, ServerKind, Term, TermProgress,
-};
+use milonga_wire::{Address, DecidedLayout, Layout, ServerKind, Term, TermProgress};
 use tokio::sync::Notify;
 
 use crate::cluster::calls::{Calls, ServerFailure};
+use crate::cluster::history::{AnswerGroups, NewestAnswer, fetch_layout, leads_to};
 
 /// Changes of the layout servers that one read follows.
 const HOPS_MAX: u32 = 16;
@@ -29,6 +29,17 @@ pub(crate) struct MajorityAnswer {
     pub decided: DecidedLayout,
     /// The progress of the next term at each layout server that knows `decided`.
     pub progress: Vec<TermProgress>,
+}
+
+/// The history of a server, compared with that of this client.
+#[derive(Debug)]
+pub(crate) enum HistoryCheck {
+    /// One continues the other, or the server has no layout.
+    Same,
+    /// They differ in some term. This is the server's newest layout.
+    Other(Box<Layout>),
+    /// A request has failed.
+    Unknown,
 }
 
 /// The error of a read from the layout servers.
@@ -62,6 +73,12 @@ pub enum LayoutsError {
          not be mounted; if it is new, run `milonga cluster init`"
     )]
     Blank,
+    /// Most layout servers have another history than the one that this client has followed.
+    #[error(
+        "the layout servers have another history than this program has seen, since a server was started from an old copy \
+         of its directory; see `milonga cluster status`, then restart this program"
+    )]
+    OtherHistory,
     /// Each layout named other layout servers than the one before.
     #[error("the layout servers changed {HOPS_MAX} times while they were read; try again")]
     Unstable,
@@ -98,12 +115,11 @@ impl Layouts {
         self.newest.lock().clone()
     }
 
-    /// Adopts a layout that came with a refusal, if its proof follows from the known layout.
+    /// Adopts a layout that came with a refusal, if it names the known one as its predecessor, and
+    /// its proof follows from that.
     pub(crate) fn offer(&self, decided: &DecidedLayout) {
-        if self
-            .known()
-            .is_some_and(|known| decided.check(&known.layout).is_ok())
-        {
+        let follows = |known: Arc<DecidedLayout>| decided.check(&known.layout).is_ok();
+        if decided.layout.previous.is_some() && self.known().is_some_and(follows) {
             self.adopt(decided.clone());
         }
     }
@@ -128,57 +144,42 @@ impl Layouts {
     /// Reads the layout from a majority of its servers, and keeps the newest.
     pub(crate) fn read(&self) -> BoxFuture<'_, Result<MajorityAnswer, LayoutsError>> {
         Box::pin(async move {
-            let cluster = self.calls.cluster;
-            // A server with no layout, or an invalid one, does not count: its disk may have been
-            // wiped.
-            let counts = |reply: &LayoutReply| match reply {
-                LayoutReply::Newest {
-                    decided: Some(decided),
-                    ..
-                } => decided.layout.cluster == cluster && decided.layout.validate().is_ok(),
-                _ => false,
-            };
-            let mut asked = self.addresses();
-            let mut previous = None;
+            let mut known = self.known();
+            // The newest layout so far, whose servers are asked next.
+            let mut reached = known.as_deref().cloned();
             for _ in 0..HOPS_MAX {
-                let (answers, failed) = self
-                    .ask(&asked, Term::GENESIS, LayoutRequest::Newest, counts)
-                    .await;
-                let answers: Vec<(DecidedLayout, TermProgress)> = answers
+                let from = reached.as_ref().map(|it| &it.layout);
+                let asked = from.map_or_else(|| self.configured.clone(), servers_of);
+                let (answers, failed) = self.ask_for_newest(&asked, from).await;
+
+                let answered = answers.first().map(|answer| answer.decided.clone());
+                let Some(newest) = answered
                     .into_iter()
-                    .filter_map(|reply| match reply {
-                        LayoutReply::Newest {
-                            decided: Some(decided),
-                            progress,
-                        } => Some((*decided, progress)),
-                        _ => None,
-                    })
-                    .collect();
-                let known = self.known().map(|known| (*known).clone());
-                let newest = answers
-                    .iter()
-                    .map(|(decided, _)| decided)
-                    .cloned()
-                    .chain(known)
-                    .max_by_key(|decided| decided.layout.term);
-                let Some(newest) = newest else {
-                    let error = failed.unwrap_or(LayoutsError::Blank);
-                    return Err(self.unless_relocated(previous.as_ref(), error).await);
+                    .chain(reached)
+                    .max_by_key(|it| it.layout.term)
+                else {
+                    return Err(failed.unwrap_or(LayoutsError::Blank));
                 };
-                let own = servers_of(&newest.layout);
-                if !same(&own, &asked) {
-                    (asked, previous) = (own, Some(newest.layout));
+
+                // The answers were not compared with a layout that was adopted meanwhile.
+                let now = self.known();
+                if now != known && now.as_ref().is_some_and(|it| it.layout != newest.layout) {
+                    reached = now.as_deref().cloned();
+                    known = now;
+                    continue;
+                }
+                if !same(&servers_of(&newest.layout), &asked) {
+                    reached = Some(newest);
                     continue;
                 }
                 if let Some(error) = failed {
-                    return Err(self.unless_relocated(Some(&newest.layout), error).await);
+                    return Err(self.unless_relocated(&newest.layout, error).await);
                 }
-                let of_newest = |decided: &DecidedLayout| decided.layout.term == newest.layout.term;
-                let progress = answers
+
+                let current = answers
                     .into_iter()
-                    .filter(|(decided, _)| of_newest(decided))
-                    .map(|(_, progress)| progress)
-                    .collect();
+                    .filter(|it| it.term() == newest.layout.term);
+                let progress = current.map(|answer| answer.progress).collect();
                 self.adopt(newest.clone());
                 return Ok(MajorityAnswer {
                     decided: newest,
@@ -191,8 +192,7 @@ impl Layouts {
 
     /// [`LayoutsError::Relocated`] if servers of `layout` answer at configured addresses that it
     /// does not list, else `error`.
-    async fn unless_relocated(&self, layout: Option<&Layout>, error: LayoutsError) -> LayoutsError {
-        let Some(layout) = layout else { return error };
+    async fn unless_relocated(&self, layout: &Layout, error: LayoutsError) -> LayoutsError {
         let listed = servers_of(layout);
         let others = self.configured.iter().filter(|one| !listed.contains(one));
         let found: Vec<Address> = join_all(others.map(|address| async move {
@@ -217,36 +217,88 @@ impl Layouts {
         LayoutsError::Relocated(found)
     }
 
-    /// The decided layout of `term`, if a majority answers and any server still knows it.
+    /// The decided layout of `term` in this client's history, if a majority answers and any server
+    /// still knows it.
     pub(crate) async fn decided_at(
         &self,
         term: Term,
     ) -> Result<Option<DecidedLayout>, LayoutsError> {
-        if let Some(known) = self.known().filter(|known| known.layout.term == term) {
-            return Ok(Some((*known).clone()));
+        let known = self.known();
+        if let Some(known) = known.as_deref().filter(|known| known.layout.term == term) {
+            return Ok(Some(known.clone()));
         }
-        let counts = |reply: &LayoutReply| matches!(reply, LayoutReply::At { .. });
+        let is_decided = known.as_ref().is_some_and(|known| known.layout.term > term);
+
         let asked = self.addresses();
-        let (answers, failed) = self.ask(&asked, term, LayoutRequest::At, counts).await;
-        if let Some(error) = failed {
-            return Err(error);
+        let mut misses = MissingAnswers::of(asked.len());
+        let mut running: FuturesUnordered<_> = asked
+            .iter()
+            .map(|address| async move { (address, fetch_layout(&self.calls, address, term).await) })
+            .collect();
+        let mut found: Vec<(&Address, DecidedLayout)> = vec![];
+        let mut lacking = 0;
+        while let Some((address, answer)) = running.next().await {
+            match answer {
+                Ok(Some(decided)) => found.push((address, decided)),
+                Ok(None) => lacking += 1,
+                Err(failure) => misses.note_failure(&failure),
+            }
+            if found.len() + lacking < misses.needed() {
+                continue;
+            }
+
+            let is_unanimous =
+                lacking == 0 && found.windows(2).all(|it| it[0].1.layout == it[1].1.layout);
+            for (address, decided) in found.drain(..) {
+                match &known {
+                    Some(known)
+                        if !is_unanimous && !leads_to(&self.calls, address, known).await =>
+                    {
+                        misses.note_other_history(address);
+                        lacking += 1;
+                    }
+                    Some(_) | None => return Ok(Some(decided)),
+                }
+            }
+            // Otherwise this majority has a server with an older directory (6.2b).
+            if !is_decided {
+                return Ok(None);
+            }
         }
-        let layout_in = |reply| match reply {
-            LayoutReply::At { decided } => decided.map(|decided| *decided),
-            _ => None,
-        };
-        let found = answers.into_iter().find_map(layout_in);
-        if found.is_some() || self.known().is_none_or(|known| known.layout.term < term) {
-            return Ok(found);
+
+        let answered = found.len() + lacking - misses.of_other_history;
+        if answered < misses.needed() {
+            return Err(misses.into_error(answered));
         }
-        // The term was decided, so this majority has a server with an older directory (6.2b).
-        let ask = |address| self.calls.layout_at(address, term, LayoutRequest::At);
-        let all: Vec<_> = asked.iter().map(ask).collect();
-        Ok(join_all(all)
-            .await
-            .into_iter()
-            .flatten()
-            .find_map(layout_in))
+        Ok(None)
+    }
+
+    /// Compares the history of the layout server or machine at `address` with that of `own`, a layout
+    /// that this client has adopted.
+    pub(crate) fn compare<'a>(
+        &'a self,
+        own: &'a Layout,
+        address: &'a Address,
+    ) -> BoxFuture<'a, HistoryCheck> {
+        Box::pin(async move {
+            let answer = match NewestAnswer::fetch(&self.calls, address).await {
+                Ok(Some(answer)) => answer,
+                Ok(None) => return HistoryCheck::Same,
+                Err(_) => return HistoryCheck::Unknown,
+            };
+
+            let is_same = if answer.term() >= own.term {
+                answer.continues(&self.calls, own).await
+            } else {
+                let then = self.decided_at(answer.term()).await.ok().flatten();
+                then.map(|then| then.layout == answer.decided.layout)
+            };
+            match is_same {
+                Some(true) => HistoryCheck::Same,
+                Some(false) => HistoryCheck::Other(answer.decided.layout.into()),
+                None => HistoryCheck::Unknown,
+            }
+        })
     }
 
     /// Keeps `decided` if it is newer than the known layout.
@@ -270,60 +322,114 @@ impl Layouts {
         }
     }
 
-    /// The answers of a majority of `addresses`. If there are too few, the error says why.
-    async fn ask(
+    /// The answers of a majority of `addresses`, newest first. They agree with each other, and later
+    /// layouts than `from` continue that. If there are too few, the error says why.
+    async fn ask_for_newest(
         &self,
         addresses: &[Address],
-        term: Term,
-        request: LayoutRequest,
-        counts: impl Fn(&LayoutReply) -> bool,
-    ) -> (Vec<LayoutReply>, Option<LayoutsError>) {
-        let asked = addresses.len();
-        let needed = asked / 2 + 1;
+        from: Option<&Layout>,
+    ) -> (Vec<NewestAnswer>, Option<LayoutsError>) {
+        let calls = &self.calls;
         let mut running: FuturesUnordered<_> = addresses
             .iter()
-            .map(|address| {
-                let calls = self.calls.clone();
-                let request = request.clone();
-                async move { (calls.layout_at(address, term, request).await, address) }
+            .map(|address| async move {
+                let answer = NewestAnswer::fetch(calls, address).await;
+                let continues = match (&answer, from) {
+                    (Ok(Some(answer)), Some(from)) if answer.term() >= from.term => {
+                        answer.continues(calls, from).await
+                    }
+                    _ => Some(true),
+                };
+                (address, answer, continues)
             })
             .collect();
-        let mut answers = vec![];
-        let mut why = vec![];
-        let mut blank = 0;
-        let mut untrusted = 0;
-        while let Some((answer, address)) = running.next().await {
-            match answer {
-                Ok(reply) if counts(&reply) => answers.push(reply),
-                Ok(_) => {
-                    blank += 1;
-                    why.push(format!("{address} knows no layout"));
+
+        let mut groups = AnswerGroups::default();
+        let mut misses = MissingAnswers::of(addresses.len());
+        while let Some((address, answer, continues)) = running.next().await {
+            match (answer, continues) {
+                (Ok(Some(answer)), Some(true)) => {
+                    if groups.add(calls, answer).await >= misses.needed() {
+                        return (groups.split_largest().0, None);
+                    }
                 }
-                Err(failure) => {
-                    let is_untrusted =
-                        matches!(&failure, ServerFailure::Call(CallError::Untrusted { .. }));
-                    untrusted += usize::from(is_untrusted);
-                    why.push(failure.to_string());
-                }
-            }
-            if answers.len() >= needed {
-                return (answers, None);
+                (Ok(Some(_)), Some(false)) => misses.note_other_history(address),
+                (Ok(Some(_)), None) => misses
+                    .why
+                    .push(format!("{address} did not show its history")),
+                (Ok(None), _) => misses.note_blank(address),
+                (Err(failure), _) => misses.note_failure(&failure),
             }
         }
-        if blank >= needed && answers.is_empty() {
-            return (answers, Some(LayoutsError::Blank));
-        }
-        if asked > 0 && untrusted == asked {
-            return (answers, Some(LayoutsError::Untrusted(why.swap_remove(0))));
-        }
-        let answered = answers.len();
-        let error = LayoutsError::NoMajority {
-            answered,
-            asked,
-            needed,
-            why,
-        };
+
+        let (answers, others) = groups.split_largest();
+        misses.why.extend(
+            others
+                .iter()
+                .map(|it| format!("{} disagrees with the others", it.address)),
+        );
+        let error = misses.into_error(answers.len());
         (answers, Some(error))
+    }
+}
+
+/// The reasons why layout servers do not count for a majority.
+#[derive(Default)]
+struct MissingAnswers {
+    asked: usize,
+    why: Vec<String>,
+    blank: usize,
+    untrusted: usize,
+    of_other_history: usize,
+}
+
+impl MissingAnswers {
+    fn of(asked: usize) -> Self {
+        Self {
+            asked,
+            ..Self::default()
+        }
+    }
+
+    fn needed(&self) -> usize {
+        self.asked / 2 + 1
+    }
+
+    fn note_failure(&mut self, failure: &ServerFailure) {
+        self.untrusted += usize::from(matches!(
+            failure,
+            ServerFailure::Call(CallError::Untrusted { .. })
+        ));
+        self.why.push(failure.to_string());
+    }
+
+    fn note_blank(&mut self, address: &Address) {
+        self.blank += 1;
+        self.why.push(format!("{address} knows no layout"));
+    }
+
+    fn note_other_history(&mut self, address: &Address) {
+        self.of_other_history += 1;
+        self.why
+            .push(format!("{address} lacks the history of this client"));
+    }
+
+    fn into_error(mut self, answered: usize) -> LayoutsError {
+        let needed = self.needed();
+        if self.of_other_history >= needed {
+            LayoutsError::OtherHistory
+        } else if self.blank >= needed && answered == 0 {
+            LayoutsError::Blank
+        } else if self.asked > 0 && self.untrusted == self.asked {
+            LayoutsError::Untrusted(self.why.swap_remove(0))
+        } else {
+            LayoutsError::NoMajority {
+                answered,
+                asked: self.asked,
+                needed,
+                why: self.why,
+            }
+        }
     }
 }
 

@@ -44,6 +44,9 @@ pub use copy::sole_copies::{ReappendError, find_sole_copies, reappend_records};
 pub use copy::source::{SourceBatch, SourceReader, SourceTrims};
 pub use health::appendable::{AppendObstacle, check_appendable};
 pub use health::describe::{describe, is_empty, listed_servers, metrics, moved_layout_servers};
+pub use health::other_histories::{
+    fetch_findings, find_other_histories, set_other_histories_aside,
+};
 pub use health::probe::{ClusterProbe, ProbedServer, probe_all};
 pub use health::readiness::{NotReady, check_standby_ready, check_unit_ready};
 pub use health::slow_units::replace_slow_units;

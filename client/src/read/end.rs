@@ -12,8 +12,8 @@
 use futures_util::future::try_join;
 use milonga_host::{BoxFuture, net};
 use milonga_wire::{
-    ConfirmedEnd, Layout, LayoutReply, LayoutRequest, Position, Refusal, SequencerReply,
-    SequencerRequest, StreamId, StreamLink, Term,
+    ConfirmedEnd, Layout, LayoutReply, LayoutRequest, Position, SequencerReply, SequencerRequest,
+    StreamId, StreamLink, Term,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -170,14 +170,7 @@ async fn confirm(log: &Log, layout: &Layout) -> Result<bool, ServerFailure> {
 
 /// True if `failure` comes with a decided layout of a later term.
 fn shows_later(failure: &ServerFailure, term: Term) -> bool {
-    match failure.refusal() {
-        Some(
-            Refusal::Decided { newest }
-            | Refusal::StaleTerm {
-                newest: Some(newest),
-                ..
-            },
-        ) => newest.layout.term > term,
-        Some(_) | None => false,
-    }
+    failure
+        .refusal()
+        .is_some_and(|refusal| refusal.layout_after(term).is_some())
 }

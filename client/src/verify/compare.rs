@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use milonga_wire::{Backpointers, Chain, EntryHead, Position, Span, Stamp, StreamLink, Term};
 use serde::Serialize;
 
+use crate::chain::UnitContent;
 use crate::trim::table::TrimTable;
 
 /// Violations listed one by one; more are only counted.
@@ -77,6 +78,26 @@ pub enum UnitAnswer {
     Damaged,
     /// No answer.
     Silent,
+}
+
+impl UnitAnswer {
+    /// The kind and the checksums of `content`.
+    pub(crate) fn of(content: &UnitContent) -> Self {
+        match content {
+            UnitContent::Data(head, payload) => {
+                let mut crc = crc32fast::Hasher::new();
+                payload.chunks().iter().for_each(|chunk| crc.update(chunk));
+                Self::Data(ComparedRecord::of(head, crc.finalize()))
+            }
+            UnitContent::Withheld(head) => Self::Data(ComparedRecord::of(head, 0)),
+            UnitContent::Junk(_, term) => Self::Junk(*term),
+            UnitContent::Trimmed(_) => Self::Trimmed,
+            UnitContent::Collected(_) => Self::Collected,
+            UnitContent::Unwritten(_) => Self::Unwritten,
+            UnitContent::Unknown(_) => Self::Unknown,
+            UnitContent::Damaged(_) => Self::Damaged,
+        }
+    }
 }
 
 /// The combined answers of a chain for one position.

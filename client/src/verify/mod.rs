@@ -5,12 +5,15 @@
 //! - K2 Verification changes nothing: it resolves, repairs and reconfigures nothing.
 //!
 //! `compare.rs` and `streams.rs` compare (pure); `online.rs` reads a running cluster. A
-//! verification of the units' directories uses the same comparison.
+//! verification of the units' directories uses the same comparison. `background.rs` lets caretakers
+//! compare a little at a time.
 
+mod background;
 mod compare;
 mod online;
 mod streams;
 
+pub use background::BackgroundComparison;
 pub use compare::{
     ChainAnswer, ComparedRecord, DamagedPositions, InvariantViolation, UnitAnswer,
     VerificationResult, judge, links_crc,

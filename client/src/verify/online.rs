@@ -19,7 +19,7 @@ use milonga_wire::{
     UnitReply, UnitRequest,
 };
 
-use super::compare::{ChainAnswer, ComparedRecord, UnitAnswer, VerificationResult, judge};
+use super::compare::{ChainAnswer, UnitAnswer, VerificationResult, judge};
 use super::streams::{PositionSum, StreamTrails};
 use crate::chain::key::by_chain;
 use crate::chain::{ChainClient, UnitContent, advance, spans};
@@ -629,32 +629,15 @@ async fn read(
         for found in found {
             let span = found.span();
             advance(&mut rest, span);
-            let answer = match found {
-                UnitContent::Data(head, payload) => {
-                    let mut crc = crc32fast::Hasher::new();
-                    payload.chunks().iter().for_each(|chunk| crc.update(chunk));
-                    reply.bytes += payload.len() as u64;
-                    let record = ComparedRecord::of(&head, crc.finalize());
-                    if !head.streams.is_empty() {
-                        reply.links.insert(head.position, head.streams);
-                    }
-                    UnitAnswer::Data(record)
-                }
-                UnitContent::Withheld(head) => {
-                    let record = ComparedRecord::of(&head, 0);
-                    if !head.streams.is_empty() {
-                        reply.links.insert(head.position, head.streams);
-                    }
-                    UnitAnswer::Data(record)
-                }
-                UnitContent::Junk(_, term) => UnitAnswer::Junk(term),
-                UnitContent::Trimmed(_) => UnitAnswer::Trimmed,
-                UnitContent::Collected(_) => UnitAnswer::Collected,
-                UnitContent::Unwritten(_) => UnitAnswer::Unwritten,
-                UnitContent::Unknown(_) => UnitAnswer::Unknown,
-                UnitContent::Damaged(_) => UnitAnswer::Damaged,
-            };
-            reply.answers.push_back((span, answer));
+            reply.answers.push_back((span, UnitAnswer::of(&found)));
+            if let UnitContent::Data(_, payload) = &found {
+                reply.bytes += payload.len() as u64;
+            }
+            if let UnitContent::Data(head, _) | UnitContent::Withheld(head) = found
+                && !head.streams.is_empty()
+            {
+                reply.links.insert(head.position, head.streams);
+            }
         }
     }
     Ok(reply)

@@ -6,6 +6,7 @@
 //! certs/         the authority and its key, and the certificates of the machine and the admin
 //! layout/        the layout server
 //! unit-1/ …      the log units
+//! set-aside/     data of another history than the cluster's, if it ever had one
 //! ```
 //! With a certificate from outside it has no `certs/`, and no `milonga.toml`.
 

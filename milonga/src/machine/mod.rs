@@ -13,6 +13,7 @@
 //! - `certificates.rs` issues and renews the machine's own certificates.
 //! - `servers.rs` runs the servers, `service.rs` answers for the machine, and `front_ends.rs` has a
 //!   thread for each front end.
+//! - `set_aside.rs` gives up a history that the cluster does not share.
 //! - `local_calls.rs` spares the servers the way through QUIC to their own layout server.
 
 mod certificates;
@@ -22,6 +23,7 @@ mod front_ends;
 mod local_calls;
 mod servers;
 mod service;
+mod set_aside;
 pub(crate) mod settings;
 mod token;
 
@@ -76,6 +78,7 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let front_ends = FrontendThreads::plan(&settings, &address)?;
     let metrics = MetricsRegistry::install()?;
     let mut directory = MachineDirectory::open(&settings.dir)?;
+    set_aside::move_if_marked(&mut directory)?;
     let backup = first_start::open_backup(&settings, &directory).await?;
     let files = first_start::prepare(&settings, &address, &front_ends, &mut directory).await?;
     // Until here a signal ends the process at once: nothing is served yet.
@@ -90,6 +93,7 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let outcome = tokio::select! {
         biased;
         _ = shutdown.requested(&host.tasks) => Ok(()),
+        () = machine.servers.until_set_aside() => return Err(set_aside::start_again()),
         outcome = machine.serve(backup) => outcome,
     };
     systemd::notify(&[NotifyState::Stopping]);

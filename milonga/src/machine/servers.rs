@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use super::directory::MachineDirectory;
 use super::local_calls::LocalCalls;
+use super::set_aside;
 use super::settings::MachineSettings;
 use crate::failure::{Failure, Outcome};
 use crate::serve::audit::AuditedService;
@@ -230,6 +231,16 @@ impl MachineServers {
         let server = Arc::clone(&self.layout_server);
         let recorded = tokio::task::spawn_blocking(move || server.require_level(level));
         matches!(recorded.await, Ok(Ok(())))
+    }
+
+    /// Waits until a caretaker has found that this machine has another history than its cluster.
+    pub(super) fn until_set_aside(&self) -> impl Future<Output = ()> + use<> {
+        self.layout_server.until_set_aside()
+    }
+
+    /// True if the directory keeps data of another history.
+    pub(super) fn has_set_aside(&self) -> bool {
+        set_aside::exists_in(&self.dir)
     }
 
     /// The room on the disk, as the units see it.

@@ -151,6 +151,9 @@ impl MachineService {
             }
             MachineRequest::IssueToken { valid_seconds } => self.issue_token(valid_seconds),
             MachineRequest::Join(request) => self.admit(caller, &request).await,
+            MachineRequest::FindSetAside => {
+                Ok(MachineReply::HasSetAside(self.servers.has_set_aside()))
+            }
         }
     }
 

@@ -208,7 +208,7 @@ impl MachineState {
                 let is_new = self.is_new.load(Ordering::Relaxed);
                 match control::enrol_machine(&log, &self.address(), is_new).await {
                     Ok(()) => break,
-                    Err(MembershipError::Removed(_)) => return,
+                    Err(MembershipError::Removed(_) | MembershipError::Forgotten(_)) => return,
                     Err(error) => self.world.note(&format!("{}: {error}", self.name)),
                 }
             }

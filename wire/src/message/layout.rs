@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::truncate;
 use crate::{
-    DecidedLayout, Identity, Layout, Position, Rank, Role, ServerEntry, ServerKind, ServerName,
-    Span, StreamAccess, StreamId, Term,
+    Address, DecidedLayout, Identity, Incarnation, Layout, Position, Rank, Role, ServerEntry,
+    ServerKind, ServerName, Span, StreamAccess, StreamId, Term,
 };
 
 /// Progress of a log unit's store. A directory that comes back with less is an older state of the
@@ -154,6 +154,16 @@ pub enum LayoutRequest {
         /// The streams, at most [`crate::limits::GRANTED_STREAMS_MAX`].
         streams: Vec<StreamId>,
     },
+    /// Tells the server that it has another history than its cluster. It then serves nothing but
+    /// [`LayoutRequest::Findings`], also after a restart. Control only.
+    SetAside {
+        /// The process whose history was compared. A later one may have another directory.
+        incarnation: Incarnation,
+        /// The layout servers of the cluster, through which its machine finds back.
+        cluster: Vec<Address>,
+    },
+    /// Asks for the server's [`Findings`].
+    Findings,
 }
 
 impl LayoutRequest {
@@ -167,6 +177,7 @@ impl LayoutRequest {
                 | Self::Learn { .. }
                 | Self::Genesis { .. }
                 | Self::NameStreams { .. }
+                | Self::SetAside { .. }
         )
     }
 
@@ -187,6 +198,8 @@ impl LayoutRequest {
             Self::StreamNames { .. } => "read names of streams",
             Self::Grants { .. } => "ask for grants",
             Self::Lease { .. } => "lease the end",
+            Self::SetAside { .. } => "set a history aside",
+            Self::Findings => "ask for findings",
         }
     }
 }
@@ -198,6 +211,24 @@ pub struct TermProgress {
     pub promised: Option<Rank>,
     /// Rank at which a layout was accepted. Accepted is not decided.
     pub accepted: Option<Rank>,
+}
+
+/// Results of comparisons, as one layout server knows them.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Findings {
+    /// True if this server was set aside.
+    pub is_set_aside: bool,
+    /// A difference between replicas that its caretaker has found, and still sees.
+    pub divergence: Option<Divergence>,
+}
+
+/// A position at which the units of one chain hold different entries.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Divergence {
+    /// The position.
+    pub position: Position,
+    /// The units whose entry no majority of the chain shares.
+    pub units: Vec<ServerName>,
 }
 
 /// Reply to a prepare.
@@ -245,7 +276,8 @@ pub enum LayoutReply {
     },
     /// Reply to [`LayoutRequest::Genesis`].
     Initialised,
-    /// Reply to [`LayoutRequest::Report`] and [`LayoutRequest::NameStreams`].
+    /// Reply to [`LayoutRequest::Report`], [`LayoutRequest::NameStreams`] and
+    /// [`LayoutRequest::SetAside`].
     Noted,
     /// Reply to [`LayoutRequest::ProbeSuspect`].
     SuspectProbed {
@@ -265,6 +297,8 @@ pub enum LayoutReply {
     },
     /// Reply to [`LayoutRequest::Grants`]: true for each stream that the user may use, in order.
     Grants(Vec<bool>),
+    /// Reply to [`LayoutRequest::Findings`].
+    Findings(Findings),
 }
 
 impl LayoutReply {

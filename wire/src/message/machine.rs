@@ -29,6 +29,8 @@ pub enum MachineRequest {
     /// Uses up the caller's token, and lists the caller as a machine. If the reply is lost, repeat
     /// the request with the same secret.
     Join(Box<JoinRequest>),
+    /// Asks whether it keeps data of another history.
+    FindSetAside,
 }
 
 impl MachineRequest {
@@ -39,6 +41,7 @@ impl MachineRequest {
             Self::OpenUnit { .. } => "open a log unit",
             Self::IssueToken { .. } => "issue a join token",
             Self::Join(_) => "join",
+            Self::FindSetAside => "ask for findings",
         }
     }
 }
@@ -112,4 +115,6 @@ pub enum MachineReply {
         /// The authority's key, as PEM. With it the machine issues its own certificates.
         authority_key: SecretText,
     },
+    /// Reply to [`MachineRequest::FindSetAside`]: true if it does.
+    HasSetAside(bool),
 }

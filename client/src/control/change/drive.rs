@@ -13,8 +13,8 @@ use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, Host, Moment, join_all};
 use milonga_wire::{
-    Acceptance, DecidedLayout, Layout, LayoutOrigin, LayoutReply, LayoutRequest, Rank, Refusal,
-    ServerEntry, ServerName, Term, truncate,
+    Acceptance, DecidedLayout, FeatureLevel, Layout, LayoutOrigin, LayoutReply, LayoutRequest,
+    Rank, Refusal, ServerEntry, ServerName, Term, truncate,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -415,6 +415,7 @@ fn seal_and_plan<'a>(
         let counters =
             join_all(up.map(|it| async move { (it, seal_sequencer(log, it, term).await) }));
         let (mut seals, counters) = join(seals, counters).await;
+        survey.check_sealed_histories(log, old, &mut seals).await;
         raise_trim_points(log, term, &mut seals).await;
         let mut units = BTreeMap::new();
         let mut damaged = BTreeSet::new();
@@ -526,15 +527,10 @@ fn call_layout_servers<'a>(
     Box::pin(async move {
         let servers = &previous.layout.layout_servers;
         let calls = servers.iter().map(|server| async move {
-            let answer = log.calls.layout(server, term, request.clone()).await;
-            let answer = match answer {
-                Err(ServerFailure::Refused(_, Refusal::Behind { newest })) => {
-                    send_layouts(log, server, newest, previous).await;
-                    log.calls.layout(server, term, request.clone()).await
-                }
-                answer => answer,
-            };
-            (server, answer)
+            (
+                server,
+                call_layout_server(log, server, previous, term, request).await,
+            )
         });
         let needed = previous.layout.majority();
         let mut running: FuturesUnordered<_> = calls.collect();
@@ -579,4 +575,28 @@ fn call_layout_servers<'a>(
         }
         .into())
     })
+}
+
+/// Sends `request` to `server`, unless that has another history than `previous`.
+async fn call_layout_server(
+    log: &Log,
+    server: &ServerEntry,
+    previous: &DecidedLayout,
+    term: Term,
+    request: &LayoutRequest,
+) -> Result<LayoutReply, ServerFailure> {
+    // The server checks a chained layout by itself.
+    if previous.layout.level < FeatureLevel::CHAINED_LAYOUTS
+        || matches!(request, LayoutRequest::Prepare { .. })
+    {
+        layout_servers::check_history(log, server, previous).await?;
+    }
+
+    match log.calls.layout(server, term, request.clone()).await {
+        Err(ServerFailure::Refused(_, Refusal::Behind { newest })) => {
+            send_layouts(log, server, newest, previous).await;
+            log.calls.layout(server, term, request.clone()).await
+        }
+        answer => answer,
+    }
 }

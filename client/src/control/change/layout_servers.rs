@@ -17,11 +17,12 @@ use std::pin::pin;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    DecidedLayout, Layout, LayoutReply, LayoutRequest, ServerEntry, ServerKind, Term,
+    DecidedLayout, Layout, LayoutReply, LayoutRequest, Refusal, ServerEntry, ServerKind, Term,
 };
 use tokio::sync::mpsc;
 
-use crate::cluster::calls::unexpected;
+use crate::cluster::calls::{ServerFailure, unexpected};
+use crate::cluster::history::NewestAnswer;
 use crate::control::change::error::ChangeError;
 use crate::control::health::describe::within_short_timeout;
 use crate::log::Log;
@@ -71,26 +72,29 @@ pub(crate) async fn find_forgotten_layouts(
     mut is_promised: bool,
 ) -> Result<(), ChangeError> {
     let answers = join_all(old.layout_servers.iter().map(|server| async move {
-        let newest = pin!(
-            log.calls
-                .layout_at(&server.address, old.term, LayoutRequest::Newest)
-        );
+        let newest = pin!(NewestAnswer::fetch(&log.calls, &server.address));
         within_short_timeout(log, server, ServerKind::Layout, newest).await
     }));
     let mut silent = vec![];
     for (server, answer) in old.layout_servers.iter().zip(answers.await) {
-        let Some(Ok(LayoutReply::Newest { decided, progress })) = answer else {
+        let Some(Ok(answer)) = answer else {
             silent.push(server.name.to_string());
             continue;
         };
-        if let Some(decided) = decided
-            && decided.layout.cluster == old.cluster
-            && decided.layout.validate().is_ok()
-        {
-            is_promised |= decided.layout.term == old.term && progress.promised.is_some();
-            log.shared.layouts.adopt(*decided);
+        let Some(answer) = answer.filter(|answer| answer.term() >= old.term) else {
+            continue;
+        };
+
+        match answer.continues(&log.calls, old).await {
+            Some(true) => {
+                is_promised |= answer.term() == old.term && answer.progress.promised.is_some();
+                log.shared.layouts.adopt(answer.decided);
+            }
+            Some(false) => {}
+            None => silent.push(server.name.to_string()),
         }
     }
+
     let is_explained = match doubt {
         LayoutDoubt::FullRestart => false,
         LayoutDoubt::ServerAhead => is_promised,
@@ -138,6 +142,35 @@ pub(crate) async fn send_history(
     Err(ChangeError::NotHeld { got, needed, why })
 }
 
+/// Checks that `server` holds `decided`, and sends it that if it lags behind (HISTORY-1).
+pub(crate) async fn check_history(
+    log: &Log,
+    server: &ServerEntry,
+    decided: &DecidedLayout,
+) -> Result<(), ServerFailure> {
+    let refused =
+        |why: &str| ServerFailure::Refused(server.name.to_string(), Refusal::declined(why));
+    let ask = || {
+        log.calls
+            .layout(server, decided.layout.term, LayoutRequest::At)
+    };
+
+    let mut reply = ask().await?;
+    if matches!(reply, LayoutReply::At { decided: None }) {
+        catch_up_server(log, server, decided)
+            .await
+            .map_err(|why| refused(&why))?;
+        reply = ask().await?;
+    }
+
+    match reply {
+        LayoutReply::At {
+            decided: Some(held),
+        } if held.layout == decided.layout => Ok(()),
+        _ => Err(refused("it has another history")),
+    }
+}
+
 async fn catch_up_server(
     log: &Log,
     server: &ServerEntry,
@@ -175,7 +208,8 @@ pub(crate) async fn send_layouts(
     newest: Option<Term>,
     upto: &DecidedLayout,
 ) {
-    let mut term = newest.map_or(Term::GENESIS, Term::next);
+    // Its newest term comes first: a server with another layout there refuses, and gets no more.
+    let mut term = newest.unwrap_or(Term::GENESIS);
     while term < upto.layout.term {
         let Ok(Some(decided)) = log.shared.layouts.decided_at(term).await else {
             return;

@@ -10,7 +10,7 @@ pub(crate) mod backup;
 pub(crate) mod heal;
 pub(crate) mod mirror;
 pub(crate) mod moved_segments;
-mod outlines;
+pub(crate) mod outlines;
 pub(crate) mod repair;
 pub(crate) mod reset;
 pub(crate) mod rewind;

@@ -49,7 +49,7 @@ pub(super) async fn find_difference(
 }
 
 /// Reads the outline of the front of `rest`, and removes that from `rest`.
-async fn read_page(
+pub(crate) async fn read_page(
     log: &Log,
     (unit, term): (&ServerEntry, Term),
     rest: &mut Span,

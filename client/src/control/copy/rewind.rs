@@ -8,10 +8,11 @@
 //! - REWIND-1 A rewound unit holds nothing but entries of the log, dead records, and tombstones of
 //!   those. It has a new identity, so no older copy of its directory can take its place.
 //!
-//! Two things may differ from the log. The positions from the start of the first term without the
-//! unit were issued again, so it keeps none of them. Below, each position was issued once: if both
-//! have a record there, it is the same. But the log may have junk in its place, or may have deleted
-//! its stream. Outlines show that without reading any record (`outlines.rs`).
+//! The unit first proves that it has the log's history (HISTORY-2). Then two things may differ. The
+//! positions from the start of the first term without the unit were issued again, so it keeps none
+//! of them. Below, each position was issued once: if both have a record there, it is the same. But
+//! the log may have junk in its place, or may have deleted its stream. Outlines show that without
+//! reading any record (`outlines.rs`).
 //!
 //! Source: Kafka's followers find their cut by leader epoch (KIP-101).
 
@@ -22,7 +23,7 @@ use milonga_wire::{
     StreamTrim, TermCause, UnitReply, UnitRequest,
 };
 
-use crate::chain::tombstones::send_trims;
+use crate::chain::tombstones::{fetch_trims, send_trims};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Interruption;
 use crate::control::change::drive::make_layout;
@@ -33,8 +34,10 @@ use crate::control::copy::outlines::find_difference;
 use crate::control::copy::reset::{ResetError, check_copies, find_removed};
 use crate::control::copy::sole_copies::{SearchDepth, recent_layouts};
 use crate::control::health::describe::{described_server, is_empty};
+use crate::control::health::unit_history::{ReadableUnit, is_foreign_to_log};
 use crate::log::Log;
 use crate::trim::streams::reachable_trims;
+use crate::trim::table::TrimTable;
 
 /// The reason why a removed unit has not returned. The attempt can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -86,11 +89,24 @@ pub(crate) async fn rewind_and_list(
         return Ok(None);
     }
     unit.incarnation = sealed.incarnation;
+
+    let sealed = ReadableUnit {
+        entry: unit.clone(),
+        term,
+        stored: Span::new(sealed.trimmed, sealed.end),
+    };
+    let trims = reachable_trims(log, layout).await;
+    if is_foreign_to_log(log, layout, &sealed).await?
+        || has_trimmed_more(log, layout, &sealed, &trims).await?
+    {
+        return Ok(None);
+    }
+
     send_trims(
         &log.calls,
         &unit,
         term,
-        &trims_below(log, layout, vacancy.left_at).await,
+        &trims_below(&trims, vacancy.left_at),
     )
     .await?;
     let kept = Span::new(Position::FIRST, vacancy.left_at);
@@ -119,14 +135,42 @@ pub(crate) async fn rewind_and_list(
     Ok(Some(make_layout(log, layout.term, &edit, &why).await?))
 }
 
-/// The trim points of the log, but none above `limit`: a record that the unit has there may be
-/// dead, while the log has a live one at its position. Its tombstone would outlast the rewind.
-async fn trims_below(
+/// True if `unit` has trimmed records that the log keeps despite its `trims`. Trim points spread to
+/// all units (GC-7), and nothing in them shows which history has decided them.
+async fn has_trimmed_more(
     log: &Log,
     layout: &Layout,
-    limit: Position,
-) -> Vec<(StreamTrim, Backpointers)> {
-    let trims = reachable_trims(log, layout).await;
+    unit: &ReadableUnit,
+    trims: &TrimTable,
+) -> Result<bool, Interruption> {
+    if unit.stored.start > log.trimmed().await? {
+        return Ok(true);
+    }
+
+    let (mut own, _) = fetch_trims(&log.calls, &unit.entry, unit.term, 0).await?;
+    own.retain(|(trim, _)| trims.is_raised_by(*trim));
+    for (StreamTrim { stream, to }, _) in own {
+        // A stream that the log has forgotten has no trim point, but no record either (GC-10).
+        let span = Span::new(trims.point_of(stream), to);
+        for listed in &layout.units {
+            let request = UnitRequest::StreamPositions {
+                stream,
+                span,
+                count_max: 1,
+            };
+            let reply = log.calls.unit(listed, layout.term, request).await?;
+            if !matches!(reply, UnitReply::StreamPositions { positions, next: None, .. } if positions.is_empty())
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// The trim points of the log, but none above `limit`: a record that the unit has there may be
+/// dead, while the log has a live one at its position. Its tombstone would outlast the rewind.
+fn trims_below(trims: &TrimTable, limit: Position) -> Vec<(StreamTrim, Backpointers)> {
     let below = trims.points().map(|StreamTrim { stream, to }| {
         let to = to.min(limit);
         (StreamTrim { stream, to }, Backpointers::Known(vec![]))

@@ -1,12 +1,12 @@
 //! Records that only a removed unit holds. Such a unit is not emptied automatically, and its
 //! records can be appended again.
 //!
-//! There are three causes. The units that stayed are dead or damaged, perhaps unnoticed. Positions
-//! were given up while the unit was down, maybe with too low an end. Or all other units of a chain
-//! have restarted: if they had older directories, which may go undetected, the removed unit has the
-//! only copy. An older directory lacks the newest records, so the unit's last records of that chain
-//! are looked for in the log. In all other cases a unit that kept running proves that what it lacks
-//! was never acknowledged.
+//! There are four causes. The unit has served another history. The units that stayed are dead or
+//! damaged, perhaps unnoticed. Positions were given up while the unit was down, maybe with too low
+//! an end. Or all other units of a chain have restarted: if they had older directories, which may
+//! go undetected, the removed unit has the only copy. An older directory lacks the newest records,
+//! so the unit's last records of that chain are looked for in the log. In all other cases a unit
+//! that kept running proves that what it lacks was never acknowledged.
 //!
 //! A dead record is not missing. A tombstone alone does not account for a record, since it may have
 //! replaced junk or another record.
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, CallError, join_all};
 use milonga_wire::{
-    Address, Chain, DecidedLayout, EntryHead, Identity, Layout, Position, Refusal,
+    Address, Chain, DecidedLayout, EntryHead, Identity, Layout, Position, Refusal, Role,
     ServerDescription, ServerEntry, ServerKind, ServerState, Span, Stamp, StreamId, Term,
 };
 
@@ -29,6 +29,7 @@ use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::{closed_chains, is_closed_only};
 use crate::control::copy::heal::gaps;
 use crate::control::health::describe::{described_server, is_empty};
+use crate::control::health::unit_history::{ReadableUnit, is_foreign_to_log};
 use crate::log::Log;
 use crate::read::entry::EntryKind;
 use crate::read::{ReadMode, read_first};
@@ -219,9 +220,18 @@ impl SoleCopies {
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
             self.compare(log, lost, limit, ComparisonScope::All).await?;
         }
-        let history = recent_layouts(log, newest).await?;
-        self.removal = WitnessedRemoval::find(&history, description.identity);
-        let ends = ends_without_witness(log, &history, description.identity).await;
+
+        let unit = ReadableUnit::described(&self.unit, description);
+        let ends =
+            if log.caller().may(Role::Control) && is_foreign_to_log(log, newest, &unit).await? {
+                // No witness knows what another history has acknowledged.
+                BTreeSet::from([stored.end])
+            } else {
+                let history = recent_layouts(log, newest).await?;
+                self.removal = WitnessedRemoval::find(&history, description.identity);
+                ends_without_witness(log, &history, description.identity).await
+            };
+
         let mut rest = stored;
         for end in ends.into_iter().rev().map(|end| end.min(stored.end)) {
             if end > rest.end {

@@ -13,11 +13,13 @@ pub(crate) mod appendable;
 pub(crate) mod decide_if_dead;
 pub(crate) mod describe;
 pub(crate) mod maintenance;
+pub(crate) mod other_histories;
 pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod slow_units;
 pub(crate) mod supervisor;
 pub(crate) mod survey;
+pub(crate) mod unit_history;
 pub(crate) mod watchdog;
 
 #[cfg(test)]

@@ -6,20 +6,22 @@ use std::pin::pin;
 use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
-    DecidedLayout, Identity, Layout, LayoutOrigin, ServerDescription, ServerEntry, ServerKind,
-    ServerName, ServerState,
+    DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal,
+    ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span,
 };
 
 use crate::cluster::calls::ServerFailure;
+use crate::cluster::retry::Interruption;
 use crate::control::change::error::ChangeError;
 use crate::control::change::expected_seals::{ServerDescriptions, expected_seals};
 use crate::control::change::layout_servers::LayoutDoubt;
 use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
-use crate::control::change::seal::can_be_sealed;
+use crate::control::change::seal::{SealResult, can_be_sealed};
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{
     describe_soon, describe_writable, is_empty, within_short_timeout,
 };
+use crate::control::health::unit_history::{ReadableUnit, is_foreign};
 use crate::log::Log;
 
 /// Health of the servers of a layout.
@@ -41,6 +43,8 @@ pub(crate) struct HealthSurvey {
     unconfirmed: Vec<ServerName>,
     /// Descriptions of the units, spares and sequencer that a seal is expected to reach.
     descriptions: ServerDescriptions,
+    /// Restarted units that have proved their history, each with its end at that time.
+    proved: BTreeSet<(Incarnation, Position)>,
 }
 
 /// True if `unit`, listed for closed segments only, took no part in the term of `layout` and might
@@ -89,8 +93,11 @@ impl HealthSurvey {
             join_all(standbys.chain(spares).map(|(server, kind)| async move {
                 (server, describe_soon(log, server, kind).await)
             }));
-        let (found, ready) = join(found, ready).await;
+        let (mut found, ready) = join(found, ready).await;
+
         let mut survey = Self::default();
+        survey.check_histories(log, layout, &mut found).await;
+
         let mut back = vec![];
         for (server, kind, found) in found {
             let is_needed = kind == ServerKind::Sequencer || !is_closed_only(layout, server);
@@ -121,8 +128,10 @@ impl HealthSurvey {
             verdict == DeathVerdict::Alive && can_be_sealed(log, server, layout.term).await
         }));
         survey.servers_returned |= back.await.contains(&true);
+
         for (server, description) in ready {
-            match description {
+            // One that has served another history may be so far ahead that it refuses every seal.
+            match description.filter(|now| now.term <= layout.term.next()) {
                 Some(now)
                     if now.identity == server.identity && now.state != ServerState::Failed =>
                 {
@@ -134,6 +143,100 @@ impl HealthSurvey {
             }
         }
         survey
+    }
+
+    /// Counts restarted units of another history as failed (HISTORY-2).
+    async fn check_histories(
+        &mut self,
+        log: &Log,
+        layout: &Layout,
+        found: &mut [(&ServerEntry, ServerKind, ServerHealth)],
+    ) {
+        let (units, healths): (Vec<_>, Vec<_>) = found
+            .iter_mut()
+            .filter_map(|(server, kind, health)| match &*health {
+                ServerHealth::Reachable(now) if *kind == ServerKind::LogUnit => {
+                    Some((ReadableUnit::described(server, now), health))
+                }
+                _ => None,
+            })
+            .unzip();
+
+        let verdicts = self.find_foreign(log, layout, &units).await;
+        for ((unit, health), verdict) in units.iter().zip(healths).zip(verdicts) {
+            match verdict {
+                Ok(true) => {
+                    tracing::warn!(unit = %unit.entry.name, "a restarted unit has another history");
+                    *health = ServerHealth::Failed;
+                }
+                Ok(false) => {
+                    self.proved
+                        .insert((unit.entry.incarnation, unit.stored.end));
+                }
+                // The proof is repeated after the seal.
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Voids the seals of restarted units that cannot prove their history (HISTORY-2). They may have
+    /// restarted or taken records since the survey.
+    pub(crate) async fn check_sealed_histories(
+        &self,
+        log: &Log,
+        layout: &Layout,
+        seals: &mut [(&ServerEntry, SealResult)],
+    ) {
+        let (units, seals): (Vec<_>, Vec<_>) = seals
+            .iter_mut()
+            .filter_map(|(unit, seal)| {
+                let (sealed, _) = seal.as_ref().ok()?;
+                let unit = ReadableUnit {
+                    entry: ServerEntry {
+                        incarnation: sealed.incarnation,
+                        ..(*unit).clone()
+                    },
+                    term: layout.term.next(),
+                    stored: Span::new(sealed.trimmed, sealed.end),
+                };
+                Some((unit, seal))
+            })
+            .unzip();
+
+        let verdicts = self.find_foreign(log, layout, &units).await;
+        for ((unit, seal), verdict) in units.iter().zip(seals).zip(verdicts) {
+            let refused = |why: &str| {
+                ServerFailure::Refused(unit.entry.name.to_string(), Refusal::declined(why))
+            };
+            *seal = Err(match verdict {
+                Ok(false) => continue,
+                Ok(true) => refused("it has another history"),
+                Err(Interruption::Server(failure)) => failure,
+                Err(trouble) => refused(&trouble.to_string()),
+            });
+        }
+    }
+
+    /// For each of `units`, whether it has restarted since `layout` listed it, with another history.
+    async fn find_foreign(
+        &self,
+        log: &Log,
+        layout: &Layout,
+        units: &[ReadableUnit],
+    ) -> Vec<Result<bool, Interruption>> {
+        join_all(units.iter().map(|unit| async move {
+            let ServerEntry {
+                identity,
+                incarnation,
+                ..
+            } = unit.entry;
+            let has_restarted = layout
+                .all_servers()
+                .any(|it| it.identity == identity && it.incarnation != incarnation);
+            let is_proved = self.proved.contains(&(incarnation, unit.stored.end));
+            Ok(has_restarted && !is_proved && is_foreign(log, layout, unit, units).await?)
+        }))
+        .await
     }
 
     /// The reason to doubt that `layout` is the newest, though a majority says so (6.2b).

@@ -63,6 +63,12 @@ pub enum MembershipError {
         "{0} was removed from its cluster; to use this machine again, empty its directory and join with a new token"
     )]
     Removed(ServerName),
+    /// The layout has no trace of a machine that was a member. Nothing changed.
+    #[error(
+        "the cluster does not know {0}; if it was removed, empty its directory and join with a new token; otherwise keep \
+         the directory, which may have the newest records: the layout server runs on an old copy of its own"
+    )]
+    Forgotten(ServerName),
     /// The name or the zone is not valid. Nothing changed.
     #[error(transparent)]
     Name(#[from] InvalidName),
@@ -279,6 +285,9 @@ pub fn enrol_machine<'a>(
                     own.for_each(|machine| machine.address = address.clone());
                 }
                 None if is_new => list_as_joining(&mut table, name, address)?,
+                None if table.get(name).is_none() => {
+                    return Err(MembershipError::Forgotten(name.clone()));
+                }
                 None => return Err(MembershipError::Removed(name.clone())),
             }
             change.propose(layout, table).await?;

@@ -10,6 +10,7 @@ use milonga_wire::{
 
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::control::health::describe::described_server;
+use crate::control::health::other_histories::has_other_history;
 use crate::log::Log;
 
 /// Asks a machine for its description.
@@ -71,14 +72,14 @@ impl ServingMachine {
     }
 }
 
-/// Finds the machines of `layout` that serve.
+/// Finds the machines of `layout` that serve its history.
 pub(super) async fn survey(log: &Log, layout: &Layout) -> BTreeMap<ServerName, ServingMachine> {
     let listed = layout.units.iter().chain(&layout.spares);
     let listed: BTreeSet<&ServerName> = listed.map(|unit| &unit.name).collect();
     let listed = &listed;
     let all = layout.machines.members().map(|entry| async move {
         let description = describe_machine(log, entry).await.ok()?;
-        if !description.is_serving {
+        if !description.is_serving || has_other_history(log, layout, &entry.address).await {
             return None;
         }
         let units = description.units.iter().map(|it| MachineServer::Unit(*it));

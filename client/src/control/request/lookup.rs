@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use milonga_host::join_all;
 use milonga_wire::{
-    Address, Identity, Layout, LayoutReply, LayoutRequest, Refusal, ServerDescription, ServerEntry,
-    ServerKind, ServerName, ServerState, Term,
+    Address, Identity, Layout, Refusal, ServerDescription, ServerEntry, ServerKind, ServerName,
+    ServerState,
 };
 
-use crate::control::change::error::ChangeError;
+use crate::cluster::layouts::HistoryCheck;
 use crate::control::health::describe::{described_server, is_empty};
 use crate::control::request::kinds::ChangeRequestError::{
     self, Invalid, NotFound, Precondition, UnknownServer,
@@ -269,7 +269,7 @@ impl<'a> ServerLookup<'a> {
         let server = described_server(&description, &parsed);
         if kind == ServerKind::Layout
             && description.state != ServerState::Blank
-            && !self.has_our_history(&server).await?
+            && !self.has_our_history(&server).await
         {
             return Err(Precondition(format!(
                 "{} ({address}) decides the layouts of another cluster; expected a new layout server, or one of this cluster; \
@@ -288,24 +288,14 @@ impl<'a> ServerLookup<'a> {
         Ok(server)
     }
 
-    /// True if a layout server has the first layout of this cluster, or none.
-    async fn has_our_history(&self, server: &ServerEntry) -> Result<bool, ChangeRequestError> {
-        let calls = &self.log.calls;
-        let asked = calls.layout(server, Term::GENESIS, LayoutRequest::At);
-        let ours = self
+    /// True if a layout server has only layouts of this cluster's history, or none.
+    async fn has_our_history(&self, server: &ServerEntry) -> bool {
+        let compared = self
             .log
             .shared
             .layouts
-            .decided_at(Term::GENESIS)
-            .await
-            .map_err(ChangeError::from)?
-            .map(|decided| decided.layout);
-        Ok(match asked.await {
-            Ok(LayoutReply::At { decided }) => {
-                decided.is_none_or(|decided| Some(decided.layout) == ours)
-            }
-            _ => false,
-        })
+            .compare(self.layout, &server.address);
+        matches!(compared.await, HistoryCheck::Same)
     }
 }
 

@@ -1,0 +1,163 @@
+//! Finds layout servers and machines with another history than their cluster, and sets them aside
+//! (6.11).
+//!
+//! Two histories look alike from within, so the one that several layout servers confirm prevails.
+//!
+//! - HISTORY-3 A server is set aside only for a history that a majority of at least three layout
+//!   servers holds, and only if its own has no such majority. Nothing is deleted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join;
+use milonga_host::{BoxFuture, join_all};
+use milonga_wire::{
+    Address, Findings, Layout, LayoutReply, LayoutRequest, MachineServer, ServerEntry, ServerKind,
+    ServerName,
+};
+
+use crate::cluster::calls::ServerFailure;
+use crate::cluster::history::holds;
+use crate::cluster::layouts::HistoryCheck;
+use crate::control::health::describe::described_server;
+use crate::log::Log;
+
+/// Pause between two rounds while a server is silent, and so may return with any directory.
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
+/// The same otherwise. A new term ends it.
+const IDLE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Sets servers of other histories aside. `log` needs the control role. Never ends.
+pub fn set_other_histories_aside(log: &Log) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        loop {
+            let adopted = log.shared.layouts.adopted.notified();
+            let mut pause = IDLE_PAUSE;
+
+            if let Some(known) = log.shared.layouts.known() {
+                for (name, address, check) in compare_all(log, &known.layout).await {
+                    if !matches!(check, HistoryCheck::Same) {
+                        pause = BUSY_PAUSE;
+                    }
+                    if matches!(check, HistoryCheck::Other(_))
+                        && let Err(error) = set_aside(log, &known.layout, &address).await
+                    {
+                        tracing::warn!(%name, %error, "a server has another history, and was not set aside");
+                    }
+                }
+            }
+            let _ = log.host().clock.within(pause, adopted).await;
+        }
+    })
+}
+
+/// The machines and separate layout servers of `layout` that answer with another history.
+pub fn find_other_histories<'a>(
+    log: &'a Log,
+    layout: &'a Layout,
+) -> BoxFuture<'a, Vec<ServerName>> {
+    Box::pin(async move {
+        let all = compare_all(log, layout).await.into_iter();
+        all.filter_map(|(name, _, check)| matches!(check, HistoryCheck::Other(_)).then_some(name))
+            .collect()
+    })
+}
+
+/// The findings of a layout server. One that is silent, or of release 0.3.0, has none.
+pub fn fetch_findings<'a>(
+    log: &'a Log,
+    layout: &'a Layout,
+    server: &'a ServerEntry,
+) -> BoxFuture<'a, Findings> {
+    Box::pin(async move {
+        match log
+            .calls
+            .layout(server, layout.term, LayoutRequest::Findings)
+            .await
+        {
+            Ok(LayoutReply::Findings(findings)) => findings,
+            Ok(_) | Err(_) => Findings::default(),
+        }
+    })
+}
+
+/// True if the machine at `address` is known to have another history than `layout`.
+pub(crate) async fn has_other_history(log: &Log, layout: &Layout, address: &Address) -> bool {
+    let address = MachineServer::Layout.address_on(address);
+    matches!(compare(log, layout, &address).await, HistoryCheck::Other(_))
+}
+
+/// Compares each machine and each separate layout server. The addresses are of layout servers.
+async fn compare_all(log: &Log, layout: &Layout) -> Vec<(ServerName, Address, HistoryCheck)> {
+    let mut names = BTreeMap::new();
+    for voter in &layout.layout_servers {
+        names.insert(voter.address.clone(), voter.name.clone());
+    }
+    for machine in layout.machines.members() {
+        names.insert(
+            MachineServer::Layout.address_on(&machine.address),
+            machine.name.clone(),
+        );
+    }
+
+    join_all(names.into_iter().map(|(address, name)| async move {
+        let check = compare(log, layout, &address).await;
+        (name, address, check)
+    }))
+    .await
+}
+
+/// Compares the layout server at `address`, and its machine if it has one. Unless the server votes,
+/// only the machine has read recent layouts.
+async fn compare(log: &Log, layout: &Layout, address: &Address) -> HistoryCheck {
+    let layouts = &log.shared.layouts;
+    if address.server().is_none() {
+        return layouts.compare(layout, address).await;
+    }
+
+    let machine = address.without_path();
+    match join(
+        layouts.compare(layout, address),
+        layouts.compare(layout, &machine),
+    )
+    .await
+    {
+        (HistoryCheck::Same, check)
+        | (HistoryCheck::Unknown, check @ HistoryCheck::Other(_))
+        | (check, _) => check,
+    }
+}
+
+/// HISTORY-3. The comparison is repeated, so that it is about the process that gets the request.
+async fn set_aside(log: &Log, layout: &Layout, address: &Address) -> Result<(), ServerFailure> {
+    let found = log
+        .calls
+        .describe_at(address, Some(ServerKind::Layout))
+        .await?;
+    let HistoryCheck::Other(other) = compare(log, layout, address).await else {
+        return Ok(());
+    };
+    if !is_confirmed(log, layout).await || is_confirmed(log, &other).await {
+        return Ok(());
+    }
+
+    let voters = layout.layout_servers.iter();
+    let request = LayoutRequest::SetAside {
+        incarnation: found.incarnation,
+        cluster: voters.map(|voter| voter.address.clone()).collect(),
+    };
+    tracing::error!(server = %found.name, "a server has another history, and is set aside");
+    let server = described_server(&found, address);
+    log.calls
+        .layout(&server, layout.term, request)
+        .await
+        .map(drop)
+}
+
+/// True if `layout` has several layout servers, and a majority of them holds it.
+async fn is_confirmed(log: &Log, layout: &Layout) -> bool {
+    let voters = layout.layout_servers.iter();
+    let held = join_all(voters.map(|voter| holds(&log.calls, &voter.address, layout))).await;
+    let holders = held.iter().filter(|held| **held == Some(true)).count();
+    holders > 1 && holders >= layout.majority()
+}
