@@ -160,7 +160,7 @@ fn fix_with_machines(code: &str, is_any_full: bool) -> Option<&'static str> {
             "make room on the full disk, or add a machine with `milonga node token`"
         }
         "short-chain" | "short-range" => {
-            "wait for the caretakers to copy it; `milonga node list` shows whether enough machines are up"
+            "wait for the caretakers to copy it; `milonga node list` shows whether enough machines are up, and have room"
         }
         "too-few-units" => {
             "start the machines that `milonga node list` shows as down, or add one with `milonga node token`"

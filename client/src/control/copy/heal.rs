@@ -85,13 +85,8 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
             if chain.unreachable || missing == 0 {
                 continue;
             }
-            let shares = |unit: &Identity| chain.units.contains(unit);
-            let beside = open
-                .iter()
-                .find(|other| other.units.iter().any(shares))
-                .unwrap_or(&open[number % open.len()]);
             let wanted: Vec<&ServerEntry> = layout
-                .units_of(beside)
+                .units_of(successor_of(open, chain, number))
                 .chain(spares)
                 .chain(closed_only.iter().copied())
                 .filter(|unit| stays(&unit.identity))
@@ -176,8 +171,7 @@ fn find_unit_to_free(layout: &Layout, failed: &BTreeSet<Identity>) -> Option<Ide
         .spares
         .iter()
         .any(|it| !failed.contains(&it.identity));
-    // Machines open new units instead.
-    if !has_short_chain(layout) || has_spare || layout.has_machines() {
+    if !has_short_chain(layout) || has_spare {
         return None;
     }
     let replicas = usize::from(layout.settings.replicas);
@@ -224,8 +218,33 @@ fn find_dispensable(
         .units
         .iter()
         .filter(|unit| is_closed_only(layout, unit) && !failed.contains(&unit.identity))
+        // For any other chain, machines open new units.
+        .filter(|unit| !layout.has_machines() || is_missed_by_its_chain(layout, unit))
         .map(|unit| unit.identity)
         .find(is_dispensable)
+}
+
+/// True for a unit of closed segments only whose chain goes on in the open segment, and lacks a
+/// unit on its machine.
+pub(crate) fn is_missed_by_its_chain(layout: &Layout, unit: &ServerEntry) -> bool {
+    let open = &layout.open_segment().chains;
+    let mut own =
+        closed_chains(layout).filter(|(_, chain, _)| chain.units.contains(&unit.identity));
+
+    is_closed_only(layout, unit)
+        && own.any(|((_, number), chain, _)| {
+            let successor = successor_of(open, chain, number);
+            successor.units.len() < layout.settings.replicas.into()
+                && !layout.units_of(successor).any(|it| it.shares_machine(unit))
+        })
+}
+
+/// The open chain that goes on with the `closed` one, which has this `number` in its segment.
+fn successor_of<'a>(open: &'a [Chain], closed: &Chain, number: usize) -> &'a Chain {
+    let shares = |other: &&Chain| other.units.iter().any(|unit| closed.units.contains(unit));
+    open.iter()
+        .find(shares)
+        .unwrap_or(&open[number % open.len()])
 }
 
 /// A spare with an unfinished copy, if an open chain lacks a unit. It can join only after a reset

@@ -138,7 +138,9 @@ pub(crate) fn reset_unit<'a>(
             return Ok(EmptyUnit { unit, before: None });
         }
         let of = found.identity;
-        if has_new_identity && !is_empty(&found) && found.former_identity != only {
+        // The directory of a machine is the cluster's own, also if it is an older copy.
+        let is_own = found.former_identity == only || layout.machines.host_of(&unit).is_some();
+        if has_new_identity && !is_empty(&found) && !is_own {
             return Err(ResetError::WrongIdentity(found.name));
         }
         if !give_up && !is_empty(&found) {
@@ -210,7 +212,7 @@ pub(super) async fn check_copies(
 ) -> Result<(), ResetError> {
     let not_compared = |why: String| ResetError::NotCompared(unit.name.clone(), why);
     let before = sound_units(log, layout).await;
-    if depth == SearchDepth::Return && before.len() < layout.units.len() {
+    if depth != SearchDepth::Whole && before.len() < layout.units.len() {
         return Err(not_compared(
             "a listed unit has failed or restarted".to_owned(),
         ));

@@ -11,7 +11,7 @@ use crate::control::request::tests::{
 };
 use crate::control::*;
 use crate::log::Log;
-use crate::testing::{Cluster, Fault, Gate, rebuild};
+use crate::testing::{Cluster, Fault, Gate, is_scan, rebuild};
 
 /// Two of three units return with older directories, which only those in `showing` show: other
 /// copies are of moments that were never reported. The third returns late, with the only copy of
@@ -279,6 +279,7 @@ async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
         };
         change(&log, &edit, "a test").await.unwrap();
         cluster.damage_unnoticed("u-00", 5);
+        prevent_rewind(&cluster);
         cluster.heal();
 
         maintain_for_a_while(&log).await;
@@ -288,6 +289,11 @@ async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
         let error = refused.unwrap_err().to_string();
         assert!(error.contains("log lacks, at 5..6"), "{error}");
     }
+}
+
+/// A unit that knows of damage can return only empty.
+fn prevent_rewind(cluster: &Cluster) {
+    cluster.damage("u-01", 0);
 }
 
 /// A chain of two whose second unit was removed at position 10, and answers again.
@@ -309,7 +315,7 @@ async fn a_removed_unit_is_kept_if_the_last_copy_fails_after_its_read() {
     let mut was_read = false;
     cluster.rule(move |server, request| {
         let is_down = server == "u-00" && was_read;
-        was_read |= server == "u-00" && request.verb() == "read";
+        was_read |= server == "u-00" && is_scan(request);
         is_down.then_some(Fault::Down)
     });
 
@@ -449,9 +455,7 @@ async fn a_removed_unit_is_kept_if_a_loss_is_declared_during_its_comparison() {
     cluster.damage_unnoticed("u-00", 5);
     let gate = Gate::new();
     let mut hold = Some(Fault::Hold(gate.clone()));
-    cluster.rule(move |server, request| {
-        hold.take_if(|_| server == "u-01" && request.verb() == "read")
-    });
+    cluster.rule(move |server, request| hold.take_if(|_| server == "u-01" && is_scan(request)));
 
     let (refused, ()) = tokio::join!(biased; reset_removed_unit(&log, &removed, false), async {
         gate.arrived().await;
@@ -570,9 +574,10 @@ async fn the_scan_of_a_slow_last_copy_goes_on_where_it_was() {
     dead(&cluster, "u-01");
     log.append("without it").await.unwrap();
     cluster.heal();
+    prevent_rewind(&cluster);
     let mut reads = 0;
     cluster.rule(move |server, request| {
-        let is_read = server == "u-00" && request.verb() == "read";
+        let is_read = server == "u-00" && is_scan(request);
         reads += u32::from(is_read);
         (is_read && reads % 2 == 0).then_some(Fault::LoseReply)
     });
@@ -584,14 +589,18 @@ async fn the_scan_of_a_slow_last_copy_goes_on_where_it_was() {
 #[tokio::test(start_paused = true)]
 async fn a_client_runs_one_scan_of_a_last_copy_at_a_time() {
     let (cluster, log) = with_last_copy().await;
+    prevent_rewind(&cluster);
     cluster.forget();
     cluster.rule(|server, request| {
-        (server == "u-00" && request.verb() == "read").then(|| Fault::HoldReply(Gate::new()))
+        (server == "u-00" && is_scan(request)).then(|| Fault::HoldReply(Gate::new()))
     });
 
     let both = async { tokio::join!(biased; return_removed_now(&log), return_removed_now(&log)) };
     let ended = log.host().clock.within(log.options.call / 2, both).await;
 
     assert!(ended.is_err());
-    assert_eq!(cluster.seen("u-00", "read"), 1);
+    assert_eq!(
+        cluster.count(|it| it.server == "u-00" && is_scan(&it.request)),
+        1
+    );
 }

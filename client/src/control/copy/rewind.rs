@@ -30,7 +30,7 @@ use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::change::seal::seal_unit;
-use crate::control::copy::outlines::find_difference;
+use crate::control::copy::outlines::{find_difference, read_page};
 use crate::control::copy::reset::{ResetError, check_copies, find_removed};
 use crate::control::copy::sole_copies::{SearchDepth, recent_layouts};
 use crate::control::health::describe::{described_server, is_empty};
@@ -79,7 +79,7 @@ pub(crate) async fn rewind_and_list(
     };
     let mut unit = described_server(&found, &removed.address);
     if is_same {
-        check_copies(log, layout, &unit, SearchDepth::Return).await?;
+        check_copies(log, layout, &unit, SearchDepth::Rewind(vacancy.left_at)).await?;
     }
     // A client that was about to list it may have sealed it for the next term.
     let term = layout.term.max(found.term);
@@ -112,9 +112,9 @@ pub(crate) async fn rewind_and_list(
     let kept = Span::new(Position::FIRST, vacancy.left_at);
     let differs_at = find_difference(log, layout, (&unit, term), kept).await?;
     if is_same {
-        if differs_at.is_some() {
+        if let Some(to) = differs_at {
             // A listed unit that has just found damage looks the same, and may need this copy.
-            check_copies(log, layout, &unit, SearchDepth::Return).await?;
+            check_copies(log, layout, &unit, SearchDepth::Rewind(to)).await?;
         }
         let to = differs_at.unwrap_or(kept.end);
         let Some(rewound) = rewind(log, layout, &unit, to).await? else {
@@ -125,6 +125,14 @@ pub(crate) async fn rewind_and_list(
     } else if differs_at.is_some() {
         return Ok(None);
     }
+
+    // A unit that stayed for closed segments got later trim points, and may have tombstones at
+    // positions that were issued again.
+    let mut above = Span::new(kept.end, sealed.stored.end);
+    if !above.is_empty() && !read_page(log, (&unit, term), &mut above).await?.is_empty() {
+        return Ok(None);
+    }
+
     let edit = LayoutEdit {
         rewound: Some(unit.identity),
         join: vec![(vacancy.chain, unit)],
@@ -207,7 +215,7 @@ async fn rewind(
 struct Vacancy {
     /// The number of the chain in the newest open segment.
     chain: usize,
-    /// The start of the first term without the unit.
+    /// The start of the first open segment without the unit.
     left_at: Position,
 }
 
@@ -219,10 +227,8 @@ impl Vacancy {
             Some((age, chains.find(|it| it.units.contains(&unit))?))
         })?;
         let next = &history[age.checked_sub(1)?];
-        // A unit that stayed for closed segments got later trim points, and may have tombstones at
-        // positions that were issued again. A mirror's terms may start below what its units hold.
-        let was_mirror = history[..=age].iter().any(|it| it.settings.is_mirror());
-        if next.unit(unit).is_some() || was_mirror {
+        // A mirror's terms may start below what its units hold.
+        if history[..=age].iter().any(|it| it.settings.is_mirror()) {
             return None;
         }
         let newest = &history[0];

@@ -324,3 +324,17 @@ async fn a_unit_that_fails_again_soon_waits_for_its_next_return() {
     assert_eq!(copied(&cluster), [0_u64; 0]);
     is_back_and_agrees(&cluster, &log).await;
 }
+
+/// Appends wait for this return, and the unit deletes nothing that the last copy would have to have.
+#[tokio::test(start_paused = true)]
+async fn the_last_listed_copy_is_not_read_for_a_unit_that_keeps_its_records() {
+    let cluster = Cluster::new(1, 2, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 20).await;
+    let removed = remove(&cluster, &log).await;
+    start_again(&cluster);
+
+    assert!(rewind_and_list(&log, &removed).await.unwrap().is_some());
+
+    assert_eq!(positions_read(&cluster, "u-01"), PROOF_READS);
+}

@@ -121,6 +121,9 @@ pub(crate) enum SearchDepth {
     Status,
     /// Until a missing record is certain, for a unit that is to return by itself.
     Return,
+    /// The same for one that keeps its records below this position, so that no last copy of those
+    /// has to be read.
+    Rewind(Position),
     /// Finds all missing records.
     Whole,
 }
@@ -249,12 +252,20 @@ impl SoleCopies {
         if all && self.diverged == stored.start {
             self.diverged = log.trimmed().await?;
         }
-        if self.depth != SearchDepth::Status && may_be_unreadable(log, newest, stored, !all).await?
+
+        let deleted = match self.depth {
+            SearchDepth::Rewind(to) => Span::new(to.max(stored.start), stored.end),
+            SearchDepth::Status | SearchDepth::Return | SearchDepth::Whole => stored,
+        };
+        let yields = self.depth == SearchDepth::Return;
+        if self.depth != SearchDepth::Status
+            && may_be_unreadable(log, newest, deleted, yields).await?
         {
             // This may read all of the unit.
-            self.compare(log, stored, limit, ComparisonScope::Unreadable)
+            self.compare(log, deleted, limit, ComparisonScope::Unreadable)
                 .await?;
         }
+
         if self.has_read_enough() {
             // A writer's retry lies close to its first attempt.
             (self.is_cut, self.read_bytes, self.diverged) = (true, 0, description.end);
@@ -284,7 +295,7 @@ impl SoleCopies {
             let mut above = span.end;
             let mut window = match self.depth {
                 SearchDepth::Status => STATUS_WINDOW,
-                SearchDepth::Return | SearchDepth::Whole => WINDOW,
+                SearchDepth::Return | SearchDepth::Rewind(_) | SearchDepth::Whole => WINDOW,
             };
             while above > span.start && self.missing.len() < limit && !self.has_read_enough() {
                 let start = Position(above.0.saturating_sub(window)).max(span.start);

@@ -74,26 +74,29 @@ pub(crate) async fn maintain(log: &Log) {
 /// Gives removed units their places back as soon as they have restarted, or their machine serves.
 /// Never ends.
 async fn return_restarted(log: &Log, own_return: &OwnReturn) {
-    // Units that were tried, and are left to the ordinary return.
-    let mut waiting = BTreeSet::new();
+    // Units that were tried, and are left to the ordinary return while they keep this identity.
+    let mut waiting = BTreeMap::new();
     loop {
         log.pause(PAUSE_MIN).await;
         let Some(known) = log.shared.layouts.known() else {
             continue;
         };
         let layout = &known.layout;
-        waiting.retain(|unit| layout.removed.iter().any(|it| it.identity == *unit));
+        waiting.retain(|unit, _| layout.removed.iter().any(|it| it.identity == *unit));
         if !has_short_chain(layout) {
             continue;
         }
-        let untried = layout.removed.iter();
-        let untried = untried.filter(|unit| !waiting.contains(&unit.identity));
-        let restarted = join_all(untried.map(|unit| async move {
+        let tried = &waiting;
+        let restarted = join_all(layout.removed.iter().map(|unit| async move {
             let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
+            if tried.get(&unit.identity) == Some(&now.identity) {
+                return None;
+            }
             let has_restarted = now.incarnation != unit.incarnation;
-            (has_restarted || is_on_serving_machine(log, layout, unit).await).then_some(unit)
+            (has_restarted || is_on_serving_machine(log, layout, unit).await)
+                .then_some((unit, now.identity))
         }));
-        for unit in restarted.await.into_iter().flatten() {
+        for (unit, identity) in restarted.await.into_iter().flatten() {
             let began = log.host().clock.now();
             // Both may change at any moment, so the unit is tried again.
             if describe_writable(log, unit, layout.term).await.is_none()
@@ -105,7 +108,7 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
             match return_at_once(log, layout, unit).await {
                 Ok(true) => {}
                 Ok(false) | Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => {
-                    waiting.insert(unit.identity);
+                    waiting.insert(unit.identity, identity);
                 }
                 Err(error) => {
                     tracing::info!(%error, unit = %unit.name, "a unit that answers cannot return yet");
@@ -135,6 +138,9 @@ async fn return_at_once(
 ) -> Result<bool, ReturnError> {
     if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX {
         return Ok(false);
+    }
+    if layout.machines.host_of(unit).is_some() {
+        return return_unit(log, unit).await.map(|()| true);
     }
     Ok(Box::pin(rewind_and_list(log, unit)).await?.is_some())
 }
@@ -259,13 +265,15 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
 }
 
 /// The removed units that can write. An empty directory is accepted as well; any other unit at that
-/// address is not ours to empty.
+/// address is not ours to empty, unless a machine runs it.
 async fn removed_that_answer<'a>(log: &Log, layout: &'a Layout) -> Vec<&'a ServerEntry> {
     let answers = join_all(layout.removed.iter().map(|unit| async move {
         describe_soon(log, unit, ServerKind::LogUnit).await?;
         let description = describe_writable(log, unit, layout.term).await?;
         let identities = [Some(description.identity), description.former_identity];
-        (identities.contains(&Some(unit.identity)) || is_empty(&description)).then_some(unit)
+        let is_own =
+            identities.contains(&Some(unit.identity)) || layout.machines.host_of(unit).is_some();
+        (is_own || is_empty(&description)).then_some(unit)
     }));
     answers.await.into_iter().flatten().collect()
 }
@@ -346,7 +354,7 @@ async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> boo
 
 /// True if the removed `unit` is not empty, and data is unreachable, damaged or lost, as far as the
 /// layout and its units report.
-async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
+pub(crate) async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
     let description = describe_writable(log, unit, layout.term).await;
     if description.is_some_and(|now| now.identity == unit.identity && is_empty(&now)) {
         return false;
@@ -362,7 +370,7 @@ async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &ServerEntry) ->
 }
 
 /// Lists a removed unit again: with its records if possible, and otherwise empty.
-async fn return_unit(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
+pub(crate) async fn return_unit(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
     match Box::pin(rewind_and_list(log, unit)).await? {
         Some(_) => Ok(()),
         None => Box::pin(reset_and_list(log, unit)).await,

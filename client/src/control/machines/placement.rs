@@ -6,12 +6,14 @@
 //!
 //! - PLACE-4 A unit leaves only when each of its chains has `replicas` others that stay.
 //! - PLACE-5 While a removed unit is awaited, chains get new units only if appends have stopped.
+//! - PLACE-6 A machine's own copy comes before a new unit, and no unit is opened on a disk that has
+//!   no room for its chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::{
     Address, Chain, Identity, Layout, MachineEntry, MachineServer, MachineState, MachineTable,
-    ServerEntry, ServerName,
+    ServerDescription, ServerName,
 };
 
 use crate::control::change::plan::closed_chains;
@@ -43,8 +45,10 @@ pub(super) enum Presence {
 pub(super) struct MachineFacts {
     /// By machine. One that is missing is away.
     pub(super) presence: BTreeMap<ServerName, Presence>,
-    /// Removed units that may soon return with their records.
+    /// Units that have left their open chains, and may soon return with their records.
     pub(super) awaited: BTreeSet<Identity>,
+    /// True if appends have stopped for so long that awaited units which run seem unable to return.
+    pub(super) is_return_overdue: bool,
     /// Layout servers and units whose machine serves without them: their directories are lost.
     pub(super) wiped: BTreeSet<Identity>,
 }
@@ -57,6 +61,8 @@ pub(super) struct PlacementStep {
     pub(super) replicas: Option<u16>,
     /// Open chains, by number, that get a unit on a machine.
     pub(super) joins: Vec<(usize, ServerName)>,
+    /// The number of awaited units that run, and can join the open chains after this step.
+    pub(super) returning: usize,
     /// New open chains.
     pub(super) chains: Vec<Vec<ServerName>>,
     /// Open chains, by number, that take no more records.
@@ -102,6 +108,12 @@ pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<Placeme
     planner.place_sequencers(&mut step, voters);
     planner.forget_departed(&mut step);
     (step != nothing).then_some(step)
+}
+
+/// True if appends have stopped for lack of units, and an awaited one runs.
+pub(super) fn waits_for_return(layout: &Layout, facts: &MachineFacts) -> bool {
+    let planner = Planner::new(layout, facts, &layout.machines);
+    planner.shortfall() > 0 && planner.returning_units().next().is_some()
 }
 
 impl MachineFacts {
@@ -198,12 +210,16 @@ impl<'a> Planner<'a> {
     }
 
     /// The open chains with the units that are `counted`.
-    fn assignment(&self, counted: impl Fn(&Identity) -> bool) -> Assignment<'_> {
+    fn assignment<'d>(
+        &self,
+        disks: &'d [Site],
+        counted: impl Fn(&Identity) -> bool,
+    ) -> Assignment<'d> {
         let chains = self.open_chains().iter().map(|chain| {
             let units = chain.units.iter().filter(|unit| counted(unit));
             units.map(|unit| self.homes[unit]).collect()
         });
-        Assignment::new(&self.disks, chains)
+        Assignment::new(disks, chains)
     }
 
     fn has_silent_unit(&self) -> bool {
@@ -211,23 +227,64 @@ impl<'a> Planner<'a> {
         units.any(|unit| self.is_silent(unit))
     }
 
-    fn awaits_unit(&self) -> bool {
-        let is_awaited = |unit: &ServerEntry| {
-            self.facts.awaited.contains(&unit.identity) && !self.is_leaving(&unit.identity)
-        };
-        has_short_chain(self.layout) && self.layout.removed.iter().any(is_awaited)
+    fn awaited_units(&self) -> impl Iterator<Item = &Identity> {
+        let units = self
+            .layout
+            .removed
+            .iter()
+            .chain(&self.layout.units)
+            .map(|unit| &unit.identity);
+        units.filter(|unit| self.facts.awaited.contains(unit) && !self.is_leaving(unit))
     }
 
-    /// Gives chains that take no appends as many units as they need for that (PLACE-5).
-    fn restart_chains(&self, step: &mut PlacementStep) {
+    fn awaits_unit(&self) -> bool {
+        has_short_chain(self.layout) && self.awaited_units().next().is_some()
+    }
+
+    fn returning_units(&self) -> impl Iterator<Item = &Identity> {
+        self.awaited_units()
+            .filter(|unit| self.is_on_machine(unit) && !self.is_silent(unit))
+    }
+
+    fn count_working(&self, chain: &Chain) -> usize {
+        chain.units.iter().filter(|it| !self.is_silent(it)).count()
+    }
+
+    /// The number of working units that the open chains lack, in all, to take appends.
+    fn shortfall(&self) -> usize {
         let needed = usize::from(self.layout.settings.needed());
-        let mut target = self.assignment(|unit| !self.is_silent(unit));
+        self.open_chains()
+            .iter()
+            .map(|chain| needed.saturating_sub(self.count_working(chain)))
+            .sum()
+    }
+
+    /// Gives chains that take no appends as many units as they need for that (PLACE-5), unless enough
+    /// are about to return. A machine that has such a unit gets no other (PLACE-6).
+    fn restart_chains(&self, step: &mut PlacementStep) {
+        let returning: Vec<_> = self
+            .returning_units()
+            .filter(|_| !self.facts.is_return_overdue)
+            .collect();
+        if returning.len() >= self.shortfall() {
+            return;
+        }
+
+        let mut disks = self.disks.clone();
+        for unit in &returning {
+            disks[self.homes[unit]].standing = Standing::Fixed;
+        }
+        let needed = usize::from(self.layout.settings.needed());
+        let mut target = self.assignment(&disks, |unit| !self.is_silent(unit));
         target.resize(needed);
+
         for (number, (chain, sites)) in self.open_chains().iter().zip(&target.chains).enumerate() {
-            let working = chain.units.iter().filter(|it| !self.is_silent(it)).count();
-            if (1..needed).contains(&working) {
+            if (1..needed).contains(&self.count_working(chain)) {
                 step.joins.extend(self.joins(number, chain, sites));
             }
+        }
+        if !step.joins.is_empty() {
+            step.returning = returning.len();
         }
     }
 
@@ -277,7 +334,7 @@ impl<'a> Planner<'a> {
             step.replicas = Some(replicas as u16);
         }
         let draining: BTreeSet<Identity> = layout.machines.draining.iter().copied().collect();
-        let mut target = self.assignment(|unit| !draining.contains(unit));
+        let mut target = self.assignment(&self.disks, |unit| !draining.contains(unit));
         // A draining unit stays after all if its chain has lost another one.
         for (number, chain) in self.open_chains().iter().enumerate() {
             for unit in &chain.units {
@@ -491,6 +548,13 @@ impl<'a> Planner<'a> {
                 .extend(removed().filter(|it| self.facts.wiped.contains(it)));
         }
     }
+}
+
+/// True if the new unit `target` can copy all that `source` holds, and then take further records
+/// (PLACE-6). A disk as large as that of the source always can.
+pub(super) fn has_room_for_copy(target: &ServerDescription, source: &ServerDescription) -> bool {
+    let margin = (source.bytes / 4).min(source.free_bytes / 2);
+    target.free_bytes >= source.bytes + margin
 }
 
 fn count_open(sites: &[Site]) -> usize {

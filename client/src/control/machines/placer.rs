@@ -7,21 +7,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, Moment};
+use milonga_host::{BoxFuture, Moment, join_all};
 use milonga_wire::{
-    Identity, Layout, MachineRequest, MachineServer, MachineSpace, MachineState, ServerEntry,
-    ServerName, Term,
+    Identity, Layout, MachineRequest, MachineServer, MachineSpace, MachineState, Refusal,
+    ServerEntry, ServerKind, ServerName, Term,
 };
 
 use crate::cluster::calls::ServerFailure;
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
-use crate::control::copy::heal::has_short_chain;
+use crate::control::copy::heal::{has_short_chain, is_missed_by_its_chain};
 use crate::control::copy::reset::reset_unit;
-use crate::control::health::describe::is_empty;
+use crate::control::health::describe::{describe_soon, is_empty};
+use crate::control::health::maintenance::{may_hold_missed_data, return_unit};
 use crate::control::health::supervisor::maintain;
-use crate::control::machines::placement::{MachineFacts, PlacementStep, Presence, next_step};
+use crate::control::machines::placement::{
+    MachineFacts, PlacementStep, Presence, has_room_for_copy, next_step, waits_for_return,
+};
 use crate::control::machines::survey::{ServingMachine, describe_machine, describe_server, survey};
 use crate::log::Log;
 
@@ -35,6 +38,8 @@ const REPEAT_PAUSE: Duration = Duration::from_secs(2);
 const PASSED_OVER: Duration = Duration::from_secs(10);
 /// A removed unit that answers is awaited for this many times [`crate::Options::return_after`].
 const RETURN_TIMES: u32 = 3;
+/// Time for which stopped appends wait for a unit that runs, before new ones are opened.
+const RETURN_WITHIN: Duration = Duration::from_secs(15);
 /// Time for the comparison of a unit with the log, and the pause after one that has failed.
 const RESET_WITHIN: Duration = Duration::from_secs(60);
 
@@ -70,7 +75,9 @@ async fn await_term(log: &Log, term: Option<Term>) {
 struct Placer {
     /// The first survey that each machine has missed.
     away_since: BTreeMap<ServerName, Moment>,
-    /// For each removed unit, whether its machine serves, and since when that is so.
+    /// The first survey that found appends waiting for the return of a unit.
+    stopped_since: Option<Moment>,
+    /// For each unit that has left its chain, whether its machine serves, and since when that is so.
     removed_since: BTreeMap<Identity, (bool, Moment)>,
     /// The last failure of each machine to open a unit.
     refused_at: BTreeMap<ServerName, Moment>,
@@ -106,13 +113,17 @@ impl Placer {
             log.pause(REPEAT_PAUSE).await;
             return true;
         }
+        if return_own_copy(log, layout, &serving, &step).await {
+            return true;
+        }
+
         match carry_out(log, layout, &serving, step.clone()).await {
             Ok(()) => {
                 self.last_step = Some(step);
                 maintain(log);
             }
             Err(StepError::Unit(machine, error)) => {
-                tracing::warn!(%machine, %error, "a machine opens no log unit, and is passed over");
+                tracing::warn!(%machine, %error, "a machine takes no log unit, and is passed over");
                 self.refused_at.insert(machine, log.host().clock.now());
             }
             Err(StepError::Term(error)) => {
@@ -166,9 +177,14 @@ impl Placer {
             }
         }
         let removed_since = std::mem::take(&mut self.removed_since);
+        let missed = layout
+            .units
+            .iter()
+            .filter(|it| is_missed_by_its_chain(layout, it));
         for unit in layout
             .removed
             .iter()
+            .chain(missed)
             .filter(|it| !facts.wiped.contains(&it.identity))
         {
             let serves = host_of(unit).is_some();
@@ -186,6 +202,10 @@ impl Placer {
                 facts.awaited.insert(unit.identity);
             }
         }
+
+        let since = self.stopped_since.unwrap_or(now);
+        self.stopped_since = waits_for_return(layout, &facts).then_some(since);
+        facts.is_return_overdue = now.since(since) >= RETURN_WITHIN;
         facts
     }
 
@@ -233,6 +253,71 @@ async fn is_first_caretaker(log: &Log, layout: &Layout) -> bool {
     true
 }
 
+/// Takes a removed unit back if `step` would open another one beside it, however often it has failed
+/// (PLACE-6). True if one has returned.
+async fn return_own_copy(
+    log: &Log,
+    layout: &Layout,
+    serving: &BTreeMap<ServerName, ServingMachine>,
+    step: &PlacementStep,
+) -> bool {
+    for unit in &layout.removed {
+        let is_beside = step
+            .joins
+            .iter()
+            .any(|(_, machine)| unit.name.is_on(machine) && serving[machine].runs(unit));
+        if !is_beside || may_hold_missed_data(log, layout, unit).await {
+            continue;
+        }
+
+        let returned = log
+            .host()
+            .clock
+            .within(RETURN_WITHIN, Box::pin(return_unit(log, unit)));
+        if matches!(returned.await, Ok(Ok(()))) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Checks that the new `unit` has room for the records of the open chain `number` (PLACE-6), and adds
+/// their bytes to those that are `promised` to other new units on its disk.
+async fn reserve_room(
+    log: &Log,
+    layout: &Layout,
+    number: usize,
+    unit: &ServerEntry,
+    promised: &mut u64,
+) -> Result<(), ServerFailure> {
+    let mut target = log.calls.describe(unit, ServerKind::LogUnit).await?;
+    target.free_bytes = target.free_bytes.saturating_sub(*promised);
+
+    let sources: Vec<_> = layout
+        .units_of(&layout.open_segment().chains[number])
+        .collect();
+    let sources = join_all(
+        sources
+            .iter()
+            .map(|it| describe_soon(log, it, ServerKind::LogUnit)),
+    )
+    .await;
+
+    // Units join at the tail, so later ones may still be copying.
+    let source = sources.iter().flatten().next();
+    *promised += source.map_or(0, |source| source.bytes);
+    match source {
+        Some(source) if !has_room_for_copy(&target, source) => {
+            let why = format!("its disk has no room for a copy of {} bytes", source.bytes);
+            Err(ServerFailure::Refused(
+                unit.name.to_string(),
+                Refusal::declined(why),
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// The reason why a step was not made.
 enum StepError {
     /// This machine did not open a unit.
@@ -264,6 +349,7 @@ async fn carry_out(
     let mut edit = LayoutEdit {
         machines: Some(step.table),
         replicas: step.replicas,
+        returning: step.returning,
         leave: step.leave,
         without: step.without,
         relocate: step.relocate,
@@ -271,8 +357,19 @@ async fn carry_out(
         sequencer: step.sequencer,
         ..LayoutEdit::default()
     };
+    let mut promised = BTreeMap::new();
     for (chain, machine) in &step.joins {
-        edit.join.push((*chain, servers.open_unit(machine).await?));
+        let unit = servers.open_unit(machine).await?;
+        let room = reserve_room(
+            log,
+            layout,
+            *chain,
+            &unit,
+            promised.entry(machine).or_default(),
+        )
+        .await;
+        room.map_err(|failure| StepError::Unit(machine.clone(), failure))?;
+        edit.join.push((*chain, unit));
     }
     for machines in &step.chains {
         let mut chain = vec![];

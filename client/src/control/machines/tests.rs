@@ -515,3 +515,19 @@ fn no_term_gives_a_chain_a_second_unit_of_one_machine() {
         ..LayoutEdit::default()
     });
 }
+
+/// PLACE-6. Regression: the machine got an empty unit beside its own copy, and filled its disk.
+#[test]
+fn stopped_appends_wait_for_the_unit_of_a_machine_that_is_back_but_not_forever() {
+    let mut fleet = Fleet::of(3, 0);
+    fleet.fail(3);
+    fleet.facts.presence.insert(fleet.name(1), Presence::Away);
+    fleet.facts.presence.insert(fleet.name(3), Presence::Up);
+
+    let at_first = next_step(&fleet.layout, &fleet.facts);
+    fleet.facts.is_return_overdue = true;
+    let later = next_step(&fleet.layout, &fleet.facts).unwrap();
+
+    assert_eq!(at_first, None);
+    assert_eq!(later.joins, [(0, fleet.name(3))]);
+}
