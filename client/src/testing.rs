@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use milonga_wire::{Address, DecidedLayout, Layout, Role};
+use milonga_wire::{Address, DecidedLayout, Layout, Request, Role, UnitRequest};
 
 use crate::cluster::options::Options;
 use crate::control::{self, ChangeError, LayoutEdit};
@@ -72,4 +72,15 @@ impl Cluster {
 /// Makes the next term with the same servers.
 pub(crate) async fn rebuild(log: &Log, why: &str) -> Result<Arc<DecidedLayout>, ChangeError> {
     control::change(log, &LayoutEdit::default(), why).await
+}
+
+/// True for any read but that of a single head, by which a unit proves its history.
+pub(crate) fn is_scan(request: &Request) -> bool {
+    let Request::Unit(UnitRequest::Read {
+        spans, bytes_max, ..
+    }) = request
+    else {
+        return false;
+    };
+    *bytes_max > 0 || spans.iter().map(|span| span.len()).sum::<u64>() > 1
 }

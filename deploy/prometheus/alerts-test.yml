@@ -29,7 +29,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, code: disk-full}
             exp_annotations:
-              summary: "records are refused or missing: disk-full"
+              summary: "records are refused, missing or in conflict: disk-full"
               fix: "`milonga cluster status`"
       - eval_time: 4m
         alertname: MilongaCertificateEnds

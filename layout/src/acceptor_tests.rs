@@ -440,3 +440,34 @@ fn a_rank_far_above_all_others_is_refused() {
     assert_eq!(prepares(&mut acceptor, 1, 7), Ok(promised(7, None)));
     assert!(prepares(&mut acceptor, 1, 7 + (1 << 32)).is_ok());
 }
+
+/// A4, LEVEL-1. Regression: a layout was taken on top of another one of the term before.
+#[test]
+fn a_chained_layout_follows_only_the_one_that_it_was_made_from() {
+    let after = |previous: &Layout| Layout {
+        level: milonga_wire::FeatureLevel::CHAINED_LAYOUTS,
+        previous: Some(previous.digest()),
+        ..layout(2, "next")
+    };
+    let mut acceptor = acceptor(1, 2);
+
+    proposes(&mut acceptor, 1, after(&layout(1, "other"))).unwrap_err();
+    learns(&mut acceptor, decided(after(&layout(1, "other")))).unwrap_err();
+    learns(&mut acceptor, decided(after(&layout(1, "-")))).unwrap();
+    learns(&mut acceptor, decided(layout(3, "of the first level"))).unwrap_err();
+}
+
+/// Its proposer would go on with a layout that no server knows, so no caretaker could find it.
+#[test]
+fn a_single_voter_learns_no_other_layout_than_the_one_that_it_has_accepted() {
+    let alone = Layout {
+        layout_servers: vec![server(1)],
+        ..layout(1, "alone")
+    };
+    let mut acceptor = acceptor(1, 1);
+    learns(&mut acceptor, decided(alone)).unwrap();
+    proposes(&mut acceptor, 1, layout(2, "own")).unwrap();
+
+    learns(&mut acceptor, decided(layout(2, "forgotten"))).unwrap_err();
+    learns(&mut acceptor, decided(layout(2, "own"))).unwrap();
+}

@@ -423,7 +423,7 @@ fn a_damaged_file_is_named_and_nothing_is_served_from_it() {
 fn an_older_or_newer_format_is_refused_by_its_version() {
     let whole = Handle::new();
     drop(open(Arc::clone(&whole)).unwrap());
-    for found in [VERSION - 1, VERSION + 1] {
+    for found in [VERSION - 1, version_of(FeatureLevel::NEWEST) + 1] {
         let disk = whole.0.crashed(false);
         disk.0.damage("identity", |bytes| {
             bytes[8..12].copy_from_slice(&found.to_le_bytes());
@@ -434,5 +434,22 @@ fn an_older_or_newer_format_is_refused_by_its_version() {
         let refused = open(disk).map(|_| ()).unwrap_err();
 
         assert!(matches!(refused, OpenError::Format(format) if format.found == found));
+    }
+}
+
+/// LEVEL-1: release 0.3.0 reads only the first version, and begins with the identity.
+#[test]
+fn the_format_of_a_directory_rises_with_the_first_layout_of_a_higher_level() {
+    let disk = Handle::new();
+    let (mut store, _) = open(Arc::clone(&disk)).unwrap();
+
+    for (term, level) in (0..).zip(FeatureLevel::FIRST.and_higher()) {
+        let next = decided(milonga_wire::Layout {
+            level,
+            ..layout(term, "-")
+        });
+        store.commit(&DurableChange::Decided(next.into())).unwrap();
+
+        assert_eq!(open(disk.0.crashed(false)).unwrap().1.level, level);
     }
 }

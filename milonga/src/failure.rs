@@ -314,7 +314,7 @@ convert! {
         Unavailable: UnknownServer | Superseded,
     }
     MembershipError wraps Unavailable | Change {
-        Failed: NoMachines | Removed | Name,
+        Failed: NoMachines | Removed | Forgotten | Name,
         NotFound: NotFound,
         Conflict: TokenUsed | InUse | Full | TooFewMachines,
     }

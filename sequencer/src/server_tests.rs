@@ -40,6 +40,12 @@ impl PendingCall {
         self.reply(Ok(LayoutReply::Confirmed { term }));
     }
 
+    fn reply_at(self, decided: DecidedLayout) {
+        assert_eq!(self.head.request, Request::Layout(LayoutRequest::At));
+        let decided = Some(decided.into());
+        self.reply(Ok(LayoutReply::At { decided }));
+    }
+
     fn reply_newest(self, decided: Option<DecidedLayout>) {
         assert_eq!(self.head.request, Request::Layout(LayoutRequest::Newest));
         self.reply(Ok(LayoutReply::Newest {
@@ -334,6 +340,11 @@ async fn a_decided_later_layout_is_passed_on_and_ends_issuing() {
     calls.remove(2).reply(Err(Refusal::Decided {
         newest: newest.clone(),
     }));
+    fixture
+        .calls()
+        .await
+        .remove(0)
+        .reply_at(fixture.names_it(0));
 
     let refusal = end.await.unwrap().unwrap_err();
 
@@ -357,6 +368,25 @@ async fn a_decided_later_layout_is_passed_on_and_ends_issuing() {
         token.await.unwrap(),
         Err(Refusal::StaleTerm { .. })
     ));
+}
+
+/// HISTORY-1: the sequencer would refuse every seal of its cluster, up to that term.
+#[tokio::test(start_paused = true)]
+async fn a_later_term_of_another_history_ends_none() {
+    let fixture = Fixture::new();
+    fixture.bootstrap(0).await.unwrap().unwrap();
+    let end = fixture.end(0);
+    let mut calls = fixture.calls().await;
+    let mut other = fixture.names_it(0);
+    other.layout.origin.why = "another history".to_owned();
+
+    let newest = decided(9, 0).into();
+    calls.remove(2).reply(Err(Refusal::Decided { newest }));
+    fixture.calls().await.remove(0).reply_at(other);
+    assert!(fixture.calls().await.is_empty());
+    calls.into_iter().for_each(PendingCall::confirm);
+
+    assert_eq!(end.await.unwrap(), Ok(end_at(0)));
 }
 
 /// Q11, H43: with a lease of a majority, the end is answered at once for half of its time, since a

@@ -7,8 +7,8 @@ use std::time::Duration;
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{BoxFuture, CallError, Clock, Host, Network, Peer, Random, Tasks};
 use milonga_wire::{
-    Chain, ClusterId, ClusterSettings, Identity, Incarnation, LayoutOrigin, Payload, Position,
-    Reply, Segment, ServerEntry,
+    Chain, ClusterId, ClusterSettings, Identity, Incarnation, LayoutOrigin, LayoutReply,
+    LayoutRequest, Payload, Position, Reply, Request, Segment, ServerEntry,
 };
 
 use super::*;
@@ -23,7 +23,7 @@ impl Network for Answers {
     fn call<'a>(
         &'a self,
         peer: &'a Peer,
-        _: NetworkRequest,
+        request: NetworkRequest,
         _: Duration,
     ) -> BoxFuture<'a, Result<NetworkResponse, CallError>> {
         Box::pin(async move {
@@ -34,12 +34,17 @@ impl Network for Answers {
                 });
             };
             Clock::real().sleep(Duration::from_millis(*after_ms)).await;
-            let reply = LayoutReply::Newest {
-                decided: Some(Box::new(decided.clone())),
-                progress: TermProgress {
-                    promised: None,
-                    accepted: None,
-                },
+            let mut decided = Box::new(decided.clone());
+            let reply = if request.head.request == Request::Layout(LayoutRequest::At) {
+                let newest = std::mem::replace(&mut decided.layout.term, request.head.term);
+                LayoutReply::At {
+                    decided: (request.head.term <= newest).then_some(decided),
+                }
+            } else {
+                LayoutReply::Newest {
+                    decided: Some(decided),
+                    progress: TermProgress::default(),
+                }
             };
             Ok(NetworkResponse {
                 reply: Ok(Reply::Layout(reply)),
@@ -95,10 +100,25 @@ fn of_term(term: u64) -> DecidedLayout {
     }
 }
 
+/// A history in which server 1 has decided every term alone.
+fn forked(term: u64) -> DecidedLayout {
+    let mut decided = of_term(term);
+    decided.layout.layout_servers.truncate(1);
+    decided
+}
+
 fn layouts(answers: &[(u8, u64, u64)]) -> Layouts {
+    layouts_of(
+        answers
+            .iter()
+            .map(|(server, after_ms, term)| (*server, *after_ms, of_term(*term))),
+    )
+}
+
+fn layouts_of(answers: impl IntoIterator<Item = (u8, u64, DecidedLayout)>) -> Layouts {
     let answers = answers
-        .iter()
-        .map(|(server, after_ms, term)| (address(*server), (*after_ms, of_term(*term))));
+        .into_iter()
+        .map(|(server, after_ms, decided)| (address(server), (after_ms, decided)));
     let host = Host {
         net: Arc::new(Answers(answers.collect())),
         clock: Clock::real(),
@@ -153,4 +173,43 @@ async fn callers_that_arrive_during_a_read_share_the_next() {
         answer.unwrap();
     }
     assert_eq!(layouts.begun.load(Ordering::Relaxed), 2);
+}
+
+/// HISTORY-1, for a new client and for one that knows a layout.
+#[tokio::test(start_paused = true)]
+async fn a_server_of_another_history_misleads_no_client_whatever_its_term() {
+    for term in [4, 5, 9] {
+        let layouts = layouts_of([
+            (1, 1, forked(term)),
+            (2, 50, of_term(5)),
+            (3, 500, of_term(5)),
+        ]);
+
+        assert_eq!(layouts.read().await.unwrap().decided, of_term(5));
+        assert_eq!(layouts.read().await.unwrap().decided, of_term(5));
+        assert_eq!(layouts.decided_at(Term(2)).await.unwrap(), Some(of_term(2)));
+    }
+}
+
+/// HISTORY-1
+#[tokio::test(start_paused = true)]
+async fn servers_of_two_histories_are_no_majority() {
+    for term in [4, 5, 9] {
+        let layouts = layouts_of([(1, 1, forked(term)), (2, 50, of_term(5))]);
+
+        let error = layouts.read().await.unwrap_err();
+
+        assert!(matches!(error, LayoutsError::NoMajority { .. }), "{error}");
+    }
+}
+
+/// HISTORY-1: its objects have the state of the other history.
+#[tokio::test(start_paused = true)]
+async fn a_client_of_a_history_that_was_set_aside_does_not_change_over() {
+    let layouts = layouts(&[(1, 1, 5), (2, 1, 5), (3, 1, 5)]);
+    layouts.adopt(forked(2));
+
+    let error = layouts.read().await.unwrap_err();
+
+    assert!(matches!(error, LayoutsError::OtherHistory), "{error}");
 }

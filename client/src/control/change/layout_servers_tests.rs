@@ -113,6 +113,8 @@ async fn a_dead_layout_server_is_replaced_and_a_wiped_one_comes_back_as_a_new_on
     apply_request(&log, &set(&[&one, &two, &new]), "a test")
         .await
         .unwrap();
+    // Servers beyond a majority catch up in the background.
+    log.pause(log.options.call).await;
     assert_eq!(cluster.knows("l-9"), Some(cluster.layout().term));
     cluster.heal();
 
@@ -124,6 +126,7 @@ async fn a_dead_layout_server_is_replaced_and_a_wiped_one_comes_back_as_a_new_on
         .await
         .unwrap();
     assert_ne!(listed(&cluster)[1].identity, wiped.identity);
+    log.pause(log.options.call).await;
     assert_eq!(cluster.knows("l-1"), Some(cluster.layout().term));
     dead(&cluster, &["l-0"]);
     rebuild(&log, "a test").await.unwrap();

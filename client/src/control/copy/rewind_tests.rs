@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use milonga_wire::{Position, Request, Role, ServerEntry, UnitRequest, WriteKind};
+use milonga_wire::{
+    EntryHead, Payload, Position, Request, Role, ServerEntry, Term, UnitRequest, WriteKind,
+};
 
 use super::rewind::rewind_and_list;
 use super::tombstone_tests::{SHORT, append, content, delete_and_forget, short_to};
@@ -11,13 +13,16 @@ use crate::control::copy::heal::is_fully_replicated;
 use crate::control::health::maintenance::maintain;
 use crate::control::request::tests::maintain_for_a_while;
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
-use crate::control::{heal, reconfigure};
+use crate::control::{find_sole_copies, heal, reconfigure};
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, Slot, once};
-use crate::verify::{VerifyOptions, verify};
+use crate::verify::{BackgroundComparison, VerifyOptions, verify};
 
 /// The head of its chain, which stores each record first.
 const UNIT: &str = "u-00";
+
+/// Its last record is read before and after its seal (HISTORY-2).
+const PROOF_READS: u64 = 2;
 
 /// Has [`UNIT`] removed, and returns its entry. It stays down.
 async fn remove(cluster: &Cluster, log: &Log) -> ServerEntry {
@@ -53,6 +58,34 @@ fn copied(cluster: &Cluster) -> Vec<u64> {
     positions
 }
 
+/// The number of positions that `unit` was asked to read.
+fn positions_read(cluster: &Cluster, unit: &str) -> u64 {
+    let mut count = 0;
+    cluster.count(|seen| {
+        if let Request::Unit(UnitRequest::Read { spans, .. }) = &seen.request
+            && seen.server.as_str() == unit
+        {
+            count += crate::chain::spans::count(spans);
+        }
+        false
+    });
+    count
+}
+
+/// Gives [`UNIT`] a record at `position` that no client of this cluster has appended.
+fn plant(cluster: &Cluster, position: u64, term: Term) {
+    let Some(Slot::Data(first, payload)) = cluster.slot(UNIT, 0) else {
+        panic!("the log begins with a record");
+    };
+    let head = EntryHead {
+        position: Position(position),
+        term,
+        stamp: first.stamp.plus(1_000),
+        ..first
+    };
+    cluster.put(UNIT, position, Some(Slot::Data(head, payload)));
+}
+
 async fn is_back_and_agrees(cluster: &Cluster, log: &Log) {
     assert!(is_fully_replicated(&cluster.layout()));
     let verified = verify(log, &VerifyOptions::default(), &|_, _| {}).await;
@@ -85,7 +118,7 @@ async fn a_restarted_unit_returns_at_once_and_copies_only_what_it_missed() {
         maintain_briefly(&log).await;
 
         assert_eq!(copied(&cluster), missed);
-        assert_eq!(cluster.seen(UNIT, "read"), 0);
+        assert_eq!(positions_read(&cluster, UNIT), PROOF_READS);
         assert_eq!(cluster.layout().unit(removed.identity), None);
         is_back_and_agrees(&cluster, &log).await;
         assert_eq!(records(&log).await, numbers(24));
@@ -249,7 +282,7 @@ async fn records_that_have_died_meanwhile_are_neither_read_nor_a_reason_to_copy(
     maintain_briefly(&log).await;
 
     assert_eq!(copied(&cluster), [5]);
-    assert_eq!(cluster.seen(UNIT, "read"), 0);
+    assert_eq!(positions_read(&cluster, UNIT), PROOF_READS);
     assert_eq!(content(&cluster, UNIT, 6).await, "xkxkk");
 }
 
@@ -337,4 +370,89 @@ async fn the_last_listed_copy_is_not_read_for_a_unit_that_keeps_its_records() {
     assert!(rewind_and_list(&log, &removed).await.unwrap().is_some());
 
     assert_eq!(positions_read(&cluster, "u-01"), PROOF_READS);
+}
+
+/// HISTORY-2. Regression: it had records wherever the log has, and that was enough.
+#[tokio::test(start_paused = true)]
+async fn a_unit_with_other_records_stays_out_and_keeps_them() {
+    for was_removed in [false, true] {
+        for cluster in [Cluster::new(1, 3, 1), Cluster::parallel(3)] {
+            let log = cluster.client(Role::Control);
+            fill_up(&log, 0, 5).await;
+            if was_removed {
+                remove(&cluster, &log).await;
+            }
+            start_again(&cluster);
+            plant(&cluster, 4, Term::GENESIS);
+            let planted = cluster.slot(UNIT, 4);
+
+            reconfigure(&log, "a test", None).await.unwrap();
+            maintain_for_a_while(&log).await;
+
+            assert_eq!(open(&cluster).len(), 2);
+            assert_eq!(cluster.slot(UNIT, 4), planted);
+            assert_eq!(
+                find_sole_copies(&log, Duration::from_secs(9)).await.len(),
+                1
+            );
+            assert_eq!(records(&log).await, numbers(5));
+        }
+    }
+}
+
+/// HISTORY-2: no record of the log contradicts it, so recovery would copy it to the others.
+#[tokio::test(start_paused = true)]
+async fn a_record_beyond_the_end_of_its_term_shows_another_history() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 5).await;
+    let ended = cluster.next_term().await.term;
+    cluster.next_term().await;
+    start_again(&cluster);
+    plant(&cluster, 5, ended);
+
+    reconfigure(&log, "a test", None).await.unwrap();
+
+    assert_eq!(open(&cluster).len(), 2);
+    assert_eq!(records(&log).await, numbers(5));
+}
+
+/// GC-7 would pass its trim point on to all units.
+#[tokio::test(start_paused = true)]
+async fn a_trim_that_only_a_removed_unit_has_deletes_nothing() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    append(&log, "ssk").await;
+    let trim = UnitRequest::TrimStreams {
+        trims: short_to(2).into(),
+        watermark: Position(3),
+    };
+    remove(&cluster, &log).await;
+    cluster.command(UNIT, trim, Payload::new()).await;
+    start_again(&cluster);
+
+    maintain_for_a_while(&log).await;
+
+    assert_eq!(content(&cluster, UNIT, 3).await, "ssk");
+    is_back_and_agrees(&cluster, &log).await;
+}
+
+/// Release 0.3.0 may have taken such a unit back, and copied later records to it.
+#[tokio::test(start_paused = true)]
+async fn the_background_comparison_names_a_differing_unit_until_it_has_left() {
+    let cluster = Cluster::new(2, 3, 2);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 20).await;
+    plant(&cluster, 9, Term::GENESIS);
+    let mut comparison = BackgroundComparison::default();
+
+    for _ in 0..2 {
+        let found = comparison.step(&log).await.unwrap().unwrap();
+        assert_eq!(
+            (found.position, found.units),
+            (Position(9), vec![UNIT.parse().unwrap()])
+        );
+    }
+    remove(&cluster, &log).await;
+    assert_eq!(comparison.step(&log).await.unwrap(), None);
 }

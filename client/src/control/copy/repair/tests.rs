@@ -9,7 +9,7 @@ use milonga_wire::{HealthReport, Position, Request, UnitRequest, WriteKind};
 use super::*;
 use crate::EntryKind;
 use crate::cluster::options::Options;
-use crate::testing::{Cluster, Fault};
+use crate::testing::{Cluster, Fault, is_scan};
 
 fn unit(name: &str) -> ServerName {
     name.parse().unwrap()
@@ -175,9 +175,7 @@ async fn nothing_is_decided_while_a_unit_of_the_chain_is_silent() {
         cluster.put(name, 1, None);
         cluster.restart_unit(name);
     }
-    cluster.rule(|server, request| {
-        (server == "u-02" && request.verb() == "read").then_some(Fault::Down)
-    });
+    cluster.rule(|server, request| (server == "u-02" && is_scan(request)).then_some(Fault::Down));
     cluster.next_term().await;
     let refused = repair(&log, &unit("u-00")).await;
     assert!(matches!(refused, Err(RepairError::Unit(_))), "{refused:?}");
