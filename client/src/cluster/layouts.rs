@@ -273,8 +273,8 @@ impl Layouts {
         Ok(None)
     }
 
-    /// Compares the history of the layout server or machine at `address` with that of `own`, a layout
-    /// that this client has adopted.
+    /// Compares the history of the layout server or machine at `address` with that of `own`, a
+    /// layout that this client has adopted.
     pub(crate) fn compare<'a>(
         &'a self,
         own: &'a Layout,
@@ -322,8 +322,8 @@ impl Layouts {
         }
     }
 
-    /// The answers of a majority of `addresses`, newest first. They agree with each other, and later
-    /// layouts than `from` continue that. If there are too few, the error says why.
+    /// The answers of a majority of `addresses`, newest first. They agree with each other, and
+    /// later layouts than `from` continue that. If there are too few, the error says why.
     async fn ask_for_newest(
         &self,
         addresses: &[Address],

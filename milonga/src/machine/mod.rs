@@ -93,7 +93,9 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let outcome = tokio::select! {
         biased;
         _ = shutdown.requested(&host.tasks) => Ok(()),
-        () = machine.servers.until_set_aside() => return Err(set_aside::start_again()),
+        () = machine.servers.until_set_aside() => {
+            return Err(set_aside::start_again(machine.directory.path()));
+        }
         outcome = machine.serve(backup) => outcome,
     };
     systemd::notify(&[NotifyState::Stopping]);

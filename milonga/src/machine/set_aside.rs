@@ -25,7 +25,13 @@ const FOLDER: &str = "set-aside";
 
 /// Replaces this process by a new start with the same arguments. For its clients that is a crash:
 /// no request in progress is acknowledged any more. Returns only if it fails.
-pub(super) fn start_again() -> Failure {
+pub(super) fn start_again(directory: &Path) -> Failure {
+    if !matches!(read_mark(directory), Ok(Some(_))) {
+        return Failure::failed(
+            "this machine has another history than its cluster, and its disk cannot record that; join it again with an empty directory",
+        );
+    }
+
     let why = match std::env::current_exe() {
         Ok(program) => Command::new(program)
             .args(std::env::args_os().skip(1))
@@ -45,10 +51,7 @@ pub(super) fn exists_in(path: &Path) -> bool {
 /// Moves the directories of all servers away if the cluster has set them aside. None may run.
 pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome {
     let path = directory.path().to_owned();
-    let Ok(disk) = FsDisk::existing(&path.join(MachineServer::Layout.to_string())) else {
-        return Ok(());
-    };
-    let Some(cluster) = LayoutStore::read_set_aside(&disk)? else {
+    let Some(cluster) = read_mark(&path)? else {
         return Ok(());
     };
 
@@ -63,6 +66,14 @@ pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome {
         "this machine had another history than its cluster; its data is set aside, and it copies the cluster's"
     );
     Ok(())
+}
+
+/// The layout servers of the cluster that has set the machine at `path` aside, if one has.
+fn read_mark(path: &Path) -> Outcome<Option<Vec<Address>>> {
+    match FsDisk::existing(&path.join(MachineServer::Layout.to_string())) {
+        Ok(disk) => Ok(LayoutStore::read_set_aside(&disk)?),
+        Err(_) => Ok(None),
+    }
 }
 
 fn move_servers(

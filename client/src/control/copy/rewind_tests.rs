@@ -358,7 +358,8 @@ async fn a_unit_that_fails_again_soon_waits_for_its_next_return() {
     is_back_and_agrees(&cluster, &log).await;
 }
 
-/// Appends wait for this return, and the unit deletes nothing that the last copy would have to have.
+/// Appends wait for this return, and the unit deletes nothing that the last copy would have to
+/// have.
 #[tokio::test(start_paused = true)]
 async fn the_last_listed_copy_is_not_read_for_a_unit_that_keeps_its_records() {
     let cluster = Cluster::new(1, 2, 1);
@@ -424,7 +425,7 @@ async fn a_trim_that_only_a_removed_unit_has_deletes_nothing() {
     let log = cluster.client(Role::Control);
     append(&log, "ssk").await;
     let trim = UnitRequest::TrimStreams {
-        trims: short_to(2).into(),
+        trims: short_to(2),
         watermark: Position(3),
     };
     remove(&cluster, &log).await;

@@ -77,6 +77,10 @@ async fn probe_suspect(
                 let answer = answer.await;
                 if let Err(ServerFailure::Refused(_, Refusal::Decided { newest })) = &answer {
                     log.shared.layouts.offer(newest);
+                    if !log.is_newer_than(layout.term) {
+                        // A failure leaves the verdict to the other answers.
+                        let _ = log.shared.layouts.refresh().await;
+                    }
                 }
                 let result = match answer {
                     Ok(LayoutReply::SuspectProbed { trouble: None }) => ProbeResult::Healthy,

@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures_util::future::join;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Address, Findings, Layout, LayoutReply, LayoutRequest, MachineServer, ServerEntry, ServerKind,
-    ServerName,
+    Address, Findings, Layout, LayoutReply, LayoutRequest, MachineServer, Refusal, ServerEntry,
+    ServerKind, ServerName,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -81,10 +81,30 @@ pub fn fetch_findings<'a>(
     })
 }
 
-/// True if the machine at `address` is known to have another history than `layout`.
-pub(crate) async fn has_other_history(log: &Log, layout: &Layout, address: &Address) -> bool {
-    let address = MachineServer::Layout.address_on(address);
-    matches!(compare(log, layout, &address).await, HistoryCheck::Other(_))
+/// True if `server` runs on a machine with another history than `layout`. Fails if the machine's
+/// layout server does not show its layouts.
+pub(crate) async fn is_on_other_history(
+    log: &Log,
+    layout: &Layout,
+    server: &ServerEntry,
+) -> Result<bool, ServerFailure> {
+    if server.address.server().is_none() {
+        return Ok(false);
+    }
+
+    match compare_machine(log, layout, &server.address.without_path()).await {
+        HistoryCheck::Same => Ok(false),
+        HistoryCheck::Other(_) => Ok(true),
+        HistoryCheck::Unknown => Err(ServerFailure::Refused(
+            server.name.to_string(),
+            Refusal::declined("its machine has not shown its layouts"),
+        )),
+    }
+}
+
+/// Compares the history of the machine at `address` with that of `layout`.
+pub(crate) async fn compare_machine(log: &Log, layout: &Layout, address: &Address) -> HistoryCheck {
+    compare(log, layout, &MachineServer::Layout.address_on(address)).await
 }
 
 /// Compares each machine and each separate layout server. The addresses are of layout servers.
@@ -108,7 +128,7 @@ async fn compare_all(log: &Log, layout: &Layout) -> Vec<(ServerName, Address, Hi
 }
 
 /// Compares the layout server at `address`, and its machine if it has one. Unless the server votes,
-/// only the machine has read recent layouts.
+/// only the machine has read recent layouts. Just after its start it has none.
 async fn compare(log: &Log, layout: &Layout, address: &Address) -> HistoryCheck {
     let layouts = &log.shared.layouts;
     if address.server().is_none() {
@@ -122,8 +142,7 @@ async fn compare(log: &Log, layout: &Layout, address: &Address) -> HistoryCheck 
     )
     .await
     {
-        (HistoryCheck::Same, check)
-        | (HistoryCheck::Unknown, check @ HistoryCheck::Other(_))
+        (HistoryCheck::Same | HistoryCheck::Unknown, check @ HistoryCheck::Other(_))
         | (check, _) => check,
     }
 }

@@ -21,6 +21,7 @@ use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{
     describe_soon, describe_writable, is_empty, within_short_timeout,
 };
+use crate::control::health::other_histories::is_on_other_history;
 use crate::control::health::unit_history::{ReadableUnit, is_foreign};
 use crate::log::Log;
 
@@ -89,10 +90,9 @@ impl HealthSurvey {
             .iter()
             .map(|one| (one, ServerKind::Sequencer));
         let spares = layout.spares.iter().map(|one| (one, ServerKind::LogUnit));
-        let ready =
-            join_all(standbys.chain(spares).map(|(server, kind)| async move {
-                (server, describe_soon(log, server, kind).await)
-            }));
+        let ready = join_all(standbys.chain(spares).map(|(server, kind)| async move {
+            (server, describe_reserve(log, layout, server, kind).await)
+        }));
         let (mut found, ready) = join(found, ready).await;
 
         let mut survey = Self::default();
@@ -130,8 +130,7 @@ impl HealthSurvey {
         survey.servers_returned |= back.await.contains(&true);
 
         for (server, description) in ready {
-            // One that has served another history may be so far ahead that it refuses every seal.
-            match description.filter(|now| now.term <= layout.term.next()) {
+            match description {
                 Some(now)
                     if now.identity == server.identity && now.state != ServerState::Failed =>
                 {
@@ -145,13 +144,21 @@ impl HealthSurvey {
         survey
     }
 
-    /// Counts restarted units of another history as failed (HISTORY-2).
+    /// Counts restarted servers of another history as failed (HISTORY-2).
     async fn check_histories(
         &mut self,
         log: &Log,
         layout: &Layout,
         found: &mut [(&ServerEntry, ServerKind, ServerHealth)],
     ) {
+        for (server, _, health) in found.iter_mut() {
+            if let ServerHealth::Reachable(now) = health
+                && is_foreign_sequencer(log, layout, server, now).await
+            {
+                *health = ServerHealth::Failed;
+            }
+        }
+
         let (units, healths): (Vec<_>, Vec<_>) = found
             .iter_mut()
             .filter_map(|(server, kind, health)| match &*health {
@@ -179,8 +186,8 @@ impl HealthSurvey {
         }
     }
 
-    /// Voids the seals of restarted units that cannot prove their history (HISTORY-2). They may have
-    /// restarted or taken records since the survey.
+    /// Voids the seals of restarted units that cannot prove their history (HISTORY-2). They may
+    /// have restarted or taken records since the survey.
     pub(crate) async fn check_sealed_histories(
         &self,
         log: &Log,
@@ -217,7 +224,8 @@ impl HealthSurvey {
         }
     }
 
-    /// For each of `units`, whether it has restarted since `layout` listed it, with another history.
+    /// For each of `units`, whether it has restarted since `layout` listed it, with another
+    /// history.
     async fn find_foreign(
         &self,
         log: &Log,
@@ -384,6 +392,34 @@ impl HealthSurvey {
         self.missing_units(layout, change)
             .map_or(Ok(()), |error| Err(error.into()))
     }
+}
+
+/// Describes a standby or spare that can take part in the term after `layout`. One that has served
+/// another history may be so far ahead that it refuses the seal, or seems to be bootstrapped.
+async fn describe_reserve(
+    log: &Log,
+    layout: &Layout,
+    server: &ServerEntry,
+    kind: ServerKind,
+) -> Option<ServerDescription> {
+    let now = describe_soon(log, server, kind).await?;
+    let serves_later = now.state == ServerState::Serving && now.term > layout.term;
+    let is_ahead = serves_later || now.term > layout.term.next();
+    (!is_ahead && !is_foreign_sequencer(log, layout, server, &now).await).then_some(now)
+}
+
+/// True if `server` is a sequencer that has taken part in a term since its restart, on a machine
+/// with another history (HISTORY-1).
+async fn is_foreign_sequencer(
+    log: &Log,
+    layout: &Layout,
+    server: &ServerEntry,
+    now: &ServerDescription,
+) -> bool {
+    now.kind == ServerKind::Sequencer
+        && now.incarnation != server.incarnation
+        && now.state != ServerState::Blank
+        && matches!(is_on_other_history(log, layout, server).await, Ok(true))
 }
 
 /// Finds out the health of one server. The layout servers are asked about a server only if it is

@@ -27,7 +27,7 @@ use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Interruption;
 use crate::control::copy::outlines::read_page;
 use crate::control::health::describe::{describe_soon, described_server};
-use crate::control::health::other_histories::has_other_history;
+use crate::control::health::other_histories::is_on_other_history;
 use crate::log::Log;
 
 /// Positions in the first and in the largest step of a search backwards.
@@ -122,10 +122,7 @@ pub(crate) fn is_foreign<'a>(
     listed: &'a [ReadableUnit],
 ) -> BoxFuture<'a, Result<bool, Interruption>> {
     Box::pin(async move {
-        let address = &unit.entry.address;
-        if address.server().is_some()
-            && has_other_history(log, layout, &address.without_path()).await
-        {
+        if is_on_other_history(log, layout, &unit.entry).await? {
             return Ok(true);
         }
 

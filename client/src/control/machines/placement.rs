@@ -259,8 +259,8 @@ impl<'a> Planner<'a> {
             .sum()
     }
 
-    /// Gives chains that take no appends as many units as they need for that (PLACE-5), unless enough
-    /// are about to return. A machine that has such a unit gets no other (PLACE-6).
+    /// Gives chains that take no appends as many units as they need for that (PLACE-5), unless
+    /// enough are about to return. A machine that has such a unit gets no other (PLACE-6).
     fn restart_chains(&self, step: &mut PlacementStep) {
         let returning: Vec<_> = self
             .returning_units()

@@ -77,7 +77,8 @@ struct Placer {
     away_since: BTreeMap<ServerName, Moment>,
     /// The first survey that found appends waiting for the return of a unit.
     stopped_since: Option<Moment>,
-    /// For each unit that has left its chain, whether its machine serves, and since when that is so.
+    /// For each unit that has left its chain, whether its machine serves, and since when that is
+    /// so.
     removed_since: BTreeMap<Identity, (bool, Moment)>,
     /// The last failure of each machine to open a unit.
     refused_at: BTreeMap<ServerName, Moment>,
@@ -253,8 +254,8 @@ async fn is_first_caretaker(log: &Log, layout: &Layout) -> bool {
     true
 }
 
-/// Takes a removed unit back if `step` would open another one beside it, however often it has failed
-/// (PLACE-6). True if one has returned.
+/// Takes a removed unit back if `step` would open another one beside it, however often it has
+/// failed (PLACE-6). True if one has returned.
 async fn return_own_copy(
     log: &Log,
     layout: &Layout,
@@ -281,8 +282,8 @@ async fn return_own_copy(
     false
 }
 
-/// Checks that the new `unit` has room for the records of the open chain `number` (PLACE-6), and adds
-/// their bytes to those that are `promised` to other new units on its disk.
+/// Checks that the new `unit` has room for the records of the open chain `number` (PLACE-6), and
+/// adds their bytes to those that are `promised` to other new units on its disk.
 async fn reserve_room(
     log: &Log,
     layout: &Layout,

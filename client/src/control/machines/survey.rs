@@ -9,8 +9,9 @@ use milonga_wire::{
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
+use crate::cluster::layouts::HistoryCheck;
 use crate::control::health::describe::described_server;
-use crate::control::health::other_histories::has_other_history;
+use crate::control::health::other_histories::compare_machine;
 use crate::log::Log;
 
 /// Asks a machine for its description.
@@ -79,7 +80,12 @@ pub(super) async fn survey(log: &Log, layout: &Layout) -> BTreeMap<ServerName, S
     let listed = &listed;
     let all = layout.machines.members().map(|entry| async move {
         let description = describe_machine(log, entry).await.ok()?;
-        if !description.is_serving || has_other_history(log, layout, &entry.address).await {
+        if !description.is_serving
+            || matches!(
+                compare_machine(log, layout, &entry.address).await,
+                HistoryCheck::Other(_)
+            )
+        {
             return None;
         }
         let units = description.units.iter().map(|it| MachineServer::Unit(*it));
