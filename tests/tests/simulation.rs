@@ -129,6 +129,18 @@ fn machines_join_fail_and_leave_and_the_cluster_places_its_servers() {
     hold_and_meet("machines", 6, &events);
 }
 
+/// HISTORY-1 to HISTORY-3, PLACE-6; I1 to I14, I24, I25.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn machines_start_from_old_directories_and_spread_nothing() {
+    let events = [
+        "record of another history",
+        "history set aside",
+        "reboots overlapped",
+    ];
+    hold_and_meet("old_directories", 8, &events);
+}
+
 /// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of
 /// later copies.
 #[test]

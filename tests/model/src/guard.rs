@@ -240,6 +240,14 @@ pub enum Guard {
     NextVoucherNeedsStore,
     /// VOUCH-5 Untrusted clients do not fence, fill or complete.
     OnlyTrustedResolve,
+    /// 6.11 A client follows a later layout only if that continues its own.
+    ClientKeepsHistory,
+    /// 6.11 A layout server takes a layout only on top of the one that it was made from.
+    LayoutsAreChained,
+    /// 6.11 A restarted or removed unit proves which records it holds.
+    UnitProvesRecords,
+    /// 6.10 A machine's own copy comes before a new unit.
+    OwnCopyComesFirst,
 }
 
 impl Guard {
@@ -357,6 +365,10 @@ impl Guard {
         Guard::VoucherStartsAtHead,
         Guard::NextVoucherNeedsStore,
         Guard::OnlyTrustedResolve,
+        Guard::ClientKeepsHistory,
+        Guard::LayoutsAreChained,
+        Guard::UnitProvesRecords,
+        Guard::OwnCopyComesFirst,
     ];
 }
 

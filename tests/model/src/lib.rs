@@ -9,8 +9,8 @@
 //!
 //! Coarser models cover what takes too many terms or servers for this one: [`membership`] has
 //! liveness, [`rollback`] has layout servers that forget, [`collection`] has trims of single
-//! streams, [`replay`] has objects and mirrors under such trims, and [`vouchers`] has untrusted
-//! writers.
+//! streams, [`replay`] has objects and mirrors under such trims, [`vouchers`] has untrusted
+//! writers, and [`histories`] has machines that go on from old directories.
 //!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
@@ -32,6 +32,7 @@ pub mod entry;
 mod fault;
 mod fencing;
 pub mod guard;
+pub mod histories;
 pub mod layout;
 pub mod membership;
 mod parallel;

@@ -31,6 +31,8 @@
 //! - M24 A wide transaction has one outcome, for its writer and in all its groups.
 //! - M25 No listed unit holds another's record at a position that an honest writer was issued.
 //! - M26 No stored time exceeds the sequencer's clock.
+//! - M27 The cluster follows no layout of another history, and no layout server joins two.
+//! - M28 No machine gets a new unit beside its own copy.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -99,6 +101,10 @@ pub const ONE_OUTCOME: &str = "M24 one outcome";
 pub const POSITION_IS_OWNED: &str = "M25 a position belongs to its writer";
 /// M26.
 pub const NO_FUTURE_TIME: &str = "M26 no time from the future";
+/// M27.
+pub const ONE_HISTORY: &str = "M27 one history";
+/// M28.
+pub const ONE_COPY: &str = "M28 one copy on a machine";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

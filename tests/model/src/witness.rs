@@ -111,6 +111,8 @@ pub enum Event {
     VoucherOutlivedPosition,
     /// An untrusted writer's record was read, and copied to a unit of another chain.
     VouchedRecordHealed,
+    /// A machine of another history was set aside.
+    HistorySetAside,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }

@@ -37,6 +37,8 @@
 //! - I23 A restored log lacks only dead records, and has their trim points ([`restored`]).
 //! - I24 Once faults have stopped, a cluster of machines has each copy on another machine, in as
 //!   many zones as possible, and nothing on machines that have left (`scenarios/machines.rs`).
+//! - I25 Reboots give no machine a second unit for a chain
+//!   (`scenarios/machines/old_directories.rs`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

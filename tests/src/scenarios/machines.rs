@@ -4,6 +4,8 @@
 //! In half of the runs everything else fails meanwhile. In the others machines die permanently, or
 //! lose their disks: a second fault at that moment might leave a chain without a complete unit.
 
+pub mod old_directories;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -57,26 +59,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             _ => format!("m{number}@z{}", number % zones),
         });
         let names: Vec<String> = names.collect();
-        let mut cluster =
-            Cluster::without_servers(names.iter().map(|it| World::address_of(it)).collect());
-        let workload = Workload::new(&world, &cluster.layout, random.below(4) == 0);
-        let add = |name: &String| {
-            SimulatedMachine::add(&world, &profile, &mut cluster, name, &workload.stop)
-        };
-        let machines: Vec<SimulatedMachine> = names.iter().map(add).collect();
-        let node = world.add_client("operator", Role::Admin, 0);
-        let options = Options {
-            reconfigure: false,
-            ..Options::default()
-        };
-        let mut operator = Operator {
-            log: log(&world, node, Role::Admin, &cluster.layout, options),
-            world: world.clone(),
-            random: random.clone(),
-            machines,
-            started: 1,
-            departed: BTreeSet::new(),
-        };
+        let (mut operator, cluster, workload) = Operator::new(&world, &profile, &random, &names);
         if let Err(why) = operator.found().await {
             return world.violation(format!("the cluster does not start: {why}"));
         }
@@ -101,23 +84,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             operator.act(&cluster, loses_machines).await;
         }
         nemesis.stop().await;
-        world.stop_faults();
-        let Some(layout) = operator.converge(LAST_CONVERGENCE).await else {
-            return world.violation(format!(
-                "I24: {}",
-                operator.imbalance().await.unwrap_or_default()
-            ));
-        };
-        workload.stop.store(true, Ordering::Relaxed);
-        world.clock().sleep(QUIET).await;
-        cluster.layout = layout
-            .layout_servers
-            .iter()
-            .map(|it| it.address.clone())
-            .collect();
-        let healer = heal_cluster(&world, &workload, &cluster, false).await;
-        audit(&world, &workload, &cluster).await;
-        inspect_whole(&world, &healer).await;
+        operator.finish(cluster, &workload).await;
     })
 }
 
@@ -133,6 +100,60 @@ struct Operator {
 }
 
 impl Operator {
+    /// Adds the machines with these `names`. None is started.
+    fn new(
+        world: &World,
+        profile: &Profile,
+        random: &Random,
+        names: &[String],
+    ) -> (Self, Cluster, Workload) {
+        let mut cluster =
+            Cluster::without_servers(names.iter().map(|it| World::address_of(it)).collect());
+        let workload = Workload::new(world, &cluster.layout, random.below(4) == 0);
+        let add = |name: &String| {
+            SimulatedMachine::add(world, profile, &mut cluster, name, &workload.stop)
+        };
+        let machines = names.iter().map(add).collect();
+
+        let node = world.add_client("operator", Role::Admin, 0);
+        let options = Options {
+            reconfigure: false,
+            ..Options::default()
+        };
+        let operator = Self {
+            log: log(world, node, Role::Admin, &cluster.layout, options),
+            world: world.clone(),
+            random: random.clone(),
+            machines,
+            started: 1,
+            departed: BTreeSet::new(),
+        };
+        (operator, cluster, workload)
+    }
+
+    /// Ends all faults and the load, and checks the log.
+    async fn finish(&self, mut cluster: Cluster, workload: &Workload) {
+        let world = &self.world;
+        world.stop_faults();
+        let Some(layout) = self.converge(LAST_CONVERGENCE).await else {
+            return world.violation(format!(
+                "I24: {}",
+                self.imbalance().await.unwrap_or_default()
+            ));
+        };
+        workload.stop.store(true, Ordering::Relaxed);
+        world.clock().sleep(QUIET).await;
+
+        cluster.layout = layout
+            .layout_servers
+            .iter()
+            .map(|it| it.address.clone())
+            .collect();
+        let healer = heal_cluster(world, workload, &cluster, false).await;
+        audit(world, workload, &cluster).await;
+        inspect_whole(world, &healer).await;
+    }
+
     async fn found(&self) -> Result<(), String> {
         let first = &self.machines[0];
         first.start().await;

@@ -46,7 +46,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 29] = [
+pub const ALL: [(&str, Scenario); 30] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -55,6 +55,7 @@ pub const ALL: [(&str, Scenario); 29] = [
     ("lost_unit", lost_unit::play),
     ("rebooted_units", rebooted_units::play),
     ("machines", machines::play),
+    ("old_directories", machines::old_directories::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),

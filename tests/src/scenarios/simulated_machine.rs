@@ -10,7 +10,7 @@ use milonga_client::control::{self, MembershipError};
 use milonga_client::{Log, Options};
 use milonga_host::net::NetworkRequest;
 use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Host, Random, Responder, Service, WeakTasks};
+use milonga_host::{BoxFuture, Host, MemoryDisk, Random, Responder, Service, WeakTasks};
 use milonga_wire::{
     Address, Caller, DecidedLayout, LayoutReply, LayoutRequest, MachineDescription, MachineReply,
     MachineRequest, MachineServer, Refusal, Reply, Request, Role, ServerName, TermProgress,
@@ -32,6 +32,13 @@ pub(super) struct SimulatedMachine {
     /// The node that answers for the machine.
     pub(super) node: NodeId,
     state: Arc<MachineState>,
+}
+
+/// The directory of a machine at one moment.
+pub(super) struct DirectoryCopy {
+    disks: Vec<(NodeId, MemoryDisk)>,
+    opened: BTreeSet<u16>,
+    is_new: bool,
 }
 
 /// All that outlasts the machine's process.
@@ -148,6 +155,55 @@ impl SimulatedMachine {
             .within(Duration::from_secs(5), checked)
             .await;
         matches!(checked, Ok(Ok(())))
+    }
+
+    /// A client that runs on the machine, and finds the cluster through it, like its front ends.
+    pub(super) fn front_end(&self) -> Log {
+        let options = Options {
+            deadline: Duration::from_secs(3),
+            maintain: false,
+            ..Options::default()
+        };
+        super::cluster::log(
+            &self.state.world,
+            self.node,
+            Role::Machine,
+            &[self.address()],
+            options,
+        )
+    }
+
+    /// The number of units that have a directory.
+    pub(super) fn count_units(&self) -> usize {
+        self.state.opened.lock().len()
+    }
+
+    /// True if the binary would now move its data away, and start again.
+    pub(super) fn is_set_aside(&self) -> bool {
+        let server = self.state.servers.reports.borrow().upgrade();
+        server.is_some_and(|server| server.is_set_aside())
+    }
+
+    /// Takes a snapshot of the machine's disk.
+    pub(super) fn copy(&self, cluster: &Cluster) -> DirectoryCopy {
+        let servers = &self.state.servers;
+        let with_disks = servers.units.iter().chain([&servers.layout]);
+        DirectoryCopy {
+            disks: with_disks
+                .map(|node| (*node, cluster.drive(*node).copy()))
+                .collect(),
+            opened: self.state.opened.lock().clone(),
+            is_new: self.state.is_new.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Puts a snapshot back. The machine must be off.
+    pub(super) fn put_back(&self, cluster: &Cluster, copy: DirectoryCopy) {
+        for (node, disk) in copy.disks {
+            cluster.drive(node).replace(disk);
+        }
+        *self.state.opened.lock() = copy.opened;
+        self.state.is_new.store(copy.is_new, Ordering::Relaxed);
     }
 
     /// Gives the machine, which must be off, an empty disk.

@@ -10,8 +10,8 @@ use milonga_host::{
     net::NetworkResponse,
 };
 use milonga_wire::{
-    Caller, Frame, LayoutReply, Payload, ProposalPromise, ReadAnswer, Refusal, Reply, ReplyHead,
-    RequestHead, Role, SequencerReply, Term, UnitReply, WriteOutcome,
+    Caller, FeatureLevel, Frame, LayoutReply, Payload, ProposalPromise, ReadAnswer, Refusal, Reply,
+    ReplyHead, RequestHead, Role, SequencerReply, Term, UnitReply, WriteOutcome,
 };
 use tokio::sync::oneshot;
 
@@ -51,6 +51,15 @@ impl Drop for Abandon<'_> {
 }
 
 impl Network for SimNetwork {
+    /// The clusters of every fourth seed begin at the level of the first release.
+    fn level_of(&self, _: &Peer) -> Option<FeatureLevel> {
+        Some(if self.shared.seed.is_multiple_of(4) {
+            FeatureLevel::FIRST
+        } else {
+            FeatureLevel::NEWEST
+        })
+    }
+
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {
         let state = self.shared.lock();
         let to = *state.addresses.get(&peer.address)?;

@@ -1,0 +1,188 @@
+//! Any of three machines starts from any earlier state of its directory, under load (6.11), and
+//! reboots overlap (PLACE-6).
+//!
+//! A machine that starts from a copy is cut off for a while, and a client there appends, trims and
+//! makes terms as far as it can. No other client may ever see an effect of that.
+
+use std::time::Duration;
+
+use milonga_client::control::{self, LayoutEdit};
+use milonga_host::BoxFuture;
+
+use super::Operator;
+use crate::scenarios::cluster::Cluster;
+use crate::scenarios::lost_unit::writers;
+use crate::scenarios::simulated_machine::{DirectoryCopy, SimulatedMachine};
+use crate::sim::faults::{flip, pick};
+use crate::sim::{Level, NodeId, Profile, World};
+
+/// Time for the cluster to get all its copies back. A unit that keeps failing has to wait.
+const RECOVERY: Duration = Duration::from_secs(600);
+
+/// Runs the scenario.
+pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if world.level() == Level::Packets {
+            return;
+        }
+        let random = world.random("scenario");
+        let profile = Profile {
+            lying: false,
+            torn: false,
+            file_bytes: Some(64 << 10),
+            ..profile.without_suspicions()
+        };
+        let names = ["m1", "m2", "m3"].map(str::to_owned);
+        let (mut operator, cluster, workload) = Operator::new(&world, &profile, &random, &names);
+        if let Err(why) = operator.found().await {
+            return world.violation(format!("the cluster does not start: {why}"));
+        }
+        // A server refuses the layouts of another history as malformed.
+        world.allow_invalid_requests();
+        world.start_faults(profile.network.clone());
+        let clients = writers(&world, &workload, &profile, &random).await;
+
+        let played = operator.play_old_directories(&cluster, &clients);
+        match played.await {
+            Ok(()) => operator.finish(cluster, &workload).await,
+            Err(why) => world.violation(why),
+        }
+    })
+}
+
+impl Operator {
+    async fn play_old_directories(
+        &mut self,
+        cluster: &Cluster,
+        clients: &[NodeId],
+    ) -> Result<(), String> {
+        let mut copies = vec![self.copy_any(cluster).await];
+        while self.started < self.machines.len() {
+            self.machines[self.started].start().await;
+            self.started += 1;
+            copies.push(self.copy_any(cluster).await);
+        }
+        self.recover(cluster).await?;
+
+        for _ in 0..3 {
+            if self.random.below(3) == 0 {
+                self.overlap_reboots(cluster).await?;
+            } else {
+                let (number, copy) = copies.remove(self.random.below(copies.len() as u64) as usize);
+                self.start_from(cluster, &self.machines[number], copy, clients)
+                    .await;
+                self.recover(cluster).await?;
+            }
+            copies.push(self.copy_any(cluster).await);
+        }
+        Ok(())
+    }
+
+    async fn copy_any(&self, cluster: &Cluster) -> (usize, DirectoryCopy) {
+        self.pause(1_500).await;
+        let number = *pick(&self.random, &self.members());
+        (number, self.machines[number].copy(cluster))
+    }
+
+    async fn start_from(
+        &self,
+        cluster: &Cluster,
+        machine: &SimulatedMachine,
+        copy: DirectoryCopy,
+        clients: &[NodeId],
+    ) {
+        self.world.count("machine started from an old directory");
+        machine.cut_power();
+        machine.put_back(cluster, copy);
+        self.pause(*pick(&self.random, &[1, 3_000])).await;
+
+        let others = self.machines.iter().filter(|it| it.node != machine.node);
+        let running = |it: &SimulatedMachine| it.nodes().into_iter().take(3 + it.count_units());
+        let others: Vec<_> = others.flat_map(running).chain(clients.to_vec()).collect();
+        let links = running(machine)
+            .flat_map(|own| others.iter().flat_map(move |it| [(own, *it), (*it, own)]));
+        let is_cut_off = self.random.below(4) > 0;
+        let links: Vec<_> = links.filter(|_| is_cut_off).collect();
+
+        links
+            .iter()
+            .for_each(|(from, to)| self.world.block(*from, *to));
+        machine.start().await;
+        if is_cut_off {
+            self.use_alone(machine).await;
+        } else {
+            self.pause(2_000).await;
+        }
+        links
+            .iter()
+            .for_each(|(from, to)| self.world.unblock(*from, *to));
+    }
+
+    async fn use_alone(&self, machine: &SimulatedMachine) {
+        self.world.clock().sleep(Duration::from_secs(3)).await;
+        let log = machine.front_end();
+        // With few terms its history looks like an earlier state of the cluster's.
+        let makes_terms = flip(&self.random);
+        for _ in 0..=self.random.below(*pick(&self.random, &[4, 60])) {
+            let Ok(position) = log.append("of another history").await else {
+                return;
+            };
+            self.world.count("record of another history");
+
+            if makes_terms && flip(&self.random) {
+                let _ = control::change(&log, &LayoutEdit::default(), "alone").await;
+            }
+            if self.random.below(20) == 0 {
+                let _ = log.trim(position).await;
+            }
+        }
+    }
+
+    /// One machine is back only after the next has gone (I25).
+    async fn overlap_reboots(&self, cluster: &Cluster) -> Result<(), String> {
+        self.world.count("reboots overlapped");
+        let count_units = || {
+            self.machines
+                .iter()
+                .map(SimulatedMachine::count_units)
+                .sum::<usize>()
+        };
+        let before = count_units();
+        let first = self.random.below(3) as usize;
+        let second = (first + 1 + self.random.below(2) as usize) % 3;
+
+        for number in [first, second] {
+            self.machines[number].cut_power();
+            self.pause(4_000).await;
+        }
+        for number in [first, second] {
+            self.machines[number].start().await;
+            self.pause(6_000).await;
+        }
+        self.recover(cluster).await?;
+
+        if count_units() > before {
+            return Err("I25: a machine has a new unit beside its own copy".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Waits until all machines have their copies. One that is set aside restarts without its data.
+    async fn recover(&self, cluster: &Cluster) -> Result<(), String> {
+        let clock = self.world.clock();
+        let began = clock.now();
+        while let Some(why) = self.imbalance().await {
+            if clock.now().since(began) > RECOVERY {
+                return Err(format!("I24: {why}"));
+            }
+            for machine in self.machines.iter().filter(|it| it.is_set_aside()) {
+                self.world.count("history set aside");
+                machine.cut_power();
+                machine.wipe(cluster);
+                machine.start().await;
+            }
+            self.pause(1_000).await;
+        }
+        Ok(())
+    }
+}
