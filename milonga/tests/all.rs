@@ -28,6 +28,7 @@ mod mistakes;
 mod moved;
 mod network;
 mod observers;
+mod old_directories;
 mod outages;
 mod own_object;
 mod quotas;

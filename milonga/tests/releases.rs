@@ -7,13 +7,14 @@ use std::path::Path;
 
 use milonga_certs::Validity;
 use milonga_host::Clock;
+use milonga_wire::FeatureLevel;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::samples::{Answers, ETCD_PORT, KAFKA_PORT, SampleClient};
 use crate::support::fleet::Fleet;
 use crate::support::load::{Load, connect};
-use crate::support::{THIS_BUILD, golden, other_build};
+use crate::support::{Ran, THIS_BUILD, command_of, golden, other_build};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -35,7 +36,7 @@ fn the_directory_and_the_backup_of_each_release_give_the_same_answers() {
     }
 }
 
-/// W3. After each step, every machine reads what the restarted one has written.
+/// W3, LEVEL-1. After each step, every machine reads what the restarted one has written.
 #[tokio::test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 async fn machines_are_upgraded_and_taken_back_while_their_clients_go_on() {
@@ -48,11 +49,17 @@ async fn machines_are_upgraded_and_taken_back_while_their_clients_go_on() {
     }
     let file = fleet.dir(1).join("milonga.toml");
     let load = Load::start(&file, 2);
+    let first_level = connect(&file).layout().await.unwrap().layout.level;
 
-    let programs = [THIS_BUILD.to_owned(), other_build()];
+    let programs = [THIS_BUILD.to_owned(), other_build(), THIS_BUILD.to_owned()];
     let steps = programs.iter().flat_map(|it| [(it, 1), (it, 2), (it, 3)]);
     for (step, (program, machine)) in (1..).zip(steps) {
         fleet.run(machine, &["cluster", "status", "--wait"]).done();
+        if step == 3 && first_level < FeatureLevel::NEWEST {
+            fleet
+                .run(1, &["cluster", "upgrade"])
+                .refused(4, &["upgrade node-3", "kafka front end"]);
+        }
         assert_eq!(fleet.stop(machine, Signal::TERM), Some(0));
         fleet.program.clone_from(program);
         let restarted = start(&mut fleet, machine, &[]);
@@ -70,10 +77,37 @@ async fn machines_are_upgraded_and_taken_back_while_their_clients_go_on() {
         }
     }
 
+    fleet.run(1, &["cluster", "upgrade"]).done();
+    load.goes_on(20).await;
+    if first_level < FeatureLevel::NEWEST {
+        check_older_program_is_refused(&mut fleet);
+    }
+
     let outcomes = load.stop();
     outcomes.all_acknowledged();
     outcomes.is_in(&connect(&file)).await;
     fleet.check(1);
+}
+
+/// LEVEL-2, for a command and for a machine.
+fn check_older_program_is_refused(fleet: &mut Fleet) {
+    let file = fleet.path("1/milonga.toml");
+    let read = command_of(&other_build())
+        .args(["--cluster", &file, "log", "end"])
+        .output();
+    fleet.stop(3, Signal::TERM);
+    fleet.program = other_build();
+    let started = fleet.try_start(3, &[]);
+
+    for (ran, words) in [
+        (Ran::from(read.unwrap()), "different versions"),
+        (started, "nothing was changed"),
+    ] {
+        ran.refused(1, &[words]);
+        assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
+    }
+    THIS_BUILD.clone_into(&mut fleet.program);
+    start(fleet, 3, &[]);
 }
 
 /// Starts a machine with both front ends.
@@ -109,9 +143,7 @@ fn check_golden(release: &Path) {
     let text = std::fs::read_to_string(release.join("answers.json")).unwrap();
     let answers: Answers = serde_json::from_str(&text).unwrap();
     let mut fleet = Fleet::new();
-    golden::unpack(release, fleet.path("golden").as_ref());
-    std::fs::rename(fleet.path("golden/machine"), fleet.dir(1)).unwrap();
-    add_authority(&fleet.dir(1));
+    unpack_machine(&fleet, release);
     let backup = fleet.path("golden/backup");
 
     for (machine, flags) in [(1, &[][..]), (2, &["--restore", &backup])] {
@@ -121,6 +153,13 @@ fn check_golden(release: &Path) {
         fleet.check(machine);
         fleet.stop(machine, Signal::KILL);
     }
+}
+
+/// Unpacks the files of a release, whose directory becomes that of machine 1.
+pub(crate) fn unpack_machine(fleet: &Fleet, release: &Path) {
+    golden::unpack(release, fleet.path("golden").as_ref());
+    std::fs::rename(fleet.path("golden/machine"), fleet.dir(1)).unwrap();
+    add_authority(&fleet.dir(1));
 }
 
 /// Gives the directory of a machine a new authority for its cluster.

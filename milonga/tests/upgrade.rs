@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::golden::{self, contents, unpack};
 use crate::support::load::{Load, Wait};
-use crate::support::{Dev, Ran, SMALL, other_build};
+use crate::support::{Dev, Ran, SMALL, THIS_BUILD, other_build};
 use milonga_client::ClusterConfig;
 use serde_json::json;
 
@@ -39,14 +39,13 @@ fn other(dev: &Dev, args: &[&str]) -> Ran {
 
 /// Restarts every server, and waits until the cluster is healthy before the next one, as
 /// docs/operations.md recommends.
-async fn restart_all(dev: &Dev, load: &Load, program: Option<&str>) {
+async fn restart_all(dev: &Dev, load: &Load, program: &str) {
     let servers = dev.processes();
     for server in servers
         .iter()
         .map(|server| server["name"].as_str().unwrap())
     {
-        let flags = program.map_or(vec![], |program| vec!["--program", program]);
-        dev.tell("restart", server, &flags).done();
+        dev.tell("restart", server, &["--program", program]).done();
         dev.run(&["cluster", "status", "--wait", "--deadline", "60s"])
             .done();
         load.goes_on(20).await;
@@ -144,7 +143,7 @@ async fn the_kind_of_writes_changes_while_clients_append() {
 #[tokio::test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_cluster_is_upgraded_and_taken_back_without_a_failed_append() {
-    let dev = Dev::start(&SHAPE);
+    let dev = Dev::start_with(&other_build(), &SHAPE);
     let load = Load::start(&dev.dir().join("milonga.toml"), 2);
     let all_read = |key: &str, value: &str| {
         for said in [
@@ -154,11 +153,12 @@ async fn a_cluster_is_upgraded_and_taken_back_without_a_failed_append() {
             assert_eq!(said.done().out.trim(), value);
         }
     };
+    restart_all(&dev, &load, THIS_BUILD).await;
     dev.run(&["kv", "put", "new", "1"]).done();
-    restart_all(&dev, &load, Some(&other_build())).await;
+    restart_all(&dev, &load, &other_build()).await;
     other(&dev, &["kv", "put", "old", "2"]).done();
     all_read("new", "1");
-    restart_all(&dev, &load, None).await;
+    restart_all(&dev, &load, THIS_BUILD).await;
     all_read("old", "2");
 
     let outcomes = load.stop();
@@ -175,4 +175,7 @@ async fn a_cluster_is_upgraded_and_taken_back_without_a_failed_append() {
     ] {
         verified.done();
     }
+
+    dev.run(&["cluster", "upgrade"]).done();
+    dev.run(&["kv", "put", "raised", "3"]).done();
 }

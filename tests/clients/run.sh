@@ -8,7 +8,8 @@
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
 # the comparison with etcd Go 1.26, that with Kafka Java 17 and Maven;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
-# root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
+# root, iproute2, Java 17 and Maven; scaling, the own copy and the upgrade root and iproute2;
+# the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium.
@@ -313,6 +314,8 @@ try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin
 for writes in parallel chain; do
     try_client "scaling_$writes" "$python $here/scaling.py $MILONGA --writes $writes" harness_packages
 done
+try_client own_copy "$python $here/own_copy.py $MILONGA" harness_packages
+try_client upgrade "$python $here/upgrade.py $MILONGA" harness_packages
 # These fail if a front end ended by itself.
 for number in 1 2 3 4; do front_end.sh kill "$number"; done
 [ -z "$failed" ]

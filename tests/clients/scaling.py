@@ -159,18 +159,19 @@ def scale(cluster, machines):
     scenario.finish()
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def run_on_machines(test, count, description):
+    """Reads the command line, and calls `test` with a cluster that is not formed yet, and `count` machines."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("milonga", type=lambda path: Path(path).resolve())
     parser.add_argument("--writes", choices=["parallel", "chain"], default="parallel", help="write mode")
     parser.add_argument("--keep", action="store_true", help="keeps the logs after a success, too")
     arguments = parser.parse_args()
     require_namespaces()
     try:
-        with scratch_folder("scaling", arguments.keep) as folder, Network() as network:
-            *machines, client = (network.add_machine() for _ in range(8))
+        with scratch_folder(test.__name__, arguments.keep) as folder, Network() as network:
+            *machines, client = (network.add_machine() for _ in range(count + 1))
             with client.inside():
-                scale(MachineCluster(arguments.milonga, folder, arguments.writes), machines)
+                test(MachineCluster(arguments.milonga, folder, arguments.writes), machines)
     except BaseException:
         traceback.print_exc()
         sys.stdout.flush()
@@ -179,4 +180,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_on_machines(scale, 7, __doc__)

@@ -138,7 +138,14 @@ impl Dev {
             std::fs::create_dir_all(&dir).unwrap();
             std::os::unix::fs::symlink(path, dir.join(name)).unwrap();
         }
-        let child = spawn(&dir, shape);
+        let child = spawn(THIS_BUILD, &dir, shape);
+        Self { home, child }
+    }
+
+    /// Starts a cluster with another build.
+    pub(crate) fn start_with(program: &str, shape: &[&str]) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let child = spawn(program, &home.path().join("d"), shape);
         Self { home, child }
     }
 
@@ -237,7 +244,7 @@ impl Dev {
 
     /// The same, with flags for `milonga dev`.
     pub(crate) fn start_again_with(&mut self, flags: &[&str]) {
-        self.child = spawn(&self.dir(), flags);
+        self.child = spawn(THIS_BUILD, &self.dir(), flags);
     }
 
     /// Sends Ctrl-C, and returns the exit code.
@@ -256,8 +263,8 @@ impl Drop for Dev {
 }
 
 /// Starts `milonga dev` and waits until it is ready.
-fn spawn(dir: &Path, shape: &[&str]) -> Child {
-    let mut child = milonga()
+fn spawn(program: &str, dir: &Path, shape: &[&str]) -> Child {
+    let mut child = command_of(program)
         .arg("dev")
         .arg("--dir")
         .arg(dir)
