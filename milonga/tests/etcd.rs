@@ -543,7 +543,8 @@ fn etcdctl_works_unchanged() {
         ("lease revoke 77", "requested lease not found"),
         ("endpoint health", "is healthy"),
         ("member list", "started"),
-        ("role add r", "is not offered by Milonga"),
+        ("role add r", "Role r created\n"),
+        ("member remove 1", "is not offered by Milonga"),
     ] {
         let printed = etcdctl(line);
         let is_whole = expected.ends_with('\n');
