@@ -102,6 +102,9 @@ impl Snapshots {
         if admission.check(&Requirement::Admin).is_err() || !access.peer().may_send_secrets {
             users.remove_hashes();
         }
+        if !admission.rights().is_none_or(Rights::may_see_users) {
+            users.remove_names();
+        }
         Ok(users)
     }
 

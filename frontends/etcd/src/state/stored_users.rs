@@ -91,6 +91,12 @@ impl StoredUsers {
         }
     }
 
+    /// Leaves only the demand for logins, so that no restore opens the keys unasked (AUTH-37).
+    pub(crate) fn remove_names(&mut self) {
+        self.users.clear();
+        self.roles.clear();
+    }
+
     pub(crate) fn read(file: &[u8]) -> Result<Self, BoltError> {
         let reader = BoltReader::open(file)?;
         let mut stored = Self::default();

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 
+use milonga_frontend_server::login::Rights;
 use milonga_objects::users::Operation::{self, AlterConfigs, Read, Write};
 use milonga_objects::users::{Resource, ResourceKind};
 use milonga_wire::Position;
@@ -46,6 +47,15 @@ impl<'a> AccessGuard<'a> {
     pub(crate) fn cluster(&self, operation: Operation) -> Permission {
         self.require(
             self.access.allows(operation, Resource::CLUSTER),
+            KafkaError::ClusterForbidden,
+        )
+    }
+
+    /// Checks the right to list users, or their grants or quotas (AUTH-37).
+    pub(crate) fn users(&self, operation: Operation) -> Permission {
+        self.cluster(operation)?;
+        self.require(
+            self.access.rights().is_none_or(Rights::may_see_users),
             KafkaError::ClusterForbidden,
         )
     }

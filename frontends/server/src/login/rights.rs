@@ -1,6 +1,10 @@
 //! The rights of one client at one moment. Pure.
 //!
 //! A front end uses the log with its own certificate, so the servers cannot check its clients.
+//!
+//! - AUTH-36 A certificate that may not write all streams acts only in the groups and transactional
+//!   ids that bear its name.
+//! - AUTH-37 A certificate below the role `trusted` is shown no user, grant or quota.
 
 use core::net::IpAddr;
 use std::sync::Arc;
@@ -156,6 +160,15 @@ impl Rights {
             }
     }
 
+    /// False for a certificate from which the log withholds the users (AUTH-37). Other clients
+    /// still need the right to the request that lists them.
+    pub fn may_see_users(&self) -> bool {
+        match &self.client.principal {
+            Principal::Member(caller) => caller.may(Role::Trusted),
+            Principal::Anonymous | Principal::User(_) => true,
+        }
+    }
+
     /// False if the client has to log in first, has no user, or has lost its password.
     pub fn is_admitted(&self) -> bool {
         self.is_admitted
@@ -187,6 +200,10 @@ impl Rights {
             IdempotentWrite, Read, Write,
         };
         match operation {
+            // Kafka calls it reading to join a group, and to move its offsets.
+            Read if resource.kind() == ResourceKind::Group => {
+                caller.may_write_all() || bears_name_of(caller, resource)
+            }
             Read | Describe | DescribeConfigs => self.is_in_certificate(caller, resource),
             Write => caller.may(Role::Writer) && self.is_in_certificate(caller, resource),
             IdempotentWrite => caller.may(Role::Writer),
@@ -215,11 +232,16 @@ impl Rights {
             (_, ServedData::Keyspace(stream)) if resource.kind() == ResourceKind::Key => {
                 caller.may_write_to(*stream)
             }
-            // A certificate cannot name these, and no topic can be used without them.
-            _ => matches!(
-                resource.kind(),
-                ResourceKind::Group | ResourceKind::TransactionalId
-            ),
+            _ => bears_name_of(caller, resource),
         }
     }
+}
+
+/// True for a group or transactional id `NAME` or `NAME_…`, where `NAME` is that of the certificate
+/// without its place (AUTH-36). No such name has a `_`, so `shop` gets nothing of `shop-eu`.
+fn bears_name_of(caller: &Caller, resource: Resource<'_>) -> bool {
+    let Resource::Named(ResourceKind::Group | ResourceKind::TransactionalId, id) = resource else {
+        return false;
+    };
+    id.split(|byte| *byte == b'_').next() == Some(caller.name.bare().as_bytes())
 }

@@ -102,6 +102,7 @@ impl GuardedCluster {
             "anonymous" => return request,
             "reading member" => member(Role::Reader),
             "writing member" => member(Role::Writer),
+            "trusted member" => member(Role::Trusted),
             "certified reader" => CertifiedName::User("reader".to_owned()),
             user => return request.header("authorization", &self.tokens[user]),
         });

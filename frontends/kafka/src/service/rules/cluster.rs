@@ -25,8 +25,8 @@ use crate::protocol::messages::settings::{
 use crate::service::guard::AccessGuard;
 
 all_or_nothing! {
-    DescribeAclsRequest: |_, guard| guard.cluster(Describe);
-    DescribeClientQuotasRequest: |_, guard| guard.cluster(DescribeConfigs);
+    DescribeAclsRequest: |_, guard| guard.users(Describe);
+    DescribeClientQuotasRequest: |_, guard| guard.users(DescribeConfigs);
     ListConfigResourcesRequest: |_, guard| guard.cluster(DescribeConfigs);
     DescribeLogDirsRequest: |_, guard| guard.cluster(Describe);
     ListPartitionReassignmentsRequest: |_, guard| guard.cluster(Describe);
@@ -110,7 +110,7 @@ impl AccessRule for AlterPartitionReassignmentsRequest {
 
 impl AccessRule for DescribeUserScramCredentialsRequest {
     fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
-        let Err(error) = guard.cluster(Describe) else {
+        let Err(error) = guard.users(Describe) else {
             return Verdict::Allowed;
         };
         let results = self.users.drain(..).map(|it| UserCredentials {

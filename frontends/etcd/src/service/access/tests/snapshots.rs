@@ -34,7 +34,7 @@ async fn save(it: &GuardedCluster, sender: &str) -> Bytes {
 #[tokio::test(start_paused = true)]
 async fn only_an_admin_gets_hashes() {
     let it = source().await;
-    for (sender, expected) in [("root", true), ("writing member", false)] {
+    for (sender, expected) in [("root", true), ("trusted member", false)] {
         let file = save(&it, sender).await;
         assert_eq!(file.windows(7).any(|it| it == b"$2a$10$"), expected);
     }
