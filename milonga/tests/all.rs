@@ -40,6 +40,7 @@ mod retention;
 mod seats;
 mod signals;
 mod support;
+mod threats;
 mod upgrade;
 mod users;
 mod verify;

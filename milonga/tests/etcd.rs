@@ -4,19 +4,15 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, version};
 
 use crate::support::load::Wait;
-use crate::support::{Dev, SMALL, milonga, run};
+use crate::support::{Dev, SMALL, milonga, run, tls};
 
 /// A running `milonga etcd`.
 pub(crate) struct Frontend {
@@ -87,7 +83,7 @@ impl Drop for Frontend {
     }
 }
 
-fn send(address: &str, head: &str, body: &str) -> TcpStream {
+pub(crate) fn send(address: &str, head: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     let limit = Some(Duration::from_secs(60));
     stream.set_read_timeout(limit).unwrap();
@@ -350,28 +346,7 @@ fn ask_as(
     path: &str,
     body: &str,
 ) -> Option<String> {
-    let read = |name: &str| std::fs::read(dev.file(&format!("certs/{name}"))).unwrap();
-    let mut roots = RootCertStore::empty();
-    roots
-        .add(CertificateDer::from_pem_slice(&read("ca.pem")).unwrap())
-        .unwrap();
-    // `etcdctl` 3.5.1 speaks this version.
-    let builder = ClientConfig::builder_with_protocol_versions(&[&version::TLS12]);
-    let builder = builder.with_root_certificates(roots);
-    let config = match who {
-        Some(who) => {
-            let certificate = CertificateDer::from_pem_slice(&read(&format!("{who}.pem"))).unwrap();
-            let key = PrivateKeyDer::from_pem_slice(&read(&format!("{who}.key"))).unwrap();
-            builder
-                .with_client_auth_cert(vec![certificate], key)
-                .unwrap()
-        }
-        None => builder.with_no_client_auth(),
-    };
-    let name = "localhost".try_into().unwrap();
-    let tls = ClientConnection::new(Arc::new(config), name).unwrap();
-    let tcp = TcpStream::connect(&front.address).unwrap();
-    let mut stream = StreamOwned::new(tls, tcp);
+    let mut stream = tls::connect(&dev.dir().join("certs"), who, "localhost", &front.address);
     let length = body.len();
     let request = format!("POST {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).ok()?;

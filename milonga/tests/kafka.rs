@@ -25,8 +25,8 @@ struct Frontend {
 }
 
 /// A connection to a front end.
-pub(crate) struct Connection {
-    stream: TcpStream,
+pub(crate) struct Connection<S = TcpStream> {
+    pub(crate) stream: S,
 }
 
 impl Frontend {
@@ -58,7 +58,9 @@ impl Connection {
         stream.set_read_timeout(limit).unwrap();
         Self { stream }
     }
+}
 
+impl<S: Read + Write> Connection<S> {
     /// Creates the topic `t`, by asking for its metadata.
     pub(crate) fn create_topic(&mut self) {
         self.ask((3, 1), TOPIC);
@@ -73,7 +75,7 @@ impl Connection {
     }
 
     /// Sends a request without a client's name. Returns the body of the answer.
-    fn ask(&mut self, (kind, version): (u16, u16), body: &[u8]) -> Vec<u8> {
+    pub(crate) fn ask(&mut self, (kind, version): (u16, u16), body: &[u8]) -> Vec<u8> {
         let head = [kind.to_be_bytes(), version.to_be_bytes(), [0, 0], [0, 7]];
         let request = [&head.concat()[..], &[0xff, 0xff], body].concat();
         let length = u32::try_from(request.len()).unwrap().to_be_bytes();
@@ -89,6 +91,12 @@ impl Connection {
 
     /// Sends [`BATCH`], and checks its offset.
     pub(crate) fn produce_at(&mut self, offset: u64) {
+        let produced = self.produce();
+        let result = [PARTITION, &[0, 0], &offset.to_be_bytes()].concat();
+        assert!(contains(&produced, &result), "{produced:?}");
+    }
+
+    pub(crate) fn produce(&mut self) -> Vec<u8> {
         let length = 73_u32.to_be_bytes();
         let request = [
             &[0xff; 4],
@@ -98,12 +106,10 @@ impl Connection {
             &length,
             BATCH,
         ];
-        let produced = self.ask((0, 3), &request.concat());
-        let result = [PARTITION, &[0, 0], &offset.to_be_bytes()].concat();
-        assert!(contains(&produced, &result), "{produced:?}");
+        self.ask((0, 3), &request.concat())
     }
 
-    fn fetch(&mut self, offset: u64) -> Vec<u8> {
+    pub(crate) fn fetch(&mut self, offset: u64) -> Vec<u8> {
         let from = offset.to_be_bytes();
         let bytes = 1_000_u32.to_be_bytes();
         let limits = [&TIMEOUT_MS[..], &[0, 0, 0, 1], &bytes, &[0]].concat();

@@ -11,6 +11,7 @@ pub(crate) mod load;
 pub(crate) mod machines;
 pub(crate) mod net;
 pub(crate) mod page;
+pub(crate) mod tls;
 pub(crate) mod volume;
 
 use std::io::{BufRead, BufReader, Read, Write};
