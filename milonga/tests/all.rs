@@ -39,6 +39,7 @@ mod retention;
 #[path = "../../objects/examples/cinema/seats.rs"]
 mod seats;
 mod signals;
+mod stale_clients;
 mod support;
 mod threats;
 mod upgrade;

@@ -104,6 +104,20 @@ pub(crate) fn ask(address: &str, path: &str, request: &Value) -> Value {
     serde_json::from_str(body).unwrap()
 }
 
+/// Saves a snapshot of the keys at `address`, as `etcdctl snapshot save` does.
+pub(crate) fn save_snapshot(address: &str, file: &str) {
+    let parts = send(address, "POST /v3/maintenance/snapshot HTTP/1.0", "{}");
+    let answer = std::io::read_to_string(parts).unwrap();
+    let (_, lines) = answer.split_once("\r\n\r\n").unwrap();
+    let blobs = lines.lines().flat_map(|line| {
+        let part: Value = serde_json::from_str(line).unwrap();
+        BASE64
+            .decode(part["result"]["blob"].as_str().unwrap())
+            .unwrap()
+    });
+    std::fs::write(file, blobs.collect::<Vec<u8>>()).unwrap();
+}
+
 /// Types of frames of HTTP/2.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -467,20 +481,10 @@ fn a_snapshot_fills_another_keyspace() {
     for value in ["b25l", "dHdv"] {
         front.ask("/v3/kv/put", &json!({"key": "Zm9v", "value": value}));
     }
-    let mut parts = front.begin("/v3/maintenance/snapshot", &json!({}));
-    let mut answer = String::new();
-    parts.read_to_string(&mut answer).unwrap();
-    let (_, lines) = answer.split_once("\r\n\r\n").unwrap();
-    let blobs = lines.lines().flat_map(|line| {
-        let part: Value = serde_json::from_str(line).unwrap();
-        BASE64
-            .decode(part["result"]["blob"].as_str().unwrap())
-            .unwrap()
-    });
     let file = dev.file("snapshot.db");
-    std::fs::write(&file, blobs.collect::<Vec<u8>>()).unwrap();
+    save_snapshot(&front.address, &file);
 
-    let options = ["--keyspace", "moved", "--import", &file];
+    let options = ["--keyspace", "moved", "--import", &file, "--keep-revisions"];
     let moved = Frontend::start_with(&dev.file("milonga.toml"), &options);
     let old = json!({"key": "Zm9v", "revision": 2});
     assert_eq!(moved.ask("/v3/kv/range", &old)["kvs"][0]["value"], "b25l");

@@ -22,10 +22,10 @@ const SHAPE: [&str; 8] = [
 const SMALL: [&str; 6] = ["--layout-servers", "1", "--chains", "1", "--replicas", "1"];
 
 /// `milonga cluster mirror`, which ends with the test.
-struct Copier(Child);
+pub(crate) struct Copier(Child);
 
 impl Copier {
-    fn start(source: &Dev, mirror: &Dev) -> Self {
+    pub(crate) fn start(source: &Dev, mirror: &Dev) -> Self {
         Self::start_with(source, mirror, &[])
     }
 

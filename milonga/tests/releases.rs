@@ -146,7 +146,10 @@ fn check_golden(release: &Path) {
     unpack_machine(&fleet, release);
     let backup = fleet.path("golden/backup");
 
-    for (machine, flags) in [(1, &[][..]), (2, &["--restore", &backup])] {
+    for (machine, flags) in [
+        (1, &[][..]),
+        (2, &["--restore", &backup, "--keep-revisions"]),
+    ] {
         let client = start(&mut fleet, machine, flags);
         client.check(&answers);
         client.kafka().produce_at(1);

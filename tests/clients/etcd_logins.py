@@ -83,7 +83,7 @@ with Cluster(MILONGA) as cluster:
         etcdctl(address, ROOT, f"snapshot save {theirs}")
 
     port = free_port()
-    importing = ["etcd", "--keyspace", "moved", "--import", theirs, "--listen", f"127.0.0.1:{port}"]
+    importing = ["etcd", "--keyspace", "moved", "--import", theirs, "--keep-revisions", "--listen", f"127.0.0.1:{port}"]
     assert "other users" in cluster.attempt(*importing).stderr
     with serving(cluster.command(*importing, "--without-users"), port) as address:
         assert "bob" not in check_rights(address)[0]

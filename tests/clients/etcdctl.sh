@@ -145,7 +145,7 @@ move_from_etcd() ( # folder of an etcd and of its keys here, command that it get
     all_keys >"$1.keys"
     export ETCDCTL_ENDPOINTS=https://localhost:$tls_port
     "$MILONGA" --cluster "$WORK/cluster/front.toml" etcd --listen "127.0.0.1:$tls_port" --tls \
-        --keyspace "$1" --import "$1.db" >"$1.log" 2>&1 &
+        --keyspace "$1" --import "$1.db" --keep-revisions >"$1.log" 2>&1 &
     wait_for.sh 30 "the import" etcdctl "${tls[@]}" endpoint health
     all_keys "${tls[@]}" | cmp - "$1.keys"
 )

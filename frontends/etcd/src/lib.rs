@@ -18,6 +18,7 @@ pub use protocol::bolt::BoltError;
 pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};
 pub use service::config::{FrontendInfo, FrontendLimits};
 pub use service::frontend::Frontend;
+pub use service::restored;
 pub use service::routes::EtcdRoutes;
 pub use state::keyspace::browse;
 pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};

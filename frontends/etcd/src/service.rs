@@ -30,6 +30,7 @@ mod quota;
 mod range_stream;
 mod replica;
 mod request_stream;
+pub mod restored;
 pub(crate) mod routes;
 mod screening;
 mod snapshots;

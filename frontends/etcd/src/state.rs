@@ -5,6 +5,7 @@ pub(crate) mod keyspace;
 pub(crate) mod lease_clocks;
 pub(crate) mod permissions;
 mod prefix_index;
+pub(crate) mod revision_jump;
 pub(crate) mod rules;
 pub(crate) mod snapshot_file;
 pub(crate) mod stored_users;

@@ -77,6 +77,10 @@ pub(super) struct RestoreArguments {
     /// freed until you delete the cursor `milonga/restore`.
     #[arg(long)]
     keep_all: bool,
+    /// Keeps the revisions and history of etcd's keys. Clients of the old cluster may then miss
+    /// changes without an error; otherwise the revision jumps, and their watches fail.
+    #[arg(long)]
+    keep_revisions: bool,
     #[command(flatten)]
     servers: InitialServers,
 }
@@ -267,7 +271,8 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
 
 impl RestoreArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let mut restore = open_restore(&self.location, self.to, self.keep_all).await?;
+        let mut restore =
+            open_restore(&self.location, self.to, self.keep_all, self.keep_revisions).await?;
         let log = context.cluster.connect()?;
         let bar = progress(Some(0), "positions");
         let genesis = self.servers.into();

@@ -15,6 +15,7 @@ use super::log::report_lost;
 use crate::failure::Outcome;
 use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::front_ends::restore::skip_lost_revisions;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MirrorArguments {
@@ -87,6 +88,13 @@ impl PromoteArguments {
             end,
             last_time_ms,
         } = promote(&mirror, source.as_ref(), &print_notice).await?;
+        if source.is_none()
+            && let Err(why) = Box::pin(skip_lost_revisions(&mirror, None)).await
+        {
+            notice(format_args!(
+                "etcd's revisions may not have been raised ({why}); run `milonga etcd --min-revision` for each keyspace before its clients return"
+            ));
+        }
         let promoted = printed! {
             term,
             end,

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use milonga_admin::restore::PendingRestore;
 use milonga_client::control::{ChangeRequest, ClusterProbe};
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
@@ -23,7 +22,7 @@ use super::thread::ServerThread;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, or_dash};
 use crate::serve::ServerRole;
-use crate::serve::front_ends::restore::restore_with_topics;
+use crate::serve::front_ends::restore::{RestorePlan, restore_with_topics};
 
 /// Time until the cluster accepts appends.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -99,7 +98,7 @@ pub(super) struct DevSupervisor {
     live: BTreeMap<String, RunningServer>,
     clock: Clock,
     /// Backup that a new cluster starts from.
-    backup: Option<PendingRestore>,
+    backup: Option<RestorePlan>,
     /// Write mode that was asked for. Without one, an existing cluster keeps its own.
     writes: Option<WriteMode>,
     /// The start has changed the write mode of an existing cluster to this one.
@@ -157,7 +156,7 @@ impl DevSupervisor {
     }
 
     /// Lets a new cluster start with the log of `backup`.
-    pub(super) fn restore(&mut self, backup: PendingRestore) -> Outcome {
+    pub(super) fn restore(&mut self, backup: RestorePlan) -> Outcome {
         if self.plan.initialised {
             let text = format!(
                 "{} holds a cluster with a log already; expected a new directory; try another --dir",

@@ -10,7 +10,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_admin::restore::PendingRestore;
 use milonga_certs::CertificatePair;
 use milonga_client::control::ask_machine;
 use milonga_client::{Log, Options, ServerFailure};
@@ -30,6 +29,7 @@ use super::settings::{MachineSettings, bare_host};
 use super::token::JoinToken;
 use crate::dev::write_mode::DEFAULT_WRITES;
 use crate::failure::{Failure, Outcome};
+use crate::serve::front_ends::restore::RestorePlan;
 
 /// Validity of a new cluster's authority: a century. Every machine has its key, so an earlier end
 /// would protect nothing, and would stop the cluster.
@@ -97,7 +97,7 @@ pub(super) async fn prepare(
 pub(super) async fn open_backup(
     settings: &MachineSettings,
     directory: &MachineDirectory,
-) -> Outcome<Option<PendingRestore>> {
+) -> Outcome<Option<RestorePlan>> {
     let path = directory.path().display();
     let stage = &directory.state().stage;
     let is_restoring = matches!(stage, Stage::Founding { restores: true, .. });

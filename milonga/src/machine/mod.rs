@@ -32,7 +32,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use milonga_admin::restore::PendingRestore;
 use milonga_client::control::{self, MembershipError, NotReady};
 use milonga_client::{ClusterConfig, Log, Options, Unavailable};
 use milonga_host::{CredentialFiles, ServerHandle};
@@ -50,7 +49,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{ignore_closed_stdout, line};
 use crate::serve::admin::{self, MetricsRegistry, ReadinessCheck};
 use crate::serve::client_thread::ClientThread;
-use crate::serve::front_ends::restore::restore_with_topics;
+use crate::serve::front_ends::restore::{RestorePlan, restore_with_topics};
 use crate::serve::node::Node;
 use crate::serve::{self, systemd};
 
@@ -180,7 +179,7 @@ impl Machine {
     }
 
     /// Takes part in the cluster until that removes this machine.
-    async fn serve(&mut self, backup: Option<PendingRestore>) -> Outcome {
+    async fn serve(&mut self, backup: Option<RestorePlan>) -> Outcome {
         if let Stage::Founding { writes, .. } = self.directory.state().stage {
             self.begin_cluster(writes, backup).await?;
         }
@@ -233,7 +232,7 @@ impl Machine {
     }
 
     /// Begins the cluster, or ends an attempt that was interrupted.
-    async fn begin_cluster(&self, writes: WriteMode, backup: Option<PendingRestore>) -> Outcome {
+    async fn begin_cluster(&self, writes: WriteMode, backup: Option<RestorePlan>) -> Outcome {
         let cluster = self.node.caller.cluster;
         if let Some(mut backup) = backup {
             // No caretaker runs yet, so this client makes the terms that it needs.

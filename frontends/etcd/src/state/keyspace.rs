@@ -4,7 +4,7 @@
 //! they agree on every revision and every outcome.
 //!
 //! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position.
-//!   They jump only on an operator's request.
+//!   They jump only at a restore, or on an operator's request.
 //! - ETCD-2 A transaction takes place as a whole or not at all.
 //! - ETCD-3 At a revision that is not compacted, a range always gives the same keys.
 //! - ETCD-4 A lease ends by a record, never by a clock; all its keys are removed at one revision.

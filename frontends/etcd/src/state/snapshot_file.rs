@@ -17,6 +17,7 @@ use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs}
 use crate::protocol::limits::REQUEST_BYTES_MAX;
 use crate::protocol::{KeyValue, LeaseRecord, SnapshotResponse};
 use crate::state::keyspace::{ImportStep, KeyContent, KeyVersion, LeaseGrant, StoredKeyspace};
+use crate::state::revision_jump::revision_after_restore;
 use crate::state::stored_users::StoredUsers;
 
 /// Bytes of a file in one message, about.
@@ -62,7 +63,7 @@ pub enum ImportError {
 /// Numbers of what was imported.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ImportedKeys {
-    /// The revision, from which the keyspace goes on.
+    /// The revision of the snapshot.
     pub revision: i64,
     /// Versions of keys, deletions as well.
     pub versions: usize,
@@ -114,6 +115,19 @@ impl EtcdSnapshot {
             .cloned()
             .chain(self.users.warnings())
             .collect()
+    }
+
+    /// Makes the last record of the import jump over the revisions that clients may have seen
+    /// since the snapshot, and compact them (ETCD-16).
+    pub fn skip_lost_revisions(&mut self, wall_ms: u64) {
+        if let Some(ImportStep::End {
+            revision,
+            compacted,
+        }) = self.steps.last_mut()
+        {
+            *revision = revision_after_restore(*revision, wall_ms);
+            *compacted = Some(*revision);
+        }
     }
 
     /// Leaves out the users and roles, and the demand for logins. Only the cluster's own settings

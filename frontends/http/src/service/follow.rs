@@ -8,7 +8,7 @@ use axum::response::sse::{Event, KeepAlive};
 use axum::response::{IntoResponse, Response, Sse};
 use futures_util::{StreamExt, stream};
 use milonga_client::EntryKind;
-use milonga_frontend_server::entries::PrintedEntry;
+use milonga_frontend_server::entries::{PrintedEntry, check_start};
 use milonga_frontend_server::terminal::json;
 use milonga_objects::users::Operation;
 
@@ -42,6 +42,10 @@ pub(super) async fn follow(
     let revoked = access.clone().until_revoked(stream);
     let end = api.log.end().await?.counter;
     let start = from.unwrap_or(end);
+    if start > end {
+        // After a restore, the client would miss all new records below its position.
+        check_start(&api.log, start).await?;
+    }
     // Without an id, a client that reconnects before its first record would begin later.
     let last = (i128::from(end.0) - 1).to_string();
     let first = from.is_none().then(|| Event::default().id(last));

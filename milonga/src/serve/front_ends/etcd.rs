@@ -24,8 +24,8 @@ pub(crate) const KEYSPACE: &str = "etcd";
 /// Options of `milonga etcd`, and of `milonga dev --etcd`.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = "Example:
-  milonga etcd                                  # then: etcdctl put colour red
-  milonga etcd --import etcd-snapshot.db        # migrates from etcd
+  milonga etcd                                    # then: etcdctl put colour red
+  milonga etcd --import etcd.db --keep-revisions  # migrates from etcd
   milonga etcd --listen 0.0.0.0:2379 --advertise https://db-1:2379")]
 pub(crate) struct EtcdOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
@@ -60,8 +60,12 @@ pub(crate) struct EtcdOptions {
     /// keys.
     #[arg(long, requires = "import")]
     pub(crate) without_users: bool,
+    /// Keeps the snapshot's revision and history, for a move in which no write is lost. Otherwise
+    /// the revision jumps, so that the watches of clients that have seen later ones fail.
+    #[arg(long, requires = "import")]
+    pub(crate) keep_revisions: bool,
     /// First raises a lower revision to this one, and compacts all below it, like etcd's
-    /// `--bump-revision --mark-compacted`. After a restore or another loss, choose one above all
+    /// `--bump-revision --mark-compacted`. After a loss of records, choose one above all
     /// that clients have seen: their watches then fail, instead of missing changes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..1 << 53))]
     pub(crate) min_revision: Option<i64>,

@@ -1,4 +1,5 @@
-//! Combines the restore of a log with that of Kafka's topics, which have a retention of their own.
+//! Combines the restore of a log with that of Kafka's topics, which have a retention of their own,
+//! and of etcd's keys, whose clients must notice it.
 
 use std::sync::Arc;
 
@@ -37,6 +38,17 @@ pub(crate) struct BackupToRestore {
     #[arg(long, requires = "restore")]
     #[arg(help_heading = "Starting from a backup")]
     keep_all: bool,
+    /// Keeps the revisions and history of etcd's keys. Clients of the old cluster may then miss
+    /// changes without an error; otherwise the revision jumps, and their watches fail.
+    #[arg(long, requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
+    keep_revisions: bool,
+}
+
+/// A checked backup, with the options for the data of front ends.
+pub(crate) struct RestorePlan {
+    pending: PendingRestore,
+    keeps_revisions: bool,
 }
 
 impl BackupToRestore {
@@ -45,9 +57,9 @@ impl BackupToRestore {
     }
 
     /// Reads and checks the backup, if one is given.
-    pub(crate) async fn open(&self) -> Outcome<Option<PendingRestore>> {
+    pub(crate) async fn open(&self) -> Outcome<Option<RestorePlan>> {
         match &self.restore {
-            Some(location) => open_restore(location, self.to, self.keep_all)
+            Some(location) => open_restore(location, self.to, self.keep_all, self.keep_revisions)
                 .await
                 .map(Some),
             None => Ok(None),
@@ -70,7 +82,8 @@ pub(crate) async fn open_restore(
     location: &BackupLocation,
     to: Option<RestoreTarget>,
     keeps_all: bool,
-) -> Outcome<PendingRestore> {
+    keeps_revisions: bool,
+) -> Outcome<RestorePlan> {
     let store = with_read_retries(location.open()?, Clock::real());
     let target = to.unwrap_or(RestoreTarget::End);
     let bar = progress(Some(0), "positions checked");
@@ -85,16 +98,20 @@ pub(crate) async fn open_restore(
             format_millis(time_ms)
         ));
     }
-    Ok(pending)
+    Ok(RestorePlan {
+        pending,
+        keeps_revisions,
+    })
 }
 
-/// Runs `pending`, and prints its notices. Returns `None` if an earlier run had copied all records.
+/// Runs `plan`, and prints its notices. Returns `None` if an earlier run had copied all records.
 pub(crate) async fn restore_with_topics(
-    pending: &mut PendingRestore,
+    plan: &mut RestorePlan,
     log: &Log,
     genesis: &Genesis,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Outcome<Option<Arc<DecidedLayout>>> {
+    let pending = &mut plan.pending;
     let observer = Observer {
         progress,
         notice: &notice,
@@ -112,6 +129,12 @@ pub(crate) async fn restore_with_topics(
             why.about("Kafka's topics may have kept their `retention.ms`; repeat the command before a front end deletes their old records")
         })?;
     }
+    if !plan.keeps_revisions {
+        let repeated_from = restored.layout.is_none().then(|| pending.end());
+        Box::pin(skip_lost_revisions(log, repeated_from)).await.map_err(|why| {
+            why.about("etcd's revisions may not have been raised; repeat the command, with --keep-revisions if a keyspace stays unreadable")
+        })?;
+    }
     // A build without the feature `kafka` gets an error if there are topics.
     let may_have_topics = !kafka.is_ok_and(|parts| parts.is_empty());
     if restored.has_retention_limit || !pending.keeps_all() && may_have_topics {
@@ -120,6 +143,39 @@ pub(crate) async fn restore_with_topics(
         ));
     }
     Ok(restored.layout)
+}
+
+/// Makes the clients of all keyspaces notice that the log was set back (ETCD-16). Spares those that
+/// were served from `unless_served_since` on.
+#[cfg(feature = "etcd")]
+pub(crate) async fn skip_lost_revisions(
+    log: &Log,
+    unless_served_since: Option<Position>,
+) -> Outcome {
+    use milonga_etcd::restored;
+
+    for name in restored::keyspaces(&Objects::new(log)).await? {
+        // Objects of its own, so that one keyspace is in memory at a time.
+        let objects = Objects::new(log);
+        match restored::skip_lost_revisions(&objects, &name, unless_served_since).await? {
+            Some(revision) => notice(format_args!(
+                "the keyspace `{name}` goes on at revision {revision}; watches from earlier ones fail as compacted"
+            )),
+            None => notice(format_args!(
+                "the keyspace `{name}` is in use, and keeps its revision; `milonga etcd --min-revision` raises it"
+            )),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(not(feature = "etcd"))]
+pub(crate) async fn skip_lost_revisions(log: &Log, _: Option<Position>) -> Outcome {
+    let all = Objects::new(log).all().await?;
+    if all.into_iter().any(|(_, it)| it.kind == "etcd") {
+        return Err(Failure::failed("this build lacks the feature `etcd`"));
+    }
+    Ok(())
 }
 
 /// The usual advice for a full disk is a trim, which a partly restored log does not allow.
