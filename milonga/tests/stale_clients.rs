@@ -73,14 +73,16 @@ async fn a_watcher_notices_the_promotion_of_a_mirror_that_lags() {
     Wait::until("the mirror has the keyspace", has_keyspace).await;
     drop(copier);
     let seen = put(&original.address, 20);
+    let promoted = Frontend::start(&mirror);
+    let is_early_watch_compacted = watch(&promoted.address, seen + 1);
 
     mirror
         .run(&["cluster", "promote", "--force-lose-data"])
         .done();
-    let promoted = Frontend::start(&mirror);
     put(&promoted.address, 30);
 
     assert!(is_compacted(&promoted.address, seen + 1));
+    assert!(is_early_watch_compacted());
 }
 
 /// Regression: the follower waited for its position, and missed all new records below it.
@@ -143,13 +145,18 @@ fn put(address: &str, count: usize) -> i64 {
     revisions.max().unwrap()
 }
 
-/// Watches the key from `revision`. True if that fails as compacted, and false if an event comes.
 fn is_compacted(address: &str, revision: i64) -> bool {
+    watch(address, revision)()
+}
+
+/// Creates a watch of the key from `revision`. The result waits for its next answer, and returns
+/// true if that is a compaction, not an event.
+fn watch(address: &str, revision: i64) -> impl FnOnce() -> bool + use<> {
     let request = json!({"create_request": {"key": "Zm9v", "start_revision": revision}});
     let stream = etcd::send(address, "POST /v3/watch HTTP/1.0", &request.to_string());
-    let after_creation = BufReader::new(stream)
+    let mut answers = BufReader::new(stream)
         .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(&line.unwrap()).ok())
-        .nth(1);
-    after_creation.unwrap()["result"]["compact_revision"].is_string()
+        .filter_map(|line| serde_json::from_str::<Value>(&line.unwrap()).ok());
+    assert_eq!(answers.next().unwrap()["result"]["created"], true);
+    move || answers.next().unwrap()["result"]["compact_revision"].is_string()
 }

@@ -71,7 +71,7 @@ impl KeyWaiters {
         let Some(unchanged) = waiters.map(|waiter| waiter.unchanged_upto()).min() else {
             return;
         };
-        let is_known = unchanged + 1 >= keyspace.dropped;
+        let is_known = unchanged + 1 >= keyspace.watchable_from();
         let changed = keyspace.keys_changed(HistoryCursor::at(unchanged + 1), usize::MAX);
         self.0.retain(|waiter| {
             let Some(waiter) = waiter.upgrade() else {

@@ -229,7 +229,8 @@ impl WatchSession {
             let watchers = Arc::make_mut(&mut self.watchers);
             let step = self.replica.view().read_stale(|keyspace| {
                 let (events, reached) = watchers.next_events(keyspace, lowest)?;
-                let ended = watchers.end_dropped(keyspace.dropped, keyspace.readable_from());
+                let ended =
+                    watchers.end_dropped(keyspace.watchable_from(), keyspace.readable_from());
                 Some((events, reached, ended, keyspace.revision()))
             });
             // No watcher may be added within a revision: it would lack the events found so far.

@@ -112,6 +112,14 @@ impl Keyspace {
         self.compacted.unwrap_or(0)
     }
 
+    /// Open watchers that need a revision below this one end. They get compacted changes that are
+    /// not dropped yet, but pass no jump (ETCD-16). Only a jump makes a revision without a change.
+    pub(crate) fn watchable_from(&self) -> i64 {
+        let compacted = self.readable_from();
+        let change = self.changes.binary_search_by_key(&compacted, |(at, _)| *at);
+        change.map_or(compacted, |_| self.dropped)
+    }
+
     /// The revision at which `key` was created, if it exists.
     pub(crate) fn created(&self, key: &[u8]) -> Option<i64> {
         newest_content(self.keys.get(key)?).map(|newest| newest.created)
