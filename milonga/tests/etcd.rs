@@ -504,7 +504,9 @@ fn etcdctl_works_unchanged() {
     let etcdctl = |line: &str| {
         let output = Command::new("sh")
             .args(["-c", &format!("etcdctl {line}")])
-            .envs([("ETCDCTL_API", "3"), ("ETCDCTL_ENDPOINTS", &front.address)])
+            // Newer versions warn of this variable, and 3.4 no longer needs it.
+            .env_remove("ETCDCTL_API")
+            .env("ETCDCTL_ENDPOINTS", &front.address)
             .output()
             .unwrap();
         let all = [output.stdout, output.stderr].concat();
