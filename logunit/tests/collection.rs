@@ -154,9 +154,9 @@ fn a_full_disk_has_room_for_each_class_and_then_for_collection() {
         let disk = MemoryDisk::new(DISK_BYTES);
         let mut store = open_sized(&disk, 1 << 20);
         for (room, percent) in [
-            (FreeSpace::Plenty, 65),
+            (FreeSpace::Plenty, 51),
             (FreeSpace::Essential, 8),
-            (FreeSpace::Reserve, 5),
+            (FreeSpace::Reserve, 18),
         ] {
             let before = store.bytes();
             while store.room() == room {

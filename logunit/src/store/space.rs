@@ -1,7 +1,7 @@
 //! Unused files: the next data file, the reserve, and recycled files; and the classes of space.
 //!
 //! ```text
-//! │ used │ bulk …                │ essential: 1/10 │ reserve: 1/16 │ collection: 1.5 files │
+//! │ used │ bulk …                │ essential: 1/10 │ reserve: 1/5 to 1/16 │ collection: 1.5 files │
 //! ```
 //! The shares are of the disk as far as this unit can have it: its own files and the free space.
 
@@ -27,6 +27,8 @@ pub const FIRST_FILE_BYTES: u64 = 4 << 20;
 const SMALL_BATCH_BYTES: u64 = 64 << 10;
 /// Limit of the space set aside for essential records, and of that for the reserve.
 const CLASS_BYTES_MAX: u64 = 2 << 30;
+/// The reserve is a fifth of the disk up to this size, a quarter of a keyspace's default quota.
+const SNAPSHOT_BYTES_MAX: u64 = 512 << 20;
 /// A sync of a batch of this size waits for its bytes rather than for the allocation of blocks.
 const LARGE_BATCH_BYTES: u64 = 16 << 10;
 
@@ -197,7 +199,7 @@ impl Space {
     fn floors(&self, options: &StoreOptions) -> [u64; 3] {
         let share = |part: u64| (self.capacity / part).min(CLASS_BYTES_MAX);
         let reserve = options.reserve_files as u64 * self.size - self.size / 2;
-        let essential = reserve + share(16).max(self.size / 2);
+        let essential = reserve + reserve_bytes(self.capacity).max(self.size / 2);
         [reserve, essential, essential + share(10).max(self.size / 4)]
     }
 
@@ -231,5 +233,23 @@ impl Space {
             Some(left) if left < self.capacity / 6 => SpacePressure::High,
             Some(_) => SpacePressure::Low,
         }
+    }
+}
+
+/// The size of the reserve. An object that has filled the disk returns space only after a snapshot
+/// of what it keeps, so about a quarter of it must fit.
+fn reserve_bytes(capacity: u64) -> u64 {
+    (capacity / 16).clamp((capacity / 5).min(SNAPSHOT_BYTES_MAX), CLASS_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_disks_keep_more_than_a_sixteenth_in_reserve() {
+        let mebibytes = [150, 4 << 10, 16 << 10, 1 << 20].map(|it| reserve_bytes(it << 20) >> 20);
+
+        assert_eq!(mebibytes, [30, 512, 1 << 10, 2 << 10]);
     }
 }
