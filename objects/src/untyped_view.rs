@@ -147,6 +147,12 @@ impl UntypedView {
         Err(UpdateError::NotAppended(Unavailable::Protocol(why.to_owned())).into())
     }
 
+    /// The exact size of a snapshot; `None` if the state became outdated while it was encoded.
+    pub(crate) async fn measure_snapshot(&self) -> Result<Option<u64>, SnapshotError> {
+        let taken = self.take_image(true).await?;
+        Ok(taken.map(|(image, _)| image.items.finish().1))
+    }
+
     /// Encodes the current state. Returns it with the updates that it saves; `None` if it became
     /// outdated between two steps.
     async fn take_image(

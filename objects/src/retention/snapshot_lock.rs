@@ -1,5 +1,5 @@
 //! The lock by which one retention task at a time loads objects and writes their snapshots. It
-//! saves work; snapshots are safe without it.
+//! saves work, and the room of a full disk; snapshots are safe without it.
 
 use std::time::Duration;
 

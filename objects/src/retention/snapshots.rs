@@ -13,7 +13,7 @@ use milonga_wire::{Position, SpaceClass, Span, StreamId};
 use super::needs::ObjectHistory;
 use super::snapshot_lock::SnapshotLock;
 use super::survey::{StreamSurvey, SurveyedObject};
-use super::{MEMORY, RetentionError};
+use super::{FullDisk, MEMORY, RetentionError};
 use crate::codec::ObjectId;
 use crate::map::{MapState, in_log};
 use crate::replay::any_object::ObjectKind;
@@ -29,7 +29,7 @@ const SNAPSHOT_OVERHEAD_BYTES: u64 = 1 << 10;
 const GAIN_FACTOR: u64 = 3;
 const IDLE_GAIN_FACTOR: u64 = 2;
 /// A few updates may have emptied a large object. It is loaded to find out at most once in this
-/// time, plus a second for each so many bytes of its snapshot.
+/// time, plus a second for each so many bytes of its snapshot unless a disk is full.
 const LOAD_PAUSE: Duration = Duration::from_secs(15);
 const LOADED_BYTES_PER_SECOND: u64 = 512 << 10;
 
@@ -88,6 +88,9 @@ enum SnapshotPlan {
     },
 }
 
+/// The plan for one object; `None` if it must wait for room.
+type PlanResult = Result<Option<SnapshotPlan>, RetentionError>;
+
 impl SnapshotWriter {
     pub(super) fn new(objects: &Objects) -> Self {
         Self {
@@ -116,15 +119,21 @@ impl SnapshotWriter {
         (object.kind == MapState::KIND).then(|| self.objects.host(object.stream))
     }
 
-    /// Writes the snapshots that are due; on a full disk, those that free space, up to
-    /// `reserve_bytes`. Returns true if it may have written any. An object that cannot be replayed
-    /// does not keep others from getting theirs.
+    /// Writes the snapshots that are due; on a full disk, those that free space and fit.
+    /// Returns true if it may have written any. An object that cannot be replayed does not keep
+    /// others from getting theirs.
     pub(super) async fn write_due(
         &mut self,
         survey: &StreamSurvey,
-        reserve_bytes: Option<u64>,
+        full: Option<FullDisk>,
     ) -> Result<bool, RetentionError> {
-        self.reserve_bytes = reserve_bytes.map(AtomicU64::new);
+        self.reserve_bytes = full.map(|it| it.snapshot_bytes_max().into());
+        if full.is_some() {
+            let latest = self.log().host().clock.now().plus(LOAD_PAUSE);
+            for last in self.examined.values_mut() {
+                last.pause_end = last.pause_end.min(latest);
+            }
+        }
         let exists = |it: &SurveyedObject| it.removed.is_none();
         self.examined
             .retain(|stream, _| survey.objects.get(stream).is_some_and(exists));
@@ -135,13 +144,12 @@ impl SnapshotWriter {
         let size = |it: &SnapshotCandidate<'_>| it.saved_bytes + it.unsaved.bytes;
         candidates.sort_by_key(size);
         for batch in batches(&candidates, |it| size(it) <= SMALL_BYTES) {
-            // A full disk may refuse the lock, which only saves work.
-            if let Err(error) = self.lock.keep_turn().await
-                && reserve_bytes.is_none()
-            {
-                return Err(error);
-            }
-            let plans = join_all(batch.iter().map(|it| self.write_if_due(survey, it))).await;
+            let plans = if full.is_some() {
+                Box::pin(self.write_in_reserve(survey, batch)).await?
+            } else {
+                self.lock.keep_turn().await?;
+                join_all(batch.iter().map(|it| self.write_if_due(survey, it))).await
+            };
             for (candidate, plan) in batch.iter().zip(plans) {
                 if let Err(error) = &plan {
                     tracing::warn!(%error, name = candidate.object.name, "could not write a snapshot");
@@ -151,6 +159,36 @@ impl SnapshotWriter {
         }
         self.lock.end_turn().await;
         Ok(!candidates.is_empty())
+    }
+
+    /// Writes due snapshots on a full disk, which has no room for those of two tasks at once. So
+    /// the lock uses the reserve, too, and is taken only for a snapshot that fits (R7).
+    async fn write_in_reserve(
+        &mut self,
+        survey: &StreamSurvey,
+        batch: &[SnapshotCandidate<'_>],
+    ) -> Result<Vec<PlanResult>, RetentionError> {
+        let views: Vec<_> = batch.iter().map(|it| self.view_of(it)).collect();
+        let loads = batch.iter().zip(&views);
+        let plans = join_all(loads.map(|(it, view)| self.load_and_plan(survey, it, view))).await;
+        let is_due = |plan: &PlanResult| matches!(plan, Ok(Some(SnapshotPlan::Write { .. })));
+        if !plans.iter().any(is_due) {
+            return Ok(plans);
+        }
+
+        let mut lock = SnapshotLock::new(&Objects::new(self.objects.log_for(SpaceClass::Reserve)));
+        lock.keep_turn().await?;
+        // The previous holder may have taken some of the room.
+        if let Ok(Some(full)) = FullDisk::find(self.log()).await {
+            self.reserve_bytes = Some(full.snapshot_bytes_max().into());
+        }
+        let plans = join_all(batch.iter().map(|it| self.write_if_due(survey, it))).await;
+        lock.end_turn().await;
+        Ok(plans)
+    }
+
+    fn view_of(&self, candidate: &SnapshotCandidate<'_>) -> UntypedView {
+        UntypedView::new(&self.objects, candidate.object.id.stream, candidate.kind)
     }
 
     /// Notes the plan that was carried out. Without one, the object is examined after a pause.
@@ -322,15 +360,16 @@ impl SnapshotWriter {
             ..
         } = *candidate;
         let stream = object.id.stream;
+        let is_full = self.reserve_bytes.is_some();
         let (bytes, refers_to) = {
             let state = self.objects.replay_state();
             let loaded = state.any_playable(&object.id)?;
             // A copy that stays loaded does not know of the snapshots of other processes.
             unsaved.updates = unsaved.updates.min(loaded.unsaved().updates);
-            (
-                loaded.snapshot_bytes().unwrap_or(saved_bytes),
-                loaded.refers_to(),
-            )
+            // Without an estimate, only encoding shows that an object has grown or shrunk.
+            let measure = || is_full.then(|| loaded.snapshot().finish().1);
+            let bytes = loaded.snapshot_bytes().or_else(measure);
+            (bytes.unwrap_or(saved_bytes), loaded.refers_to())
         };
         let write = |bytes, copies_values| {
             Ok(SnapshotPlan::Write {
@@ -338,7 +377,7 @@ impl SnapshotWriter {
                 copies_values,
             })
         };
-        let factor = if self.is_idle(candidate) {
+        let factor = if is_full || self.is_idle(candidate) {
             IDLE_GAIN_FACTOR
         } else {
             GAIN_FACTOR
@@ -362,43 +401,59 @@ impl SnapshotWriter {
             }
         }
         let every = survey.policy.every().for_size(saved_bytes);
-        if every.is_reached_by(unsaved) && self.reserve_bytes.is_none() {
+        if every.is_reached_by(unsaved) && !is_full {
             return write(bytes, false);
         }
         let updates = every.updates.saturating_sub(unsaved.updates);
         Ok(SnapshotPlan::Wait { updates })
     }
 
-    /// Loads an object, and carries out its plan; `None` if that must wait.
+    async fn load_and_plan(
+        &self,
+        survey: &StreamSurvey,
+        candidate: &SnapshotCandidate<'_>,
+        view: &UntypedView,
+    ) -> PlanResult {
+        view.sync().await?;
+        let plan = self.plan(survey, candidate).await?;
+        if let (SnapshotPlan::Write { bytes, .. }, Some(reserve)) = (plan, &self.reserve_bytes)
+            && room_after(reserve.load(Ordering::Relaxed), candidate, bytes).is_none()
+        {
+            return Ok(None);
+        }
+        Ok(Some(plan))
+    }
+
+    /// Loads an object, and carries out its plan.
     async fn write_if_due(
         &self,
         survey: &StreamSurvey,
         candidate: &SnapshotCandidate<'_>,
-    ) -> Result<Option<SnapshotPlan>, RetentionError> {
+    ) -> PlanResult {
         let SurveyedObject { id, name, .. } = candidate.object;
         // Another task may have written one while this one waited for the lock.
         let listed = snapshot::list_recent(self.log(), id).await?;
         if listed.newest().map(|(position, _)| position) != candidate.manifest {
             return Ok(Some(SnapshotPlan::Wait { updates: 0 }));
         }
-        let view = UntypedView::new(&self.objects, id.stream, candidate.kind);
-        view.sync().await?;
-        let plan = self.plan(survey, candidate).await?;
-        let SnapshotPlan::Write {
+        let view = self.view_of(candidate);
+        let plan = self.load_and_plan(survey, candidate, &view).await?;
+        let Some(SnapshotPlan::Write {
             bytes,
             copies_values,
-        } = plan
+        }) = plan
         else {
-            return Ok(Some(plan));
+            return Ok(plan);
         };
         let mut log = self.log();
         if let Some(reserve) = &self.reserve_bytes {
-            let take = |left: u64| left.checked_sub(bytes.saturating_add(SNAPSHOT_OVERHEAD_BYTES));
+            // With a low estimate it would use the reserve up, and leave no room for any deletion.
+            let bytes = bytes.max(view.measure_snapshot().await?.unwrap_or(0));
+            let take = |left| room_after(left, candidate, bytes);
             if reserve
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .is_err()
             {
-                tracing::warn!(name, bytes, "a full disk has no room for a snapshot");
                 return Ok(None);
             }
             log = self.objects.log_for(SpaceClass::Reserve);
@@ -408,7 +463,7 @@ impl SnapshotWriter {
         }
         let written = view.snapshot_with(log, Position::FIRST).await?;
         tracing::info!(name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");
-        Ok(Some(plan))
+        Ok(plan)
     }
 
     /// Writes the snapshots without which the whole log cannot be trimmed up to `to`.
@@ -470,6 +525,16 @@ impl SnapshotWriter {
         view.snapshot_with(self.log(), to).await?;
         Ok(())
     }
+}
+
+/// The part of `room` that a snapshot of `bytes` leaves. Warns if it does not fit.
+fn room_after(room: u64, candidate: &SnapshotCandidate<'_>, bytes: u64) -> Option<u64> {
+    let left = room.checked_sub(bytes.saturating_add(SNAPSHOT_OVERHEAD_BYTES));
+    if left.is_none() {
+        let name = &candidate.object.name;
+        tracing::warn!(name, bytes, room, "a full disk has no room for a snapshot");
+    }
+    left
 }
 
 /// Splits objects into those that are loaded together: one large object, or a few small ones.

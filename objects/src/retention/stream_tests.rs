@@ -434,6 +434,27 @@ async fn a_full_disk_is_freed_at_once() {
     assert_eq!(value(&site.map("busy").await, "k").await, 7);
 }
 
+/// R7. Regression: the lock was refused, so each task wrote a snapshot into the same room.
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_gets_one_snapshot_once_that_fits() {
+    let mut site = Site::new();
+    let mut other = RetentionTask::new(&Objects::new(&site.cluster.client(Role::Control)));
+    let map = site.map("m").await;
+    map.put("kept", vec![1; LARGE]).await.unwrap();
+    churn(&map, "7").await;
+    let end = site.end().await;
+
+    for (free_bytes, fits) in [(LARGE, false), (LARGE * 4 / 3, true)] {
+        site.cluster.refuse_bulk_with("u-00", free_bytes as u64);
+        site.cluster.in_reserve("u-00");
+        tokio::try_join!(site.task.work(), other.work()).unwrap();
+        site.rounds(1, MINUTE).await;
+        assert_eq!(site.end().await > end, fits);
+    }
+
+    assert_eq!(site.bytes(map.stream()).await / LARGE, 1);
+}
+
 /// GC-10, REMOVED-1.
 #[tokio::test(start_paused = true)]
 async fn a_removed_object_is_freed_with_its_parts_and_never_reads_as_empty() {

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::{ProbedServer, probe_all};
 use milonga_host::{BoxFuture, PollInterval};
-use milonga_wire::{Position, Role, ServerKind, ServerState, Span, StreamId};
+use milonga_wire::{Position, Role, Span, StreamId};
 use tokio_util::sync::CancellationToken;
 
 use super::size::estimate_bytes;
@@ -13,8 +12,8 @@ use super::snapshots::SnapshotWriter;
 use super::survey::StreamSurvey;
 use super::trimmer::StreamTrimmer;
 use super::{
-    LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate, TimedEnd,
-    TrimResult,
+    FullDisk, LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
+    TimedEnd, TrimResult,
 };
 use crate::metrics::retention_blocked;
 use crate::types::observed_leases::ObservedLeases;
@@ -37,9 +36,6 @@ const OBJECTS_PER_ROUND: usize = 16;
 const HOLE_ROUNDS: usize = 4;
 /// Rounds between two searches for cursors that block trims.
 const REPORT_ROUNDS: usize = 12;
-/// The snapshots of a round take at most this fraction of the space that a full disk has left.
-const RESERVE_FRACTION: u64 = 2;
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Background task that carries out a [`RetentionPolicy`]. Any number may run at once: a lock lets
 /// one at a time write snapshots, and the other steps are idempotent.
@@ -161,8 +157,8 @@ impl RetentionTask {
         Box::pin(async move {
             // The end comes before the time: after a pause, new records must not look old.
             let end = self.log().end().await.map_err(PlayError::from)?.counter;
-            let reserve_bytes = self.reserve_bytes().await?;
-            let is_full = reserve_bytes.is_some();
+            let full = FullDisk::find(self.log()).await?;
+            let is_full = full.is_some();
             // Failed appends must not stop the trims.
             let mut noted = self.expire_pins().await;
             let mut survey = self.policy.survey().await?;
@@ -170,7 +166,7 @@ impl RetentionTask {
             if self.snapshots.kinds.is_empty() {
                 noted = noted.and(self.write_mark(&survey, end).await);
             }
-            let written = Box::pin(self.snapshots.write_due(&survey, reserve_bytes)).await;
+            let written = Box::pin(self.snapshots.write_due(&survey, full)).await;
             let mut result = None;
             if self.snapshots.kinds.is_empty() && self.log().caller().may(Role::Control) {
                 self.fill_holes(Span::new(survey.watermark.min(end), end), is_full)
@@ -194,21 +190,6 @@ impl RetentionTask {
             || survey.policy.wants_marks()
             || stored_bytes.abs_diff(before) >= QUIET_BYTES;
         self.interval.note_round(is_busy, QUIET_PAUSE);
-    }
-
-    /// The bytes that snapshots may take, if a disk is full.
-    async fn reserve_bytes(&self) -> Result<Option<u64>, PlayError> {
-        let decided = self.log().layout().await?;
-        let layout = &decided.layout;
-        let open = layout.open_segment().chains.iter();
-        let units: Vec<_> = open
-            .flat_map(|chain| layout.units_of(chain))
-            .cloned()
-            .collect();
-        let probed = probe_all(self.log(), &units, ServerKind::LogUnit, PROBE_TIMEOUT).await;
-        let answers = probed.iter().filter_map(ProbedServer::answer);
-        let full = answers.filter(|unit| unit.state == ServerState::Full);
-        Ok(full.map(|unit| unit.free_bytes / RESERVE_FRACTION).min())
     }
 
     /// Dead writers and refused appends leave holes that no reader may ever meet, and no trim
