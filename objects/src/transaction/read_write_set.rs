@@ -64,6 +64,11 @@ impl Writes {
         self.update_object::<O>(&ObjectId { stream, kind }, update);
     }
 
+    /// Lets the updates so far use [`SpaceClass::Reserve`]. They must lead to free space.
+    pub fn use_reserve(&mut self) {
+        self.space = Some(SpaceClass::Reserve);
+    }
+
     fn update_object<O: Object>(&mut self, object: &ObjectId, update: &O::Update) {
         let number = self.number(object);
         self.space = self.space.into_iter().chain([O::space(update)]).min();

@@ -14,10 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
+use milonga_client::Unavailable;
 use milonga_host::sync::Mutex;
 use milonga_objects::cursors::CursorCondition;
-use milonga_objects::{Cursors, Objects, Writes};
-use milonga_wire::Position;
+use milonga_objects::retention::FullDisk;
+use milonga_objects::{Cursors, Objects, UpdateError, Writes};
+use milonga_wire::{Position, Refusal};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::protocol::batch::{TopicRecord, of_records};
@@ -40,6 +42,8 @@ const FAILURES_PER_WARNING: u64 = 30;
 const BYTES_MAX: usize = 512 << 10;
 /// Bytes of the largest change that fits into a record of the log together with its change ids.
 const CHANGE_BYTES_MAX: usize = 1_000_000;
+/// A feed writes into the reserve of a full disk until that has shrunk by this fraction.
+const RESERVE_FRACTION: u64 = 8;
 
 /// The change feeds that this front end runs. They end when this is dropped.
 pub(crate) struct Feeds {
@@ -234,6 +238,45 @@ async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<Option<ChangeId>, 
     Ok(Some(upto))
 }
 
+/// Appends the records of a feed. Its source frees nothing until the feed has passed the deletions,
+/// so it may use a part of the reserve.
+#[derive(Default)]
+struct FeedAppender {
+    /// The free bytes at which it waits; `None` unless it is in the reserve.
+    free_bytes_min: Option<u64>,
+}
+
+impl FeedAppender {
+    /// Waits for room instead of failing, since each new start of a feed writes into the reserve.
+    async fn append(
+        &mut self,
+        objects: &Objects,
+        mut writes: Writes,
+    ) -> Result<Position, UpdateError> {
+        loop {
+            match objects.append(writes.clone()).await {
+                Err(UpdateError::NotAppended(Unavailable::Refused(_, Refusal::DiskFull))) => {}
+                written => {
+                    self.free_bytes_min = None;
+                    return written;
+                }
+            }
+            if let Ok(Some(disk)) = FullDisk::find(objects.log()).await
+                && self.may_use_reserve(disk.free_bytes)
+            {
+                writes.use_reserve();
+                return objects.append(writes).await;
+            }
+            objects.log().host().clock.sleep(PAUSE).await;
+        }
+    }
+
+    fn may_use_reserve(&mut self, free_bytes: u64) -> bool {
+        let least = free_bytes - free_bytes / RESERVE_FRACTION;
+        free_bytes > *self.free_bytes_min.get_or_insert(least)
+    }
+}
+
 /// Copies changes into a topic until its front end stops.
 async fn feed(
     owner: &Weak<Feeds>,
@@ -269,6 +312,7 @@ async fn feed(
     drop(opening);
     let mut fed = align(&partitions).await.map_err(failed)?;
     let mut last = None;
+    let mut appender = FeedAppender::default();
     while let Some(next) = changes.try_next().await? {
         let numbered = next.into_iter().map(|(at, record)| {
             let id = ChangeId::after(last, at);
@@ -305,7 +349,7 @@ async fn feed(
             if partitions.iter().any(|it| it.view.is_removed()) {
                 return Err("a partition was removed".to_owned());
             }
-            let written = objects.append(writes).await;
+            let written = appender.append(objects, writes).await;
             written.map_err(|error| error.to_string())?;
             let now = last_changes(&partitions).await;
             if owner.strong_count() == 0 {
@@ -318,4 +362,19 @@ async fn feed(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The rest is needed for the snapshot of its source.
+    #[test]
+    fn a_feed_takes_an_eighth_of_the_reserve() {
+        let mut appender = FeedAppender::default();
+
+        let allowed = [800, 701, 700, 750].map(|free| appender.may_use_reserve(free));
+
+        assert_eq!(allowed, [true, true, false, true]);
+    }
 }

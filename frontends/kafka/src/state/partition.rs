@@ -710,11 +710,12 @@ impl Object for Partition {
     fn space(update: &PartitionUpdate) -> SpaceClass {
         match update {
             PartitionUpdate::Append { .. }
-            | PartitionUpdate::Feed { .. }
             | PartitionUpdate::Store {
                 is_urgent: false, ..
             } => SpaceClass::Bulk,
-            PartitionUpdate::Begin { .. }
+            // A feed that waits makes its source keep all later changes, also of other keys.
+            PartitionUpdate::Feed { .. }
+            | PartitionUpdate::Begin { .. }
             | PartitionUpdate::End { .. }
             | PartitionUpdate::Store {
                 is_urgent: true, ..
