@@ -37,6 +37,11 @@ pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>, q
                 tracing::debug!(%error, "compacted history is kept for longer");
             }
         }
+        // The topic of a feed may have been deleted since the last compaction.
+        let is_retained = |keyspace: &Keyspace| keyspace.unneeded() < keyspace.readable_from();
+        if replica.view().read_stale(is_retained) {
+            release_history(replica.view()).await;
+        }
         due = replica.view().read_stale(|keyspace| {
             let bytes = keyspace.bytes as u64 - quota.bytes_in_use(keyspace);
             (bytes >= DROPPED_BYTES_MIN).then(|| keyspace.unneeded())

@@ -264,7 +264,7 @@ async fn run_periodic_checks(host: Host, leases: Weak<Leases>, quota: Weak<Quota
         if joined.is_none_or(|at| host.clock.now().since(at) >= JOIN_EVERY) {
             joined = leases.renew_membership().await.then(|| host.clock.now());
         }
-        quota.report_usage().await;
+        quota.report_usage();
         leases.expire_leases().await;
         drop((leases, quota));
         host.clock.sleep(host.random.jittered(PAUSE)).await;

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
 
-use super::change_feed::release_history;
 use super::replica::Replica;
 use crate::protocol::error::EtcdError;
 use crate::state::keyspace::{CompactedBytes, Keyspace};
@@ -64,7 +63,7 @@ impl Quota {
     }
 
     /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
-    pub(super) async fn report_usage(&self) {
+    pub(super) fn report_usage(&self) {
         let view = self.replica.view();
         let quota_bytes = self.bytes_max;
         let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
@@ -80,10 +79,6 @@ impl Quota {
                 feeds = (!feeds.is_empty()).then(|| tracing::field::debug(feeds)),
                 "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or raise --quota"
             );
-        }
-        // A compaction would do that, but a full keyspace gets no new revision to compact to.
-        if is_nearly_full {
-            release_history(view).await;
         }
     }
 }

@@ -157,6 +157,27 @@ async fn a_change_feed_that_a_trim_overtakes_misses_nothing() {
     }
 }
 
+/// ETCD-10. Regression: it took another compaction, for which a full disk gives no revision.
+#[tokio::test(start_paused = true)]
+async fn compacted_history_is_dropped_once_its_change_feed_is_deleted() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = frontend(&cluster).await;
+    let objects = Objects::new(&client(&cluster));
+    Map::open(&objects, "topic").await.unwrap();
+    let opened = KeyChanges::open(&objects, "etcd", "topic".to_owned(), Bytes::new(), None);
+    opened.await.unwrap();
+    for _ in 0..4 {
+        put_large(&front).await.unwrap();
+    }
+    cluster.in_reserve(UNIT);
+    let revision = delete_and_compact(&front).await;
+
+    objects.remove("topic").await.unwrap();
+    wait(objects.log(), 10).await;
+
+    assert_eq!(front.replica.read(|it| it.dropped).await, Ok(revision));
+}
+
 /// ETCD-11.
 #[tokio::test(start_paused = true)]
 async fn a_watch_at_a_front_end_that_a_trim_overtakes_misses_nothing() {
