@@ -350,8 +350,16 @@ impl Object for Catalog {
     }
 
     fn space(update: &CatalogUpdate) -> SpaceClass {
-        let frees_space = matches!(update, CatalogUpdate::DeleteTopic { .. })
-            || matches!(update, CatalogUpdate::Configure { settings, .. } if settings.keys().any(|it| is_retention(it)));
+        let frees_space = match update {
+            CatalogUpdate::DeleteTopic { .. }
+            | CatalogUpdate::DeleteGroup { .. }
+            | CatalogUpdate::DeleteOffsets { .. } => true,
+            CatalogUpdate::Configure { settings, .. } => settings.keys().any(|it| is_retention(it)),
+            // A group is deleted only after its members have left.
+            CatalogUpdate::SaveGeneration { generation, .. } => generation.members.is_empty(),
+            CatalogUpdate::ChangeConsumers { change, .. } => change.removes_member(),
+            _ => false,
+        };
         // Topics are deleted through a front end, so one must be able to start.
         let is_start = matches!(
             update,

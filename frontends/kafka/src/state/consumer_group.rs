@@ -162,6 +162,12 @@ pub(crate) struct GroupChange {
     topics: Option<SubscribedTopics>,
 }
 
+impl GroupChange {
+    pub(crate) fn removes_member(&self) -> bool {
+        self.members.iter().any(|(_, member)| member.is_none())
+    }
+}
+
 impl ConsumerGroup {
     /// The group without members that succeeds a classic generation, saved at `revision`.
     pub(crate) fn succeeding(last_generation: i32, revision: Option<Position>) -> Self {
