@@ -1,6 +1,9 @@
 //! Advice about disk space: the streams that fill it, and the cursors that keep them.
 
-use milonga_objects::retention::{BlockingCursor, StreamSummary};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use milonga_objects::retention::{BlockingCursor, FullDisk, MEMORY, RangeOwner, StreamSummary};
 use milonga_objects::{Objects, RetentionPolicy};
 
 use super::issues::issue;
@@ -10,6 +13,11 @@ use crate::restore::RESTORE_CURSOR;
 
 /// Streams that the advice for a full disk names.
 const LARGEST_SHOWN: usize = 3;
+/// A full unit that takes no new records limits no deletion.
+const CLOSED_DISK: FullDisk = FullDisk {
+    free_bytes: u64::MAX,
+    has_only_reserve: false,
+};
 
 impl ClusterStatus {
     /// Names the largest streams if a log unit is full, and the cursors that hold streams beyond
@@ -27,53 +35,91 @@ impl ClusterStatus {
             return vec![];
         }
         let streams = policy.streams().await.unwrap_or_default();
-        let largest = largest_streams(&streams).into_iter().filter(|_| is_full);
+        let disk = FullDisk::find(objects.log()).await.unwrap_or_default();
+        let largest = largest_streams(&streams, disk.unwrap_or(CLOSED_DISK))
+            .into_iter()
+            .filter(|_| is_full);
         largest
             .chain(cursors.iter().map(|it| blocked_trim(it, &streams)))
             .collect()
     }
 }
 
-fn largest_streams(streams: &[StreamSummary]) -> Vec<ClusterIssue> {
-    let advice = |stream: &StreamSummary| {
+fn largest_streams(streams: &[StreamSummary], disk: FullDisk) -> Vec<ClusterIssue> {
+    let advice = |stream: StreamSummary| {
         let text = format!("has {}", mebibytes(stream.bytes));
-        issue("large-stream", stream.label(), text, way_to_free(stream))
+        let mut steps = ways_to_release(&stream);
+        steps.push(way_to_free(&stream, disk));
+        issue("large-stream", stream.label(), text, steps.join("; then "))
     };
     let least = streams.first().map_or(0, |largest| largest.bytes / 100);
     let units = deletable(streams).into_iter().filter(|it| it.bytes > least);
     units.take(LARGEST_SHOWN).map(advice).collect()
 }
 
-/// The streams that a user thinks of as one thing: a topic, not its partitions or its namespace.
-fn deletable(streams: &[StreamSummary]) -> Vec<&StreamSummary> {
+/// The streams that a user thinks of as one thing, largest first: a topic with its partitions, and
+/// a namespace without its topics.
+fn deletable(streams: &[StreamSummary]) -> Vec<StreamSummary> {
     let wholes = streams.iter().filter(|it| !it.is_part());
-    let above: std::collections::BTreeSet<_> = wholes.clone().filter_map(|it| it.parent).collect();
-    wholes.filter(|it| !above.contains(&it.stream)).collect()
+    let mut all: BTreeMap<_, _> = wholes.clone().map(|it| (it.stream, it.clone())).collect();
+    for whole in wholes {
+        if let Some(parent) = whole.parent.and_then(|it| all.get_mut(&it)) {
+            parent.bytes = parent.bytes.saturating_sub(whole.bytes);
+        }
+    }
+    let mut all: Vec<_> = all.into_values().collect();
+    all.sort_by_key(|it| Reverse(it.bytes));
+    all
 }
 
-fn way_to_free(stream: &StreamSummary) -> String {
+/// The steps without which a deletion is refused, or frees nothing.
+fn ways_to_release(stream: &StreamSummary) -> Vec<String> {
+    let mut steps = vec![];
+    for hold in stream.held_by.iter().take(LARGEST_SHOWN) {
+        if let RangeOwner::Cursor(cursor) = &hold.what {
+            let cursor = quoted(cursor);
+            steps.push(format!(
+                "let the cursor {cursor} catch up, or give up its consumer with `milonga cursor delete {cursor}`"
+            ));
+        }
+    }
+    let is_object = stream.kind.is_some() && stream.parent.is_none() && !stream.removed;
+    if is_object && stream.retention.is_some() {
+        let name = quoted(&stream.label());
+        steps.push(format!(
+            "release its history with `milonga stream retention {name} --default`"
+        ));
+    }
+    steps
+}
+
+fn way_to_free(stream: &StreamSummary, disk: FullDisk) -> String {
     let name = quoted(&stream.label());
-    match (&stream.kind, stream.parent) {
-        _ if stream.removed => format!(
-            "it is removed, and caretakers free it unless `milonga stream show {}` names a cursor",
-            stream.stream
-        ),
-        (None, _) => format!(
+    let kept = mebibytes(disk.content_bytes_max(stream.bytes));
+    let enough = format!("until at most {kept} remain");
+    // Their deletions are essential records, and caretakers write their snapshots.
+    let can_shrink = !disk.has_only_reserve && stream.snapshot_bytes <= MEMORY;
+    match stream.kind.as_deref() {
+        _ if stream.removed => "wait for the caretakers: it is removed already".to_owned(),
+        None => format!(
             "run `milonga stream retention {name} --size SIZE`, or `milonga stream delete {name}`"
         ),
         _ if stream.is_topic() => format!(
-            "delete this topic with `milonga stream delete {name}`, or lower its `retention.bytes` with Kafka's tools, which need the `admin` grant on it"
+            "delete this topic with `milonga stream delete {name}`, or, unless it is compacted, lower its `retention.bytes` with Kafka's tools, which need the `admin` grant on it"
         ),
-        (Some(_), Some(_)) => "delete it with the program that owns it".to_owned(),
-        (Some(kind), None) if kind == "etcd" => {
-            "delete keys and compact with an etcd client".to_owned()
+        _ if stream.parent.is_some() => "delete it with the program that owns it".to_owned(),
+        Some("etcd") => format!(
+            "delete ranges of keys {enough}, and compact, with an etcd client; if a change feed of this keyspace stays behind, delete its topic, too"
+        ),
+        Some("kafka") => format!("delete unused groups with Kafka's tools, {enough}"),
+        Some("cursors") => format!("delete cursors (`milonga cursor list`) {enough}"),
+        Some("directory") => format!("remove objects (`milonga object list`) {enough}"),
+        _ if stream.stream.is_secret() => format!("delete users and roles {enough}"),
+        Some("keeping") => "free another stream: the cluster trims this one itself".to_owned(),
+        Some("map" | "queue" | "set") if can_shrink => {
+            format!("delete its content {enough}, or all with `milonga object remove {name}`")
         }
-        (Some(kind), None) if kind == "kafka" => {
-            "delete unused groups with Kafka's tools".to_owned()
-        }
-        (Some(_), None) => {
-            format!("delete some of its content, or all with `milonga object remove {name}`")
-        }
+        Some(_) => format!("run `milonga object remove {name}`, or free another stream"),
     }
 }
 
@@ -118,4 +164,60 @@ fn quoted(name: &str) -> String {
 #[allow(clippy::cast_precision_loss)]
 fn mebibytes(bytes: u64) -> String {
     format!("{:.2} MiB", bytes as f64 / f64::from(1 << 20))
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::{Position, StreamId};
+
+    use super::*;
+
+    fn object(name: &str, kind: &str, mebibytes: u64) -> StreamSummary {
+        StreamSummary {
+            name: Some(name.to_owned()),
+            stream: StreamId::of_name(name),
+            kind: Some(kind.to_owned()),
+            parent: None,
+            parts: 1,
+            removed: false,
+            records: 1,
+            bytes: mebibytes << 20,
+            snapshot_bytes: 0,
+            trimmed: Position::FIRST,
+            retention: None,
+            held_by: vec![],
+        }
+    }
+
+    /// Regression: a namespace with a topic was never named.
+    #[test]
+    fn groups_count_apart_from_the_topics_of_their_namespace() {
+        let namespace = object("kafka", "kafka", 90);
+        let topic = StreamSummary {
+            parent: Some(namespace.stream),
+            ..object("kafka/t@7", "folder", 10)
+        };
+
+        let found = deletable(&[namespace, topic.clone()]);
+
+        assert_eq!(found, [object("kafka", "kafka", 80), topic]);
+    }
+
+    #[test]
+    fn the_advised_deletion_is_accepted_and_its_snapshot_fits() {
+        for (kind, mebibytes, has_only_reserve, words) in [
+            ("etcd", 100, true, "at most 6.00 MiB"),
+            ("map", 12, false, "at most 3.00 MiB"),
+            ("map", 12, true, "run `milonga object remove o`"),
+        ] {
+            let disk = FullDisk {
+                free_bytes: 8 << 20,
+                has_only_reserve,
+            };
+
+            let advice = way_to_free(&object("o", kind, mebibytes), disk);
+
+            assert!(advice.contains(words), "{advice}");
+        }
+    }
 }
