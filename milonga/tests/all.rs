@@ -18,6 +18,7 @@ mod documents;
 mod embedded;
 mod etcd;
 mod failures;
+mod full_disks;
 mod hostile;
 mod kafka;
 mod leases;

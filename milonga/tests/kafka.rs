@@ -16,6 +16,8 @@ const BATCH: &[u8] = b"\0\0\0\0\0\0\0\0\0\0\0\x3d\0\0\0\0\x02\x55\x50\x1c\x04\0\
 /// The topic `t` and its first partition, as requests list them.
 const TOPIC: &[u8] = b"\0\0\0\x01\0\x01t";
 const PARTITION: &[u8] = b"\0\0\0\x01\0\0\0\0";
+/// The length of a list with one item.
+const ONE: &[u8] = b"\0\0\0\x01";
 const TIMEOUT_MS: [u8; 4] = 30_000_u32.to_be_bytes();
 
 /// A running `milonga kafka`, and a connection to it.
@@ -64,6 +66,33 @@ impl<S: Read + Write> Connection<S> {
     /// Creates the topic `t`, by asking for its metadata.
     pub(crate) fn create_topic(&mut self) {
         self.ask((3, 1), TOPIC);
+    }
+
+    /// Creates a topic with one setting.
+    pub(crate) fn create_topic_with(&mut self, name: &str, partitions: u32, setting: (&str, &str)) {
+        let topic = [ONE, &string(name), &partitions.to_be_bytes()].concat();
+        let default_replicas = b"\xff\xff\0\0\0\0";
+        let settings = [ONE, &string(setting.0), &string(setting.1)].concat();
+        let request = [&topic[..], default_replicas, &settings, &TIMEOUT_MS, &[0]];
+        let created = self.ask((19, 4), &request.concat());
+        assert!(created.ends_with(&[0, 0, 0xff, 0xff]), "{created:?}");
+    }
+
+    /// Commits offset 0 for the first `partitions` of `t`. Returns false if that is refused.
+    pub(crate) fn commit(&mut self, group: &str, partitions: u32, metadata: &str) -> bool {
+        let no_member = b"\xff\xff\xff\xff\0\0";
+        let mut request = [&string(group)[..], no_member, TOPIC].concat();
+        request.extend(partitions.to_be_bytes());
+        for partition in 0..partitions {
+            request.extend([&partition.to_be_bytes()[..], &[0; 8], &string(metadata)].concat());
+        }
+        self.ask((8, 5), &request).ends_with(&[0, 0])
+    }
+
+    /// Deletes a group. Returns false if that is refused.
+    pub(crate) fn delete_group(&mut self, group: &str) -> bool {
+        let request = [ONE, &string(group)].concat();
+        self.ask((42, 1), &request).ends_with(&[0, 0])
     }
 
     /// Checks that the topic has [`BATCH`] at `offset`.
@@ -123,6 +152,11 @@ impl Drop for Frontend {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+fn string(text: &str) -> Vec<u8> {
+    let length = u16::try_from(text.len()).unwrap().to_be_bytes();
+    [&length, text.as_bytes()].concat()
 }
 
 fn contains(answer: &[u8], part: &[u8]) -> bool {

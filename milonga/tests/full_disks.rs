@@ -1,0 +1,365 @@
+//! Every full disk has a way out. Each test fills the disks of three machines with one kind of
+//! data, follows the advice of the status, and sees writes return. They need root.
+
+use std::fmt::Display;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use milonga_kafka::{Topic, TopicRecord};
+use milonga_objects::{Map, Objects, Queue};
+use milonga_wire::StreamId;
+use serde_json::{Value, json};
+
+use crate::etcd::ask;
+use crate::kafka::Connection;
+use crate::support::fleet::Fleet;
+use crate::support::load::{Wait, connect};
+use crate::support::volume::Volume;
+
+const DISK_MEBIBYTES: u64 = 64;
+const VALUES_PER_MEBIBYTE: usize = 4;
+
+struct SmallCluster {
+    objects: Objects,
+    fleet: Fleet,
+    _volumes: Vec<Volume>,
+}
+
+impl SmallCluster {
+    /// `None` if this user cannot have disks.
+    fn start() -> Option<Self> {
+        let mut fleet = Fleet::new();
+        let mut volumes = vec![];
+        for number in 1..=3 {
+            let volume = Volume::new(DISK_MEBIBYTES)?;
+            std::os::unix::fs::symlink(volume.dir(), fleet.dir(number)).unwrap();
+            volumes.push(volume);
+            let etcd = format!("--etcd={}", fleet.port(number, 2379));
+            let kafka = format!("--kafka={}", fleet.port(number, 9092));
+            let cluster = match number {
+                1 => "--new-cluster".to_owned(),
+                _ => format!("--join={}", fleet.token(1)),
+            };
+            fleet.start(number, &[&cluster, &etcd, &kafka]);
+        }
+        fleet.run(1, &["cluster", "status", "--wait"]).done();
+        Some(Self {
+            objects: Objects::new(&connect(&fleet.dir(1).join("milonga.toml"))),
+            fleet,
+            _volumes: volumes,
+        })
+    }
+
+    fn kafka(&self, machine: usize) -> Connection {
+        Connection::open(&self.fleet.port(machine, 9092))
+    }
+
+    /// Calls etcd's API, and returns the revision.
+    fn etcd(&self, path: &str, request: &Value) -> Result<Value, Value> {
+        let answer = ask(&self.fleet.port(1, 2379), &format!("/v3/{path}"), request);
+        answer.pointer("/header/revision").cloned().ok_or(answer)
+    }
+
+    fn put(&self, number: usize, lease: u64) -> Result<Value, Value> {
+        let value = BASE64.encode(value(number));
+        self.etcd(
+            "kv/put",
+            &json!({"key": key(number), "value": value, "lease": lease}),
+        )
+    }
+
+    /// Deletes the first `count` keys, and compacts.
+    fn delete_keys(&self, count: usize) {
+        let range = json!({"key": key(0), "range_end": key(count)});
+        let revision = self.etcd("kv/deleterange", &range).unwrap();
+        self.etcd("kv/compaction", &json!({"revision": revision}))
+            .unwrap();
+    }
+
+    async fn fill_topic(&self, setting: (&str, &str)) {
+        self.kafka(1).create_topic_with("flood", 1, setting);
+        let topic = Topic::open(&self.objects, "kafka", "flood").await;
+        let topic = topic.unwrap().unwrap();
+        fill(async |number| {
+            let record = TopicRecord::new(key(number), value(number));
+            self.objects.transact(|txn| topic.send(txn, &record)).await
+        })
+        .await;
+    }
+
+    /// The advice of the status for the stream whose name begins with `name`.
+    async fn advice(&self, name: &str) -> String {
+        let is_meant = |it: &&Value| {
+            it["code"] == "large-stream" && it["subject"].as_str().unwrap().starts_with(name)
+        };
+        let wait = Wait::new();
+        loop {
+            let status = self.fleet.run(1, &["cluster", "status", "-o", "json"]);
+            let advice = &status.json()["advice"];
+            if let Some(found) = advice.as_array().unwrap().iter().find(is_meant) {
+                return found["fix"].as_str().unwrap().to_owned();
+            }
+            // The status omits its advice while the units are slow.
+            wait.again(&format!("{name} in {advice}")).await;
+        }
+    }
+
+    /// The number of values that may remain by that advice.
+    async fn advised_values(&self, name: &str) -> usize {
+        let advice = self.advice(name).await;
+        let (_, size) = advice.split_once("at most ").expect(&advice);
+        let (mebibytes, _) = size.split_once('.').unwrap();
+        mebibytes.parse::<usize>().unwrap() * VALUES_PER_MEBIBYTE
+    }
+
+    /// Runs the first command of each step of that advice.
+    async fn run_advice(&self, name: &str) {
+        for step in self
+            .advice(name)
+            .await
+            .replace("SIZE", "10MiB")
+            .split("; then ")
+        {
+            let command = step.split('`').nth(1).unwrap();
+            let arguments: Vec<_> = command.split(' ').skip(1).collect();
+            self.fleet.run(1, &arguments).done();
+        }
+    }
+
+    /// Waits until the disks have taken a tenth of their size in bulk, and a put.
+    async fn await_writes(&self) {
+        let wait = Wait::new();
+        for number in 0..6 * VALUES_PER_MEBIBYTE {
+            while let Err(error) = self.objects.log().append(value(number)).await {
+                wait.again(&error.to_string()).await;
+            }
+        }
+        Wait::until("a put", || self.put(0, 0).is_ok()).await;
+    }
+}
+
+fn key(number: usize) -> String {
+    BASE64.encode(format!("{number:04}"))
+}
+
+fn value(number: usize) -> String {
+    format!("{number:04}").repeat((1 << 18) / VALUES_PER_MEBIBYTE)
+}
+
+/// Writes until the disks refuse it, and returns the number of writes.
+async fn fill<T, E: Display>(write: impl AsyncFn(usize) -> Result<T, E>) -> usize {
+    let mut number = 0;
+    loop {
+        let wait = Wait::new();
+        while let Err(error) = write(number).await {
+            let error = error.to_string();
+            if error.contains("is full") || error.contains("space exceeded") {
+                return number;
+            }
+            wait.again(&error).await;
+        }
+        number += 1;
+    }
+}
+
+/// Regression: the feed was refused like a producer, so the keyspace kept all later history.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn puts_go_on_beside_a_change_feed_after_a_topic_has_filled_the_disks() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster
+        .kafka(1)
+        .create_topic_with("feed", 1, ("milonga.changes", "etcd:0001"));
+    cluster.fill_topic(("retention.ms", "-1")).await;
+    cluster.put(1, 0).unwrap();
+
+    // More than the room for essential records. Puts at this rate may have to wait for a trim.
+    for _ in 0..8 * VALUES_PER_MEBIBYTE {
+        Wait::until("a put", || cluster.put(0, 0).is_ok()).await;
+        cluster.delete_keys(0);
+    }
+
+    cluster.run_advice("kafka/flood").await;
+    cluster.await_writes().await;
+}
+
+/// Regression: the snapshot of the other keys did not fit into the reserve.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn deleting_four_fifths_of_the_keys_frees_the_disks() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let count = fill(async |number| cluster.put(number, 0)).await;
+
+    cluster.delete_keys(count - count / 5);
+
+    cluster.await_writes().await;
+}
+
+/// The keyspace keeps deleted values until the feed has their deletions.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn keys_with_a_change_feed_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster
+        .kafka(1)
+        .create_topic_with("feed", 1, ("milonga.changes", "etcd:000"));
+    let count = fill(async |number| cluster.put(number, 0)).await;
+    let kept = cluster.advised_values("etcd").await;
+
+    cluster.delete_keys(1);
+    cluster.delete_keys(count - kept);
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_change_feed_of_all_keys_is_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster
+        .kafka(1)
+        .create_topic_with("feed", 1, ("milonga.changes", "etcd:"));
+    let count = fill(async |number| cluster.put(number, 0)).await;
+    let kept = cluster.advised_values("etcd").await;
+
+    cluster.run_advice("kafka/feed").await;
+    cluster.delete_keys(count - kept);
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn the_history_of_a_leased_key_is_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster
+        .etcd("lease/grant", &json!({"ID": 7, "TTL": 3_600}))
+        .unwrap();
+    fill(async |_| cluster.put(0, 7)).await;
+    assert!(cluster.advice("etcd").await.contains("compact"));
+
+    cluster.etcd("lease/revoke", &json!({"ID": 7})).unwrap();
+    cluster.delete_keys(0);
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_compacted_topic_is_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster.fill_topic(("cleanup.policy", "compact")).await;
+
+    cluster.run_advice("kafka/flood").await;
+
+    cluster.await_writes().await;
+}
+
+/// Regression: the deletion of a group was refused.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn committed_offsets_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster
+        .kafka(1)
+        .create_topic_with("t", 64, ("retention.ms", "-1"));
+    let metadata = &value(0)[..4_000];
+    // One of the machines is the coordinator.
+    let commit = |group: &str| (1..=3).any(|at| cluster.kafka(at).commit(group, 64, metadata));
+    let count = (0..10_000).take_while(|it| commit(&key(*it))).count();
+
+    for number in cluster.advised_values("kafka").await..count {
+        assert!((1..=3).any(|at| cluster.kafka(at).delete_group(&key(number))));
+    }
+
+    cluster.await_writes().await;
+}
+
+/// Regression: the status did not name the cursor.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_stream_with_a_cursor_is_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster
+        .fleet
+        .run(1, &["log", "append", "--stream=clicks", "first"])
+        .done();
+    cluster
+        .fleet
+        .run(1, &["cursor", "set", "reader", "0", "--stream=clicks"])
+        .done();
+    let log = cluster.objects.log();
+    let streams = [StreamId::of_name("clicks")];
+    fill(async |number| log.append_to(value(number), &streams).await).await;
+
+    cluster.run_advice("clicks").await;
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn records_without_a_stream_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    fill(async |number| cluster.objects.log().append(value(number)).await).await;
+
+    cluster.run_advice("milonga/no-stream").await;
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_map_is_freed_wherever_it_keeps_its_values() {
+    for from in ["1MiB", "4KiB"] {
+        let Some(cluster) = SmallCluster::start() else {
+            return;
+        };
+        let map = Map::open(&cluster.objects, "default").await.unwrap();
+        cluster
+            .fleet
+            .run(1, &["kv", "values", "--in-log-from", from])
+            .done();
+        let count = fill(async |number| map.put(key(number), value(number)).await).await;
+
+        for number in cluster.advised_values("default").await..count {
+            map.delete(key(number)).await.unwrap();
+        }
+
+        cluster.await_writes().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_queue_is_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let queue = Queue::open(&cluster.objects, "jobs").await.unwrap();
+    let count = fill(async |number| queue.push(value(number)).await).await;
+
+    for _ in cluster.advised_values("jobs").await..count {
+        queue.pop().await.unwrap();
+    }
+
+    cluster.await_writes().await;
+}
