@@ -5,7 +5,7 @@ use std::sync::Arc;
 use milonga_host::net::NetworkRequest;
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Responder, Service, WeakTasks};
-use milonga_wire::{Caller, Refusal, Request, UnitRequest};
+use milonga_wire::{Caller, Position, Refusal, Request, Span, UnitRequest};
 
 use super::drive::Drive;
 use crate::sim::copies::RecordCopies;
@@ -62,9 +62,14 @@ impl ObservedUnit {
             Request::Unit(UnitRequest::Write { slices, .. }) => slices.as_slice(),
             Request::Unit(UnitRequest::WriteVouched(write)) => std::slice::from_ref(&write.slice),
             Request::Unit(UnitRequest::Place { slice, .. }) => std::slice::from_ref(slice),
+            Request::Unit(UnitRequest::Trim { to, .. }) => {
+                let span = Span::new(Position::FIRST, *to);
+                self.copies.lock().add_trimmed(cluster, unit, span);
+                return respond;
+            }
             Request::Unit(UnitRequest::CopyTombstones { spans }) => {
                 for span in spans {
-                    self.copies.lock().add_tombstones(cluster, unit, *span);
+                    self.copies.lock().add_trimmed(cluster, unit, *span);
                 }
                 return respond;
             }

@@ -22,9 +22,9 @@ impl RecordCopies {
         }
     }
 
-    /// Notes that tombstones have arrived at `unit`. A record that was trimmed while its append
-    /// waited for more copies gets no others.
-    pub fn add_tombstones(&mut self, cluster: ClusterId, unit: Identity, span: Span) {
+    /// Notes that tombstones, or a trim of the log, have arrived at `unit`. A record that was
+    /// trimmed while its append waited for more copies gets no others.
+    pub fn add_trimmed(&mut self, cluster: ClusterId, unit: Identity, span: Span) {
         let [from, to] =
             [span.start, span.end.max(span.start)].map(|at| (cluster, at, Term::GENESIS));
         for (_, units) in self.0.range_mut(from..to) {
