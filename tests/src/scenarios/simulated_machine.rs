@@ -281,9 +281,17 @@ impl MachineState {
         };
         let watch = async {
             loop {
-                if let Ok(newest) = log.newest_layout().await {
-                    *process.newest.lock() = Some(newest);
-                }
+                // Its layout server may be the first to know that it votes.
+                let read = log.newest_layout().await.ok();
+                let own = self
+                    .servers
+                    .reports
+                    .borrow()
+                    .upgrade()
+                    .and_then(|it| it.newest());
+                let known = process.newest.lock().clone();
+                let all = [known, own, read].into_iter().flatten();
+                *process.newest.lock() = all.max_by_key(|it| it.layout.term);
                 clock.sleep(WATCH_PAUSE).await;
             }
         };
@@ -291,6 +299,7 @@ impl MachineState {
             loop {
                 if takes_care() {
                     let reports = Some(self.servers.reports.clone());
+                    let log = self.client(log.host().clone());
                     take_care(&self.world, &log, reports, &takes_care).await;
                 }
                 clock.sleep(WATCH_PAUSE / 4).await;
