@@ -17,7 +17,7 @@ use milonga_host::BoxFuture;
 
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::layouts::LayoutsError;
-use crate::control::copy::sole_copies::{SearchDepth, SoleCopies, sound_units};
+use crate::control::copy::sole_copies::{SearchDepth, SoleCopies, recent_layouts, sound_units};
 use crate::control::health::describe::{described_server, is_empty};
 use crate::log::Log;
 
@@ -127,19 +127,23 @@ pub(crate) fn reset_unit<'a>(
         let (decided, found) = find_removed(log, address).await?;
         let layout = &decided.layout;
         let unit = described_server(&found, address);
+
         // A removed unit returns under a new identity, even if it is blank (P7).
-        if found.blank && only != Some(found.identity) {
+        let is_on_machine = layout.machines.host_of(&unit).is_some();
+        let is_used = only == Some(found.identity)
+            || is_on_machine && is_empty(&found) && was_listed(log, layout, found.identity).await?;
+        if found.blank && !is_used {
             return Ok(EmptyUnit { unit, before: None });
         }
         // Another client that returns the same unit may have reset it, and sealed it for the term
         // that lists it. A second reset would have that term lose a healthy unit.
         let has_new_identity = only.is_some_and(|only| only != found.identity);
-        if has_new_identity && is_empty(&found) && found.term <= layout.term.next() {
+        if has_new_identity && !is_used && is_empty(&found) && found.term <= layout.term.next() {
             return Ok(EmptyUnit { unit, before: None });
         }
         let of = found.identity;
         // The directory of a machine is the cluster's own, also if it is an older copy.
-        let is_own = found.former_identity == only || layout.machines.host_of(&unit).is_some();
+        let is_own = found.former_identity == only || is_on_machine;
         if has_new_identity && !is_empty(&found) && !is_own {
             return Err(ResetError::WrongIdentity(found.name));
         }
@@ -251,6 +255,17 @@ async fn await_reset(log: &Log, address: &Address, of: Identity) -> Option<Serve
         }
     }
     None
+}
+
+/// True if a recent layout has listed `identity`. An old copy of a machine's directory may have it
+/// on an empty unit. If that were listed again, a later copy could take its place (P7).
+pub(crate) async fn was_listed(
+    log: &Log,
+    newest: &Layout,
+    identity: Identity,
+) -> Result<bool, LayoutsError> {
+    let history = Box::pin(recent_layouts(log, newest)).await?;
+    Ok(history.iter().any(|layout| is_listed(layout, identity)))
 }
 
 fn is_listed(layout: &Layout, identity: Identity) -> bool {

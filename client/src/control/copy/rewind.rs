@@ -73,7 +73,9 @@ pub(crate) async fn rewind_and_list(
     if !layout.removed.contains(removed) || !(is_same || is_rewound) || is_empty(&found) {
         return Ok(None);
     }
-    let history = recent_layouts(log, layout).await?;
+    let history = recent_layouts(log, layout)
+        .await
+        .map_err(Interruption::from)?;
     let Some(vacancy) = Vacancy::find(&history, removed.identity) else {
         return Ok(None);
     };

@@ -25,6 +25,7 @@ use crate::append::append_as;
 use crate::append::outcome::AppendError;
 use crate::chain::{UnitContent, spans};
 use crate::cluster::calls::ServerFailure;
+use crate::cluster::layouts::LayoutsError;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::{closed_chains, is_closed_only};
 use crate::control::copy::heal::gaps;
@@ -580,7 +581,7 @@ pub(crate) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
 pub(super) async fn recent_layouts(
     log: &Log,
     newest: &Layout,
-) -> Result<Vec<Layout>, Interruption> {
+) -> Result<Vec<Layout>, LayoutsError> {
     let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
     let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
     let mut history = vec![newest.clone()];

@@ -18,7 +18,7 @@ use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{has_short_chain, is_missed_by_its_chain};
-use crate::control::copy::reset::reset_unit;
+use crate::control::copy::reset::{reset_unit, was_listed};
 use crate::control::health::describe::{describe_soon, is_empty};
 use crate::control::health::maintenance::{may_hold_missed_data, return_unit};
 use crate::control::health::supervisor::maintain;
@@ -343,7 +343,7 @@ async fn carry_out(
     let all = layout.all_servers().chain(&layout.removed);
     let mut servers = NewServers {
         log,
-        term: layout.term,
+        layout,
         serving,
         taken: all.map(|server| server.name.clone()).collect(),
     };
@@ -414,7 +414,7 @@ fn explain(layout: &Layout, step: &PlacementStep) -> String {
 /// Finds and starts servers on the machines that serve.
 struct NewServers<'a> {
     log: &'a Log,
-    term: Term,
+    layout: &'a Layout,
     serving: &'a BTreeMap<ServerName, ServingMachine>,
     /// Names that the layout or this step uses.
     taken: BTreeSet<ServerName>,
@@ -433,12 +433,23 @@ impl NewServers<'_> {
     /// A unit on `machine` that no layout has ever listed under its present identity (I13).
     async fn open_unit(&mut self, machine: &ServerName) -> Result<ServerEntry, StepError> {
         let host = &self.serving[machine];
-        let unused = host.unlisted.iter().find(|(unit, found)| {
+        let mut unused = None;
+        for (unit, found) in &host.unlisted {
             // An earlier attempt at this term may have sealed it.
-            let is_new = found.blank || is_empty(found) && found.term > self.term;
-            is_new && !self.taken.contains(&unit.name)
-        });
-        let unit = if let Some((unit, _)) = unused {
+            let is_new = found.blank || is_empty(found) && found.term > self.layout.term;
+            if is_new
+                && !self.taken.contains(&unit.name)
+                && matches!(
+                    was_listed(self.log, self.layout, unit.identity).await,
+                    Ok(false)
+                )
+            {
+                unused = Some(unit);
+                break;
+            }
+        }
+
+        let unit = if let Some(unit) = unused {
             unit.clone()
         } else {
             let is_free = |it: &u16| {
