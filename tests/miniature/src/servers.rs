@@ -76,6 +76,12 @@ impl Cluster {
         self.start_unit(name, self.number(), directory);
     }
 
+    /// The unit of that name restarts on a copy of its directory from before its first request.
+    pub fn roll_back_to_blank(&self, name: &str) {
+        let identity = self.server(name).describe().identity;
+        self.start_blank_unit_as(name, self.number(), identity);
+    }
+
     /// The sequencer of that name is a new process.
     pub fn restart_sequencer(&self, name: &str) {
         self.start_sequencer(name, self.number());
@@ -199,10 +205,14 @@ impl Cluster {
     }
 
     pub(crate) fn start_blank_unit(&self, name: &str, seed: u64) -> ServerEntry {
+        // Layouts list units by identity, which is then the order of their first start.
+        self.start_blank_unit_as(name, seed, Identity([seed as u8; 16]))
+    }
+
+    fn start_blank_unit_as(&self, name: &str, seed: u64, identity: Identity) -> ServerEntry {
         let options = self.unit_config(name).store(self.0.id);
         let mut directory = SharedDirectory::format(options, Random::seeded(!seed));
-        // Layouts list units by identity, which is then the order of their first start.
-        directory.reset(Identity([seed as u8; 16])).unwrap();
+        directory.reset(identity).unwrap();
         self.start_unit(name, seed, directory)
     }
 

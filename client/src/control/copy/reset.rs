@@ -129,9 +129,8 @@ pub(crate) fn reset_unit<'a>(
         let unit = described_server(&found, address);
 
         // A removed unit returns under a new identity, even if it is blank (P7).
-        let is_on_machine = layout.machines.host_of(&unit).is_some();
         let is_used = only == Some(found.identity)
-            || is_on_machine && is_empty(&found) && was_listed(log, layout, found.identity).await?;
+            || is_empty(&found) && was_listed(log, layout, found.identity).await?;
         if found.blank && !is_used {
             return Ok(EmptyUnit { unit, before: None });
         }
@@ -143,7 +142,7 @@ pub(crate) fn reset_unit<'a>(
         }
         let of = found.identity;
         // The directory of a machine is the cluster's own, also if it is an older copy.
-        let is_own = found.former_identity == only || is_on_machine;
+        let is_own = found.former_identity == only || layout.machines.host_of(&unit).is_some();
         if has_new_identity && !is_empty(&found) && !is_own {
             return Err(ResetError::WrongIdentity(found.name));
         }
@@ -257,8 +256,8 @@ async fn await_reset(log: &Log, address: &Address, of: Identity) -> Option<Serve
     None
 }
 
-/// True if a recent layout has listed `identity`. An old copy of a machine's directory may have it
-/// on an empty unit. If that were listed again, a later copy could take its place (P7).
+/// True if a recent layout has listed `identity`. An old copy of a directory may have it on an
+/// empty unit. If that were listed again, a later copy could take its place (P7).
 pub(crate) async fn was_listed(
     log: &Log,
     newest: &Layout,
@@ -325,6 +324,19 @@ mod tests {
         change(&log, &join, "a test").await.unwrap();
         let position = log.append("more").await.unwrap();
         assert!(cluster.slot("u-02", position.0).is_some());
+    }
+
+    /// P7: it looks new, but later copies of its directory have the same identity, and records.
+    #[tokio::test(start_paused = true)]
+    async fn a_blank_copy_of_a_unit_that_was_listed_gets_a_new_identity() {
+        let (cluster, log, unit) = with_removed("u-02").await;
+        cluster.roll_back_to_blank("u-02");
+
+        let first = reset_removed_unit(&log, &unit.address, false).await;
+        let again = reset_removed_unit(&log, &unit.address, false).await;
+
+        assert_eq!(first.unwrap().before, Some(unit.identity));
+        assert_eq!(again.unwrap().before, None);
     }
 
     /// H68: two clients return the same unit, and the first has sealed it for its term already.
