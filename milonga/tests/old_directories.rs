@@ -22,6 +22,10 @@ async fn a_machine_that_went_on_from_an_old_copy_is_set_aside() {
     fork(&mut fleet, 0);
 
     check_set_aside(&fleet).await;
+    let saved = fleet.path("saved");
+    start(&mut fleet, 4, &["--restore", &saved]);
+    assert_eq!(count_keys(&fleet, 4), [0, 60]);
+    fleet.stop(4, Signal::KILL);
 
     for machine in [2, 3] {
         fleet.wipe(machine);

@@ -1,6 +1,7 @@
 """A machine returns just after another has died permanently, with a disk that has no room for a second copy.
 
-It must keep its log unit, and writes must go on. The test prints how long they waited after its start. Needs root.
+It must keep its log unit, and writes must go on. The test prints how long they waited after its start. Then a machine
+joins whose disk is too small for the records, and must not fill it. Needs root.
 
     tests/clients/run.sh MILONGA own_copy
 """
@@ -16,18 +17,20 @@ from harness.etcd import Etcd, grpc, prefix_range
 from harness.machines import front_ends
 from scaling import run_on_machines
 
-DISK_BYTES = 150 * MB
+DISK_BYTES, SMALL_DISK_BYTES = 150 * MB, 70 * MB
 VALUES, VALUE_BYTES = 720, 100_000
 
 
 def own_copy(cluster, machines):
     with contextlib.ExitStack() as mounts:
+        *founders, small = machines
         for machine in machines:
-            disk = Disk(cluster.folder / cluster.name(machine), DISK_BYTES)
+            disk = Disk(cluster.folder / cluster.name(machine), SMALL_DISK_BYTES if machine is small else DISK_BYTES)
             mounts.callback(subprocess.run, ["umount", "--lazy", disk.path])
-        cluster.form(machines)
+        cluster.form(founders)
         cluster.wait_until_healthy()
-        overlap_failures(cluster, *machines)
+        overlap_failures(cluster, *founders)
+        join_without_room(cluster, small)
 
 
 def overlap_failures(cluster, dead, survivor, returning):
@@ -52,6 +55,18 @@ def overlap_failures(cluster, dead, survivor, returning):
     cluster.verify()
 
 
+def join_without_room(cluster, small):
+    def is_passed_over():
+        return any("no room for a copy" in cluster.log(it).read_text() for it in [*cluster.running(), small])
+
+    cluster.operate("cluster", "set", "rebuild-after=1s")
+    cluster.launch(small, "--join", cluster.token())
+    wait_until(is_passed_over, 120, "the check of the small disk")
+
+    assert not [unit for unit in cluster.status()["units"] if unit["address"].startswith(f"{small.host}:")]
+    Etcd(front_ends(cluster.running(), "etcd")[0]).put({b"probe": b""})
+
+
 def takes_write(client):
     with contextlib.suppress(grpc.RpcError):
         return client.put({b"probe": b""})
@@ -59,4 +74,4 @@ def takes_write(client):
 
 if __name__ == "__main__":
     require_disks()
-    run_on_machines(own_copy, 3, __doc__)
+    run_on_machines(own_copy, 4, __doc__)

@@ -94,3 +94,29 @@ fn move_servers(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A rescue needs the layouts and all units of a history in one folder.
+    #[test]
+    fn an_interrupted_move_ends_in_its_own_folder_and_the_next_history_gets_another() {
+        let machine = tempfile::tempdir().unwrap();
+        let folder = machine.path().join(FOLDER);
+        let create_and_move = |servers: &[MachineServer]| {
+            for server in servers {
+                std::fs::create_dir(machine.path().join(server.to_string())).unwrap();
+            }
+            move_servers(machine.path(), &folder, servers.iter().copied()).unwrap();
+        };
+
+        create_and_move(&[MachineServer::Unit(1)]);
+        create_and_move(&[MachineServer::Unit(2), MachineServer::Layout]);
+        create_and_move(&[MachineServer::Unit(1), MachineServer::Layout]);
+
+        for moved in ["1/unit-1", "1/unit-2", "1/layout", "2/unit-1", "2/layout"] {
+            assert!(folder.join(moved).exists(), "{moved}");
+        }
+    }
+}
