@@ -53,6 +53,7 @@
 mod codec;
 mod error;
 mod follow;
+mod full_disk;
 #[cfg(test)]
 mod hostile_tests;
 mod idempotency;

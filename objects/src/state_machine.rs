@@ -101,6 +101,15 @@ pub trait Object: Default + Send + 'static {
         SpaceClass::Bulk
     }
 
+    /// Estimates the bytes of this state that an update of [`SpaceClass::Reserve`] would delete.
+    ///
+    /// Implement it for the updates that clients can send without limit, such as the deletion of a
+    /// key that may not exist. Once half of the reserve is used, a [`View`](crate::View) appends
+    /// those only if they free many times their size. `None` exempts an update from that.
+    fn freed_bytes(&self, _update: &Self::Update) -> Option<u64> {
+        None
+    }
+
     /// Estimates the size of a snapshot of this state. With it, retention notices that a state has
     /// shrunk, and replaces its large snapshot.
     fn snapshot_bytes(&self) -> Option<u64> {

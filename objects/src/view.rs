@@ -17,6 +17,7 @@ use crate::codec::{
 };
 use crate::error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 use crate::follow::ChangeSignal;
+use crate::full_disk::FullDisk;
 use crate::idempotency::ONCE_BYTES_MAX;
 use crate::objects::Objects;
 use crate::replay::any_object::{ObjectKind, UpdateOutcome, UpdateVolume};
@@ -211,11 +212,33 @@ impl<O: Object> View<O> {
     pub async fn append(&self, update: &O::Update) -> Result<Position, UpdateError> {
         let record = self.record(update)?;
         self.check_exists()?;
-        let log = self.objects().log_for(O::space(update));
+        let log = self
+            .objects()
+            .log_for(self.space_for(update, &record).await);
         let position = parts::append(log, record, &[self.stream()]).await?;
         self.objects().notice_removals().await;
         self.check_exists()?;
         Ok(position)
+    }
+
+    /// The class of space for `update`, which is encoded as `record`.
+    async fn space_for(&self, update: &O::Update, record: &Bytes) -> SpaceClass {
+        let wanted = O::space(update);
+        if wanted == SpaceClass::Reserve && Box::pin(self.wastes_reserve(update, record)).await {
+            return SpaceClass::Essential;
+        }
+        wanted
+    }
+
+    /// True if the reserve is known to be too low for what `update` frees (R14).
+    async fn wastes_reserve(&self, update: &O::Update, record: &Bytes) -> bool {
+        let least = FullDisk::required_gain(self.log(), record.len() as u64).await;
+        if least == 0 {
+            return false;
+        }
+
+        let freed = self.read(|state| state.freed_bytes(update)).await;
+        matches!(freed, Ok(Some(freed)) if freed < least)
     }
 
     /// Fails if this process has replayed the removal of the object.
@@ -269,7 +292,8 @@ impl<O: Object> View<O> {
         streams: &[StreamId],
     ) -> Result<(Position, O::Outcome), DecideError> {
         let record = self.record(update)?;
-        let applied = Box::pin(self.append_and_play(record, streams, O::space(update))).await;
+        let space = self.space_for(update, &record).await;
+        let applied = Box::pin(self.append_and_play(record, streams, space)).await;
         self.check_exists()?;
         applied.map(first)
     }
@@ -288,8 +312,8 @@ impl<O: Object> View<O> {
         check_key_length(&once)?;
         let record = codec::once(once, update).map_err(UpdateError::from)?;
         let record = self.check_decodable(record)?;
-        let applied =
-            Box::pin(self.append_and_play(record, &[self.stream()], O::space(update))).await;
+        let space = self.space_for(update, &record).await;
+        let applied = Box::pin(self.append_and_play(record, &[self.stream()], space)).await;
         self.check_exists()?;
         applied
     }

@@ -24,6 +24,7 @@ mod place;
 mod position;
 mod refusal;
 mod role;
+pub mod space;
 mod stream;
 mod stream_access;
 mod testing;

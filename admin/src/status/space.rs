@@ -16,6 +16,7 @@ const LARGEST_SHOWN: usize = 3;
 /// A full unit that takes no new records limits no deletion.
 const CLOSED_DISK: FullDisk = FullDisk {
     free_bytes: u64::MAX,
+    reserve_bytes: 0,
     has_only_reserve: false,
 };
 
@@ -212,6 +213,7 @@ mod tests {
         ] {
             let disk = FullDisk {
                 free_bytes: 8 << 20,
+                reserve_bytes: 8 << 20,
                 has_only_reserve,
             };
 

@@ -10,6 +10,7 @@ use std::io;
 
 use milonga_host::Disk;
 use milonga_host::disk::is_full;
+use milonga_wire::space::{essential_bytes, reserve_bytes};
 
 use super::directory::FileName;
 use super::file::{DataFile, SpareFile};
@@ -25,10 +26,6 @@ pub(super) const POOL_FILES_MAX: usize = 4;
 pub const FIRST_FILE_BYTES: u64 = 4 << 20;
 /// A batch may not fit into less space than this.
 const SMALL_BATCH_BYTES: u64 = 64 << 10;
-/// Limit of the space set aside for essential records, and of that for the reserve.
-const CLASS_BYTES_MAX: u64 = 2 << 30;
-/// The reserve is a fifth of the disk up to this size, a quarter of a keyspace's default quota.
-const SNAPSHOT_BYTES_MAX: u64 = 512 << 20;
 /// A sync of a batch of this size waits for its bytes rather than for the allocation of blocks.
 const LARGE_BATCH_BYTES: u64 = 16 << 10;
 
@@ -197,10 +194,13 @@ impl Space {
 
     /// The available bytes below which the reserve, essential records and bulk are refused.
     fn floors(&self, options: &StoreOptions) -> [u64; 3] {
-        let share = |part: u64| (self.capacity / part).min(CLASS_BYTES_MAX);
         let reserve = options.reserve_files as u64 * self.size - self.size / 2;
         let essential = reserve + reserve_bytes(self.capacity).max(self.size / 2);
-        [reserve, essential, essential + share(10).max(self.size / 4)]
+        [
+            reserve,
+            essential,
+            essential + essential_bytes(self.capacity).max(self.size / 4),
+        ]
     }
 
     pub(super) fn writable_bytes(&self, options: &StoreOptions, remaining: u64) -> u64 {
@@ -233,23 +233,5 @@ impl Space {
             Some(left) if left < self.capacity / 6 => SpacePressure::High,
             Some(_) => SpacePressure::Low,
         }
-    }
-}
-
-/// The size of the reserve. An object that has filled the disk returns space only after a snapshot
-/// of what it keeps, so about a quarter of it must fit.
-fn reserve_bytes(capacity: u64) -> u64 {
-    (capacity / 16).clamp((capacity / 5).min(SNAPSHOT_BYTES_MAX), CLASS_BYTES_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_small_disks_keep_more_than_a_sixteenth_in_reserve() {
-        let mebibytes = [150, 4 << 10, 16 << 10, 1 << 20].map(|it| reserve_bytes(it << 20) >> 20);
-
-        assert_eq!(mebibytes, [30, 512, 1 << 10, 2 << 10]);
     }
 }

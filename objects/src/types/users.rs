@@ -154,6 +154,11 @@ impl Object for UsersState {
         }
     }
 
+    /// A script that keeps adding users must leave room for their removal.
+    fn freed_bytes(&self, update: &UsersUpdate) -> Option<u64> {
+        matches!(update, UsersUpdate::Change(change) if change.adds_content()).then_some(0)
+    }
+
     fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&SnapshotHead::V1(
             self.policy.clone(),

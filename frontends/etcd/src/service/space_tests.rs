@@ -135,6 +135,46 @@ async fn a_filling_disk_refuses_puts_last_and_ends_no_lease() {
     front.replica.update(&revoke).await.unwrap();
 }
 
+/// R14. Regression: deletions of absent keys used the reserve up, and then none was accepted.
+#[tokio::test(start_paused = true)]
+async fn the_end_of_the_reserve_is_kept_for_deletions_that_free_much() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = frontend(&cluster).await;
+    let delete = async |key: &'static str| {
+        let request = DeleteRangeRequest {
+            key: key.into(),
+            ..DeleteRangeRequest::default()
+        };
+        front
+            .keys
+            .clone()
+            .delete_range(Full, request)
+            .await
+            .map(drop)
+    };
+    put_key(&front).await;
+    put_large(&front).await.unwrap();
+    cluster.in_reserve(UNIT);
+    assert_eq!(put_large(&front).await, Err(EtcdError::NoSpace));
+    assert_eq!(delete("absent").await, Ok(()));
+
+    cluster.refuse_bulk_with(UNIT, 10_000);
+    cluster.in_reserve(UNIT);
+
+    assert_eq!(delete("absent").await, Err(EtcdError::NoSpace));
+    assert_eq!(delete("a").await, Err(EtcdError::NoSpace));
+    let revision = delete_and_compact(&front).await;
+    for update in [
+        KeyspaceUpdate::Compact { revision },
+        KeyspaceUpdate::Revoke { lease: 7 },
+    ] {
+        assert_eq!(
+            front.replica.update(&update).await.err(),
+            Some(EtcdError::NoSpace)
+        );
+    }
+}
+
 /// ETCD-10: the feed's copy is loaded again, and the snapshot has the compacted changes.
 #[tokio::test(start_paused = true)]
 async fn a_change_feed_that_a_trim_overtakes_misses_nothing() {

@@ -199,13 +199,18 @@ impl Keyspace {
             .is_some_and(|(revision, _)| *revision > self.revision)
     }
 
-    fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
+    fn check_compaction(&self, revision: i64) -> Result<(), EtcdError> {
         if revision < 0 || Some(revision) <= self.compacted {
             return Err(EtcdError::Compacted);
         }
         if revision > self.revision {
             return Err(EtcdError::FutureRevision);
         }
+        Ok(())
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
+        self.check_compaction(revision)?;
         self.drop_history(self.unneeded());
         self.compacted = Some(revision);
         Ok(())
@@ -364,6 +369,27 @@ impl Object for Keyspace {
             | KeyspaceUpdate::DropHistory { .. }
             | KeyspaceUpdate::Retain { .. }
             | KeyspaceUpdate::Release { .. } => SpaceClass::Reserve,
+        }
+    }
+
+    fn freed_bytes(&self, update: &KeyspaceUpdate) -> Option<u64> {
+        match update {
+            KeyspaceUpdate::Txn(request) => Some(self.deleted_bytes(request)),
+            KeyspaceUpdate::Revoke { lease }
+            | KeyspaceUpdate::Guarded {
+                update: LeaseUpdate::Revoke { lease },
+                ..
+            } => {
+                let keys = self.lease(*lease).into_iter().flat_map(|lease| &lease.keys);
+                Some(
+                    keys.filter_map(|key| Some(self.newest(key)?.bytes(key) as u64))
+                        .sum(),
+                )
+            }
+            KeyspaceUpdate::Compact { revision } => {
+                self.check_compaction(*revision).is_err().then_some(0)
+            }
+            _ => None,
         }
     }
 

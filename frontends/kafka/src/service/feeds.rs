@@ -238,43 +238,33 @@ async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<Option<ChangeId>, 
     Ok(Some(upto))
 }
 
-/// Appends the records of a feed. Its source frees nothing until the feed has passed the deletions,
-/// so it may use a part of the reserve.
-#[derive(Default)]
-struct FeedAppender {
-    /// The free bytes at which it waits; `None` unless it is in the reserve.
-    free_bytes_min: Option<u64>,
+/// Appends the records of a feed, which have about so many `bytes`. Waits for room instead of
+/// failing, since each new start of a feed writes into the reserve.
+async fn append_with_room(
+    objects: &Objects,
+    mut writes: Writes,
+    bytes: u64,
+) -> Result<Position, UpdateError> {
+    loop {
+        match objects.append(writes.clone()).await {
+            Err(UpdateError::NotAppended(Unavailable::Refused(_, Refusal::DiskFull))) => {}
+            written => return written,
+        }
+
+        if let Ok(Some(disk)) = FullDisk::find(objects.log()).await
+            && may_use_reserve(disk, bytes)
+        {
+            writes.use_reserve();
+            return objects.append(writes).await;
+        }
+        objects.log().host().clock.sleep(PAUSE).await;
+    }
 }
 
-impl FeedAppender {
-    /// Waits for room instead of failing, since each new start of a feed writes into the reserve.
-    async fn append(
-        &mut self,
-        objects: &Objects,
-        mut writes: Writes,
-    ) -> Result<Position, UpdateError> {
-        loop {
-            match objects.append(writes.clone()).await {
-                Err(UpdateError::NotAppended(Unavailable::Refused(_, Refusal::DiskFull))) => {}
-                written => {
-                    self.free_bytes_min = None;
-                    return written;
-                }
-            }
-            if let Ok(Some(disk)) = FullDisk::find(objects.log()).await
-                && self.may_use_reserve(disk.free_bytes)
-            {
-                writes.use_reserve();
-                return objects.append(writes).await;
-            }
-            objects.log().host().clock.sleep(PAUSE).await;
-        }
-    }
-
-    fn may_use_reserve(&mut self, free_bytes: u64) -> bool {
-        let least = free_bytes - free_bytes / RESERVE_FRACTION;
-        free_bytes > *self.free_bytes_min.get_or_insert(least)
-    }
+/// A source frees nothing until its feeds have passed the deletions, so they share a part of the
+/// reserve.
+fn may_use_reserve(disk: FullDisk, bytes: u64) -> bool {
+    disk.reserve_used_after(bytes) <= disk.reserve_bytes / RESERVE_FRACTION
 }
 
 /// Copies changes into a topic until its front end stops.
@@ -312,7 +302,6 @@ async fn feed(
     drop(opening);
     let mut fed = align(&partitions).await.map_err(failed)?;
     let mut last = None;
-    let mut appender = FeedAppender::default();
     while let Some(next) = changes.try_next().await? {
         let numbered = next.into_iter().map(|(at, record)| {
             let id = ChangeId::after(last, at);
@@ -349,7 +338,12 @@ async fn feed(
             if partitions.iter().any(|it| it.view.is_removed()) {
                 return Err("a partition was removed".to_owned());
             }
-            let written = appender.append(objects, writes).await;
+            let bytes = records
+                .values()
+                .flatten()
+                .map(|record| record.bytes() as u64)
+                .sum();
+            let written = append_with_room(objects, writes, bytes).await;
             written.map_err(|error| error.to_string())?;
             let now = last_changes(&partitions).await;
             if owner.strong_count() == 0 {
@@ -370,11 +364,16 @@ mod tests {
 
     /// The rest is needed for the snapshot of its source.
     #[test]
-    fn a_feed_takes_an_eighth_of_the_reserve() {
-        let mut appender = FeedAppender::default();
+    fn feeds_take_an_eighth_of_the_reserve() {
+        let disk = |free_bytes| FullDisk {
+            free_bytes,
+            reserve_bytes: 800,
+            has_only_reserve: true,
+        };
 
-        let allowed = [800, 701, 700, 750].map(|free| appender.may_use_reserve(free));
+        let allowed = [(800, 100), (701, 1), (700, 1), (800, 101)]
+            .map(|(free, bytes)| may_use_reserve(disk(free), bytes));
 
-        assert_eq!(allowed, [true, true, false, true]);
+        assert_eq!(allowed, [true, true, false, false]);
     }
 }

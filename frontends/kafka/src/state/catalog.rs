@@ -214,6 +214,21 @@ impl Catalog {
             .map(|owner| owner.since)
     }
 
+    /// The bytes that the deletion of a group frees. One with members cannot be deleted.
+    fn deletable_bytes(&self, name: &str) -> usize {
+        if let Ok(group) = self.shares.find(name)
+            && group.members.is_empty()
+        {
+            return group.bytes();
+        }
+
+        let empty = self.groups.get(name).filter(|group| !group.has_members());
+        let offsets = empty.into_iter().flat_map(|group| &group.offsets);
+        offsets
+            .map(|((topic, _), offset)| topic.len() + size_of_val(offset) + offset.metadata.len())
+            .sum()
+    }
+
     fn adopt(&mut self, at: Position, cluster: ClusterId) {
         if self.adopted_by(cluster).is_some() {
             return;
@@ -358,6 +373,10 @@ impl Object for Catalog {
             // A group is deleted only after its members have left.
             CatalogUpdate::SaveGeneration { generation, .. } => generation.members.is_empty(),
             CatalogUpdate::ChangeConsumers { change, .. } => change.removes_member(),
+            CatalogUpdate::ChangeShareGroup { change, .. } => change.removes_member(),
+            CatalogUpdate::ConfigureGroup { settings, .. } => {
+                settings.values().all(Option::is_none)
+            }
             _ => false,
         };
         // Topics are deleted through a front end, so one must be able to start.
@@ -369,6 +388,16 @@ impl Object for Catalog {
             SpaceClass::Reserve
         } else {
             SpaceClass::Essential
+        }
+    }
+
+    fn freed_bytes(&self, update: &CatalogUpdate) -> Option<u64> {
+        match update {
+            CatalogUpdate::DeleteGroup { group, .. } => Some(self.deletable_bytes(group) as u64),
+            CatalogUpdate::DeleteOffsets { .. }
+            | CatalogUpdate::Configure { .. }
+            | CatalogUpdate::ConfigureGroup { .. } => Some(0),
+            _ => None,
         }
     }
 

@@ -41,6 +41,24 @@ impl Keyspace {
         Ok(response)
     }
 
+    /// The bytes of the keys and values that a transaction would delete.
+    pub(super) fn deleted_bytes(&self, request: &TxnRequest) -> u64 {
+        let mut operations = vec![];
+        collect(request, &mut self.choose(request).iter(), &mut operations);
+
+        let mut bytes = 0;
+        for operation in operations {
+            if let Operation::DeleteRange(delete) = operation {
+                let range = KeyRange::new(&delete.key, &delete.range_end);
+                let found = self.at(&range, self.revision);
+                bytes += found
+                    .map(|(key, version, _)| version.bytes(key) as u64)
+                    .sum::<u64>();
+            }
+        }
+        bytes
+    }
+
     /// Carries out an operation that changes nothing, after [`Self::check`].
     fn answer(&self, operation: &Operation) -> Option<OperationResult> {
         match operation {

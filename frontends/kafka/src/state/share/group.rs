@@ -78,6 +78,16 @@ pub(crate) enum ShareGroupChange {
     Forget(Vec<String>),
 }
 
+impl ShareGroupChange {
+    pub(crate) fn removes_member(&self) -> bool {
+        match self {
+            Self::Heartbeat(heartbeat) => heartbeat.epoch == LEAVING,
+            Self::Expire(_) => true,
+            Self::Reset { .. } | Self::Forget(_) => false,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ShareGroup {
     /// Rises whenever the assignments may change.
