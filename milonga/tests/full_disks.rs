@@ -199,6 +199,22 @@ async fn deleting_four_fifths_of_the_keys_frees_the_disks() {
     cluster.await_writes().await;
 }
 
+/// Regression: the deleted keys stayed in the snapshot, and useless deletions took the reserve.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn keys_without_values_are_freed_after_deletions_that_free_nothing() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let long_key = |number| json!({"key": BASE64.encode(value(number))});
+    let count = fill(async |number| cluster.etcd("kv/put", &long_key(number))).await;
+    fill(async |_| cluster.etcd("kv/deleterange", &long_key(9_999))).await;
+
+    cluster.delete_keys(count - cluster.advised_values("etcd").await);
+
+    cluster.await_writes().await;
+}
+
 /// The keyspace keeps deleted values until the feed has their deletions.
 #[tokio::test]
 #[ignore = "slow: `.ci/nightly` runs it"]

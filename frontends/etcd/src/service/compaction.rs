@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_host::Host;
+use milonga_objects::retention::FullDisk;
 
 use super::access::Access;
 use super::change_feed::release_history;
@@ -30,25 +31,56 @@ const DROPPED_BYTES_MIN: u64 = 1 << 20;
 pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>, quota: Weak<Quota>) {
     let mut due = None;
     while let Some((replica, quota)) = replica.upgrade().zip(quota.upgrade()) {
-        let dropped = replica.view().read_stale(|keyspace| keyspace.dropped);
-        if let Some(revision) = due.filter(|due| *due > dropped) {
-            let update = KeyspaceUpdate::DropHistory { revision };
-            if let Err(error) = replica.update(&update).await {
-                tracing::debug!(%error, "compacted history is kept for longer");
-            }
+        // Another front end may have done it during the pause.
+        if let Some(revision) = due
+            && find_due(&replica, &quota).is_some()
+            && let Err(error) = drop_history(&replica, revision).await
+        {
+            tracing::debug!(%error, "compacted history is kept for longer");
         }
+
         // The topic of a feed may have been deleted since the last compaction.
         let is_retained = |keyspace: &Keyspace| keyspace.unneeded() < keyspace.readable_from();
         if replica.view().read_stale(is_retained) {
             release_history(replica.view()).await;
         }
-        due = replica.view().read_stale(|keyspace| {
-            let bytes = keyspace.bytes as u64 - quota.bytes_in_use(keyspace);
-            (bytes >= DROPPED_BYTES_MIN).then(|| keyspace.unneeded())
-        });
+
+        due = find_due(&replica, &quota);
         drop((replica, quota));
         host.clock.sleep(due.map_or(PAUSE, |_| WATCHER_GRACE)).await;
     }
+}
+
+/// The revision up to which history is compacted, if it takes much space.
+fn find_due(replica: &Replica, quota: &Quota) -> Option<i64> {
+    replica.view().read_stale(|keyspace| {
+        let bytes = keyspace.bytes as u64 - quota.bytes_in_use(keyspace);
+        (bytes >= DROPPED_BYTES_MIN).then(|| keyspace.unneeded())
+    })
+}
+
+/// Removes the history below `revision`. If that is done, only the keys that this very revision has
+/// deleted are left. They may be too many for a snapshot on a full disk, where no client can make
+/// another revision. So there the next one is made, if need be, and compacted.
+async fn drop_history(replica: &Replica, revision: i64) -> Answer<()> {
+    let view = replica.view();
+    let (dropped, compacted, newest) =
+        view.read_stale(|keys| (keys.dropped, keys.readable_from(), keys.revision()));
+    if revision > dropped {
+        let update = KeyspaceUpdate::DropHistory { revision };
+        return replica.update(&update).await.map(drop);
+    }
+    if revision != compacted || !matches!(FullDisk::find(view.log()).await, Ok(Some(_))) {
+        return Ok(());
+    }
+
+    let revision = revision + 1;
+    let update = if revision > newest {
+        KeyspaceUpdate::RaiseRevision { revision }
+    } else {
+        KeyspaceUpdate::Compact { revision }
+    };
+    replica.update(&update).await.map(drop)
 }
 
 /// Serves `Compact`.

@@ -175,6 +175,38 @@ async fn the_end_of_the_reserve_is_kept_for_deletions_that_free_much() {
     }
 }
 
+/// Regression: the deleted keys themselves kept the snapshot too large for the reserve.
+#[tokio::test(start_paused = true)]
+async fn only_a_full_disk_drops_the_keys_that_the_compacted_revision_has_deleted() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = frontend(&cluster).await;
+    for number in 1..=3 {
+        let put = PutRequest {
+            key: vec![number; 512 << 10].into(),
+            ..PutRequest::default()
+        };
+        front.keys.clone().put(Full, put).await.unwrap();
+    }
+    let all = DeleteRangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        prev_kv: false,
+    };
+    front.keys.clone().delete_range(Full, all).await.unwrap();
+    let revision = delete_and_compact(&front).await;
+    let later = async || {
+        wait(front.replica.view().log(), 30).await;
+        front
+            .replica
+            .read(|keys| (keys.revision(), keys.bytes >> 20))
+            .await
+    };
+
+    assert_eq!(later().await, Ok((revision, 1)));
+    cluster.in_reserve(UNIT);
+    assert_eq!(later().await, Ok((revision + 1, 0)));
+}
+
 /// ETCD-10: the feed's copy is loaded again, and the snapshot has the compacted changes.
 #[tokio::test(start_paused = true)]
 async fn a_change_feed_that_a_trim_overtakes_misses_nothing() {

@@ -357,9 +357,9 @@ impl Object for Keyspace {
                 ..
             }
             | KeyspaceUpdate::Expire { .. }
-            | KeyspaceUpdate::Join { .. }
-            | KeyspaceUpdate::RaiseRevision { .. } => SpaceClass::Essential,
+            | KeyspaceUpdate::Join { .. } => SpaceClass::Essential,
             KeyspaceUpdate::Txn(_)
+            | KeyspaceUpdate::RaiseRevision { .. }
             | KeyspaceUpdate::Revoke { .. }
             | KeyspaceUpdate::Guarded {
                 update: LeaseUpdate::Revoke { .. },
