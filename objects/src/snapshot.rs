@@ -23,7 +23,7 @@ use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
 pub(crate) use self::manifests::ManifestList;
-pub(crate) use self::writer::{ObjectImage, prepare, publish, write};
+pub(crate) use self::writer::{ObjectImage, missing_bytes, prepare, publish, write};
 use crate::codec::{ObjectId, ObjectRecord, SnapshotManifest};
 use crate::error::PlayError;
 use crate::image::ImageReader;

@@ -147,10 +147,17 @@ impl UntypedView {
         Err(UpdateError::NotAppended(Unavailable::Protocol(why.to_owned())).into())
     }
 
-    /// The exact size of a snapshot; `None` if the state became outdated while it was encoded.
+    /// The bytes that a snapshot would append; `None` if the state became outdated while it was
+    /// encoded.
     pub(crate) async fn measure_snapshot(&self) -> Result<Option<u64>, SnapshotError> {
-        let taken = self.take_image(true).await?;
-        Ok(taken.map(|(image, _)| image.items.finish().1))
+        let log = self.objects.log();
+        let listed = snapshot::list_recent(log, &self.object).await?;
+        let Some((image, _)) = self.take_image(true).await? else {
+            return Ok(None);
+        };
+
+        let missing = snapshot::missing_bytes(log, image, &listed).await;
+        Ok(Some(missing.map_err(PlayError::from)?))
     }
 
     /// Encodes the current state. Returns it with the updates that it saves; `None` if it became

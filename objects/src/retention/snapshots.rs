@@ -416,12 +416,40 @@ impl SnapshotWriter {
     ) -> PlanResult {
         view.sync().await?;
         let plan = self.plan(survey, candidate).await?;
-        if let (SnapshotPlan::Write { bytes, .. }, Some(reserve)) = (plan, &self.reserve_bytes)
-            && room_after(reserve.load(Ordering::Relaxed), candidate, bytes).is_none()
-        {
+        let (
+            SnapshotPlan::Write {
+                mut bytes,
+                copies_values,
+            },
+            Some(reserve),
+        ) = (plan, &self.reserve_bytes)
+        else {
+            return Ok(Some(plan));
+        };
+
+        // Encoding is expensive, so the estimate comes first.
+        let room = reserve.load(Ordering::Relaxed);
+        let parts = snapshot::parts_stream_of(&candidate.object.id);
+        let since = candidate.manifest.unwrap_or(Position::FIRST);
+        let begun = self.bytes_between(parts, since, survey.watermark).await?;
+        if room_after(room, candidate, bytes.saturating_sub(begun)).is_none() {
             return Ok(None);
         }
-        Ok(Some(plan))
+
+        // A low estimate would use the reserve up. A high one would never finish a snapshot whose
+        // first parts have already taken their room.
+        if let Some(missing) = Box::pin(view.measure_snapshot()).await? {
+            bytes = if copies_values {
+                bytes.max(missing)
+            } else {
+                missing
+            };
+        }
+        let left = room_after(room, candidate, bytes);
+        Ok(left.map(|_| SnapshotPlan::Write {
+            bytes,
+            copies_values,
+        }))
     }
 
     /// Loads an object, and carries out its plan.
@@ -447,8 +475,6 @@ impl SnapshotWriter {
         };
         let mut log = self.log();
         if let Some(reserve) = &self.reserve_bytes {
-            // With a low estimate it would use the reserve up, and leave no room for any deletion.
-            let bytes = bytes.max(view.measure_snapshot().await?.unwrap_or(0));
             let take = |left| room_after(left, candidate, bytes);
             if reserve
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)

@@ -455,6 +455,41 @@ async fn a_full_disk_gets_one_snapshot_once_that_fits() {
     assert_eq!(site.bytes(map.stream()).await / LARGE, 1);
 }
 
+/// Regression: its own parts had taken the room that the whole snapshot was checked against.
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_gets_the_rest_of_an_interrupted_snapshot() {
+    let mut site = Site::new();
+    let map = site.map("m").await;
+    for number in 0..200_u8 {
+        map.put(vec![number], vec![number; 1_000]).await.unwrap();
+    }
+    churn(&map, "7").await;
+    map.sync().await.unwrap();
+    let items = map
+        .objects()
+        .replay_state()
+        .object(map.named())
+        .unwrap()
+        .snapshot();
+    let image = snapshot::ObjectImage {
+        object: map.named().clone(),
+        as_of: site.end().await,
+        is_past: false,
+        items,
+        refers_to: None,
+    };
+    let earlier = snapshot::ManifestList::default();
+    snapshot::prepare(map.log(), image, &earlier, Position::FIRST)
+        .await
+        .unwrap();
+
+    site.cluster.refuse_bulk_with("u-00", 150_000);
+    site.cluster.in_reserve("u-00");
+    site.rounds(3, MINUTE).await;
+
+    assert!(site.bytes(map.stream()).await < 400_000);
+}
+
 /// GC-10, REMOVED-1.
 #[tokio::test(start_paused = true)]
 async fn a_removed_object_is_freed_with_its_parts_and_never_reads_as_empty() {

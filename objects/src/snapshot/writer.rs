@@ -70,12 +70,7 @@ pub(crate) async fn prepare(
         inline = buffers.concat().into();
         crc.update(&inline);
     } else {
-        let mut cutter = PartCutter::new(&buffers, bytes);
-        let mut parts = vec![];
-        while let Some(part) = cutter.cut(&mut crc) {
-            parts.push(part);
-            yield_now().await;
-        }
+        let parts = cut_parts(&buffers, bytes, &mut crc).await;
         let starts = search_starts(earlier, bytes, reuse_from);
         let found = find_parts(log, stream, &parts, starts).await;
         let found = found.map_err(UpdateError::NotAppended)?;
@@ -94,6 +89,37 @@ pub(crate) async fn prepare(
     };
     manifest.checked_below = earlier.checked_below(&manifest);
     Ok(manifest)
+}
+
+/// The bytes that [`prepare`] would append for `image`, without the parts that the log has.
+pub(crate) async fn missing_bytes(
+    log: &Log,
+    image: ObjectImage,
+    earlier: &ManifestList,
+) -> Result<u64, Unavailable> {
+    let (buffers, bytes) = image.items.finish();
+    if bytes <= INLINE_BYTES_MAX {
+        return Ok(bytes);
+    }
+
+    let parts = cut_parts(&buffers, bytes, &mut crc32fast::Hasher::new()).await;
+    let starts = search_starts(earlier, bytes, Position::FIRST);
+    let found = find_parts(log, parts_stream_of(&image.object), &parts, starts).await?;
+    Ok(bytes
+        - found
+            .keys()
+            .map(|index| parts[*index].bytes as u64)
+            .sum::<u64>())
+}
+
+async fn cut_parts(buffers: &[Bytes], bytes: u64, crc: &mut crc32fast::Hasher) -> Vec<PartSummary> {
+    let mut cutter = PartCutter::new(buffers, bytes);
+    let mut parts = vec![];
+    while let Some(part) = cutter.cut(crc) {
+        parts.push(part);
+        yield_now().await;
+    }
+    parts
 }
 
 pub(crate) async fn publish(
