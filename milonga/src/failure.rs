@@ -249,6 +249,19 @@ impl From<ChangeError> for Failure {
     }
 }
 
+#[cfg(feature = "kafka")]
+impl From<milonga_kafka::namespace_admin::ExpireError> for Failure {
+    fn from(error: milonga_kafka::namespace_admin::ExpireError) -> Self {
+        use milonga_kafka::namespace_admin::ExpireError;
+
+        match error {
+            ExpireError::NotFound(_) => Self::not_found(error),
+            ExpireError::LevelTooLow => Self::conflict(error),
+            ExpireError::Log(error) => error.into(),
+        }
+    }
+}
+
 impl From<OpenError> for Failure {
     fn from(error: OpenError) -> Self {
         match error {

@@ -87,6 +87,16 @@ impl SmallCluster {
         .await;
     }
 
+    /// Stores long names until puts are refused, too. One of the machines coordinates each name.
+    fn fill_with_names(&self, store: impl Fn(&mut Connection, &str) -> bool) {
+        let mut connections = [1, 2, 3].map(|machine| self.kafka(machine));
+        let is_full = (0..10_000).any(|number| {
+            let name = &value(number)[..32_000];
+            !connections.iter_mut().any(|kafka| store(kafka, name)) && self.put(0, 0).is_err()
+        });
+        assert!(is_full);
+    }
+
     /// The advice of the status for the stream whose name begins with `name`.
     async fn advice(&self, name: &str) -> String {
         let is_meant = |it: &&Value| {
@@ -118,6 +128,7 @@ impl SmallCluster {
             .advice(name)
             .await
             .replace("SIZE", "10MiB")
+            .replace("AGE", "0s")
             .split("; then ")
         {
             let command = step.split('`').nth(1).unwrap();
@@ -301,6 +312,35 @@ async fn committed_offsets_are_freed() {
     for number in cluster.advised_values("kafka").await..count {
         assert!((1..=3).any(|at| cluster.kafka(at).delete_group(&key(number))));
     }
+
+    cluster.await_writes().await;
+}
+
+/// Regression: deleting such a group took as much space as it freed.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn groups_that_are_little_more_than_names_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster.kafka(1).create_topic();
+    cluster.fill_with_names(|kafka, name| kafka.commit(name, 1, ""));
+
+    cluster.run_advice("kafka").await;
+
+    cluster.await_writes().await;
+}
+
+/// Regression: only the removal of all topics deleted them.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn transactional_ids_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster.fill_with_names(Connection::begin_producer);
+
+    cluster.run_advice("kafka/transactions").await;
 
     cluster.await_writes().await;
 }

@@ -89,6 +89,12 @@ impl<S: Read + Write> Connection<S> {
         self.ask((8, 5), &request).ends_with(&[0, 0])
     }
 
+    /// Starts a producer with a transactional id. Returns false if that is refused.
+    pub(crate) fn begin_producer(&mut self, id: &str) -> bool {
+        let timeout_ms = 60_000_u32.to_be_bytes();
+        self.ask((22, 1), &[&string(id)[..], &timeout_ms].concat())[4..6] == [0, 0]
+    }
+
     /// Deletes a group. Returns false if that is refused.
     pub(crate) fn delete_group(&mut self, group: &str) -> bool {
         let request = [ONE, &string(group)].concat();

@@ -56,6 +56,9 @@ async fn a_cluster_of_the_first_release_is_protected_before_its_level_is_raised(
         .run(2, &["cluster", "upgrade"])
         .refused(4, &["start or remove node-3"]);
     assert_eq!(status(&fleet)["feature_level"], 1);
+    fleet
+        .run(2, &["object", "expire", "kafka", "--unused-for=0s"])
+        .refused(4, &["cluster upgrade"]);
     start(&mut fleet, 3, &[]);
     fleet.run(2, &["cluster", "upgrade"]).done();
     assert_eq!(status(&fleet)["feature_level"], 2);

@@ -22,6 +22,8 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// Each layout names the digest of the one before it.
     pub const CHAINED_LAYOUTS: Self = Self(2);
+    /// One update deletes all of Kafka's groups or transactional ids that have been unused.
+    pub const BULK_EXPIRY: Self = Self(2);
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

@@ -13,6 +13,8 @@ use crate::restore::RESTORE_CURSOR;
 
 /// Streams that the advice for a full disk names.
 const LARGEST_SHOWN: usize = 3;
+/// The kind of the object with the transactional ids of a Kafka namespace.
+const TRANSACTIONS_KIND: &str = "kafka-transactions";
 /// A full unit that takes no new records limits no deletion.
 const CLOSED_DISK: FullDisk = FullDisk {
     free_bytes: u64::MAX,
@@ -59,9 +61,11 @@ fn largest_streams(streams: &[StreamSummary], disk: FullDisk) -> Vec<ClusterIssu
 }
 
 /// The streams that a user thinks of as one thing, largest first: a topic with its partitions, and
-/// a namespace without its topics.
+/// a namespace without its topics and transactional ids.
 fn deletable(streams: &[StreamSummary]) -> Vec<StreamSummary> {
-    let wholes = streams.iter().filter(|it| !it.is_part());
+    let wholes = streams
+        .iter()
+        .filter(|it| !it.is_part() || it.kind.as_deref() == Some(TRANSACTIONS_KIND));
     let mut all: BTreeMap<_, _> = wholes.clone().map(|it| (it.stream, it.clone())).collect();
     for whole in wholes {
         if let Some(parent) = whole.parent.and_then(|it| all.get_mut(&it)) {
@@ -108,11 +112,16 @@ fn way_to_free(stream: &StreamSummary, disk: FullDisk) -> String {
         _ if stream.is_topic() => format!(
             "delete this topic with `milonga stream delete {name}`, or, unless it is compacted, lower its `retention.bytes` with Kafka's tools, which need the `admin` grant on it"
         ),
+        Some(TRANSACTIONS_KIND) => format!(
+            "delete transactional ids with `milonga object expire {name} --unused-for AGE`, {enough}"
+        ),
         _ if stream.parent.is_some() => "delete it with the program that owns it".to_owned(),
         Some("etcd") => format!(
             "delete ranges of keys {enough}, and compact, with an etcd client; if a change feed of this keyspace stays behind, delete its topic, too"
         ),
-        Some("kafka") => format!("delete unused groups with Kafka's tools, {enough}"),
+        Some("kafka") => format!(
+            "delete groups with `milonga object expire {name} --unused-for AGE`, or with Kafka's tools, {enough}"
+        ),
         Some("cursors") => format!("delete cursors (`milonga cursor list`) {enough}"),
         Some("directory") => format!("remove objects (`milonga object list`) {enough}"),
         _ if stream.stream.is_secret() => format!("delete users and roles {enough}"),

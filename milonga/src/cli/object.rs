@@ -1,5 +1,7 @@
 //! `milonga object`: named objects of any kind.
 
+use std::time::Duration;
+
 use clap::Subcommand;
 use milonga_client::Position;
 use milonga_frontend_server::registry;
@@ -35,6 +37,21 @@ pub(super) enum ObjectCommand {
         /// Position of the last update to keep.
         #[arg(long, value_name = "POSITION")]
         to: u64,
+    },
+    /// Deletes Kafka's unused groups or transactional ids now, instead of after a week.
+    ///
+    /// It works on a full disk. A deleted group loses its offsets, and an idle producer with a
+    /// deleted id must start again. Groups with members stay, and so does all that an open
+    /// transaction uses. Share groups are deleted only with `0s`.
+    #[command(after_help = "Example:
+  milonga object expire kafka --unused-for 1d                # groups
+  milonga object expire kafka/transactions --unused-for 1h   # transactional ids")]
+    Expire {
+        /// A Kafka namespace for its groups, or `NAMESPACE/transactions` for its transactional ids.
+        name: String,
+        /// Least time without use, e.g. `1h`. With `0s`, all are deleted that are not in use now.
+        #[arg(long, value_name = "AGE", value_parser = humantime::parse_duration)]
+        unused_for: Duration,
     },
     /// Removes an object with all its content. Only a backup brings it back.
     ///
@@ -91,6 +108,13 @@ impl ObjectCommand {
                 context.output.one(&printed! { position, to }, || {
                     let names = names.join(", ");
                     format!("{names} rolled back to {to}, by the record at {position}")
+                })
+            }
+            Self::Expire { name, unused_for } => {
+                let expired =
+                    Box::pin(namespace_admin::expire_unused(&objects, &name, unused_for)).await?;
+                context.output.one(&printed! { expired }, || {
+                    format!("deleted {expired} unused entries of {name}")
                 })
             }
             Self::Remove { ref name, force } => {

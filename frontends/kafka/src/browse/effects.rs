@@ -217,6 +217,7 @@ impl Inspect for Catalog {
             CatalogUpdate::AnnounceOffsets { group, .. } => {
                 of_group("announce offsets", group).housekeeping()
             }
+            CatalogUpdate::ExpireGroups { .. } => Effect::whole("expire groups"),
             CatalogUpdate::Join { .. } => Effect::whole("heartbeat").housekeeping(),
             CatalogUpdate::Leave { .. } => Effect::whole("report stopped front end").housekeeping(),
             CatalogUpdate::Adopt { .. } => Effect::whole("adopt namespace").housekeeping(),
@@ -244,7 +245,7 @@ impl Inspect for Catalog {
 
 impl Inspect for TransactionTable {
     fn describe(update: TransactionUpdate) -> Vec<Effect> {
-        let of_id = |action| Effect::new(action, Subject::TransactionalId(update.id().clone()));
+        let of_id = |action| Effect::new(action, Subject::TransactionalId(update.id().to_owned()));
         vec![match &update {
             TransactionUpdate::Begin { producer, .. } => {
                 of_id("start producer").with_detail(format!("epoch {}", producer.epoch))
@@ -252,13 +253,17 @@ impl Inspect for TransactionTable {
             TransactionUpdate::End { committed, .. } => of_id(ending(*committed)),
             TransactionUpdate::Extend { .. } => of_id("extend transaction").housekeeping(),
             TransactionUpdate::Forget { .. } => of_id("expire producer").housekeeping(),
+            TransactionUpdate::ExpireIds { .. } => Effect::whole("expire producers"),
             TransactionUpdate::Finish { .. } => of_id("finish transaction").housekeeping(),
         }]
     }
 
     fn observe(&mut self, position: Position, update: TransactionUpdate) -> Observation {
-        let id = update.id().clone();
-        let must_forget = matches!(update, TransactionUpdate::Forget { .. });
+        let id = update.id().to_owned();
+        let must_forget = matches!(
+            update,
+            TransactionUpdate::Forget { .. } | TransactionUpdate::ExpireIds { .. }
+        );
         match self.apply(position, update) {
             Ok(()) => {
                 Observation::applied_if(self.get(&id).is_none() == must_forget, "it came too late")

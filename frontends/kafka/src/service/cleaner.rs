@@ -304,11 +304,7 @@ impl Cleaner {
             let _ = self.namespace.change(&delete).await;
         }
         let transactions = &self.namespace.transactions;
-        let unused: Vec<String> = transactions.read_stale(|all| {
-            let unused = all.all().filter(|(_, entry)| entry.is_idle(since));
-            unused.map(|(id, _)| id.clone()).collect()
-        });
-        for id in unused {
+        for id in transactions.read_stale(|all| all.unused_ids(since)) {
             let unchanged_since = since;
             let forget = TransactionUpdate::Forget {
                 id,

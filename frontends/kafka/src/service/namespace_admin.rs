@@ -4,12 +4,14 @@
 //! Its parts are the object `NAME/transactions`, and a folder for each topic with its partitions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use milonga_client::Unavailable;
+use milonga_client::{Unavailable, agreed_time};
+use milonga_host::clock::millis;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Object, Objects, OpenError, PlayError, View};
-use milonga_wire::Position;
+use milonga_wire::{FeatureLevel, Position};
 
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
@@ -18,7 +20,7 @@ use crate::state::catalog::{Catalog, CatalogUpdate, TopicEntry, folder_of, objec
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::settings;
 use crate::state::share::partition::SharePartition;
-use crate::state::transaction_table::TransactionTable;
+use crate::state::transaction_table::{TransactionTable, TransactionUpdate};
 
 /// Makes the types of catalogues, transactions and share partitions known to `objects`, for
 /// snapshots without a front end, and to decide a commit whose front end has died. Snapshots of
@@ -134,6 +136,134 @@ pub async fn delete_topic(objects: &Objects, path: &str) -> Result<bool, OpenErr
     remove_parts(objects, &[object_of(namespace, name, 0, created)]).await?;
     objects.remove(&folder).await?;
     Ok(true)
+}
+
+/// The reason why [`expire_unused`] has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ExpireError {
+    /// The object is missing, or of another kind. Nothing changed.
+    #[error(
+        "`{0}` has no groups or transactional ids; expected a name like `kafka` or `kafka/transactions`"
+    )]
+    NotFound(String),
+    /// The cluster's feature level is too low. Nothing changed.
+    #[error(
+        "this needs feature level {}; run `milonga cluster upgrade` first",
+        FeatureLevel::BULK_EXPIRY
+    )]
+    LevelTooLow,
+    /// The log has failed. The deletion may have taken place, and can be repeated.
+    #[error(transparent)]
+    Log(#[from] OpenError),
+}
+
+/// Deletes the groups of the namespace `name`, or the ids of `NAMESPACE/transactions`, that have
+/// been unused for `age`, as front ends do after a week. It takes one small record, so it works on
+/// a full disk. Returns the number of those that were unused just before that record.
+///
+/// # Errors
+/// [`ExpireError`].
+pub async fn expire_unused(
+    objects: &Objects,
+    name: &str,
+    age: Duration,
+) -> Result<usize, ExpireError> {
+    let decided = objects.log().newest_layout().await;
+    let level = decided
+        .map_err(|why| OpenError::Play(why.into()))?
+        .layout
+        .level;
+    if level < FeatureLevel::BULK_EXPIRY {
+        return Err(ExpireError::LevelTooLow);
+    }
+
+    register(objects);
+    let listed = objects.look_up(name).await.map_err(OpenError::Play)?;
+    match listed
+        .as_ref()
+        .map(|entry| (entry.kind.as_str(), entry.stream, entry.parent))
+    {
+        Some((Catalog::KIND, stream, _)) => {
+            Ok(expire_groups(&objects.host(stream), name, age).await?)
+        }
+        Some((TransactionTable::KIND, stream, Some(namespace))) => {
+            Ok(expire_ids(&objects.host(namespace), &objects.host(stream), age).await?)
+        }
+        Some(_) | None => Err(ExpireError::NotFound(name.to_owned())),
+    }
+}
+
+async fn expire_groups(
+    catalog: &View<Catalog>,
+    namespace: &str,
+    age: Duration,
+) -> Result<usize, OpenError> {
+    let mut unchanged_since = position_of_age(catalog, age).await?;
+
+    // A transaction would commit its records without the offsets of a deleted group. It has changed
+    // that group since its beginning.
+    let objects = catalog.objects();
+    if let Some(listed) = objects
+        .look_up(&format!("{namespace}/transactions"))
+        .await?
+    {
+        let table: View<TransactionTable> = objects.host(listed.stream);
+        let lower = |table: &TransactionTable| {
+            let pending = table.all().filter(|(_, entry)| !entry.offsets.is_empty());
+            pending
+                .filter_map(|(_, entry)| entry.began)
+                .fold(unchanged_since, Position::min)
+        };
+        unchanged_since = table.read(lower).await?;
+    }
+
+    let with_shares = age.is_zero();
+    let count = catalog
+        .read(|all| all.expiring_groups(unchanged_since, with_shares).len())
+        .await?;
+    if count > 0 {
+        let _ = catalog
+            .update(&CatalogUpdate::ExpireGroups {
+                unchanged_since,
+                with_shares,
+            })
+            .await?;
+    }
+    Ok(count)
+}
+
+async fn expire_ids(
+    catalog: &View<Catalog>,
+    table: &View<TransactionTable>,
+    age: Duration,
+) -> Result<usize, OpenError> {
+    let unchanged_since = position_of_age(catalog, age).await?;
+    let count = table
+        .read(|all| all.unused_ids(unchanged_since).len())
+        .await?;
+
+    if count > 0 {
+        let _ = table
+            .update(&TransactionUpdate::ExpireIds { unchanged_since })
+            .await?;
+    }
+    Ok(count)
+}
+
+/// A position below which all records have at least this `age`, by the clocks of the servers.
+async fn position_of_age(catalog: &View<Catalog>, age: Duration) -> Result<Position, PlayError> {
+    let log = catalog.log();
+    if age.is_zero() {
+        return Ok(log.end().await?.counter);
+    }
+
+    let no_time = || {
+        Unavailable::Protocol("the servers do not agree on the time; check their clocks".to_owned())
+    };
+    let now_ms = agreed_time(log).await.ok_or_else(no_time)?;
+    catalog
+        .read(|state| state.times.older_than(millis(age), now_ms))
+        .await
 }
 
 /// The namespaces that a front end has served in this cluster, not only in one that it was copied

@@ -138,6 +138,13 @@ pub(crate) enum CatalogUpdate {
         group: String,
         partitions: Vec<PartitionName>,
     },
+    /// Deletes all groups without members that were not changed at or after a position. Needs
+    /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
+    ExpireGroups {
+        unchanged_since: Position,
+        /// Also deletes all share groups without members. Their last use is not recorded.
+        with_shares: bool,
+    },
 }
 
 impl CatalogUpdate {
@@ -229,6 +236,46 @@ impl Catalog {
             .sum()
     }
 
+    /// The groups that [`CatalogUpdate::ExpireGroups`] deletes.
+    pub(crate) fn expiring_groups(
+        &self,
+        unchanged_since: Position,
+        with_shares: bool,
+    ) -> Vec<String> {
+        let shares = self
+            .shares
+            .all()
+            .iter()
+            .filter(|(_, group)| with_shares && group.members.is_empty());
+        shares
+            .map(|(name, _)| name.to_string())
+            .chain(self.unused_groups(unchanged_since))
+            .collect()
+    }
+
+    fn expire_groups(
+        &mut self,
+        unchanged_since: Position,
+        with_shares: bool,
+    ) -> Result<(), KafkaError> {
+        let groups = self.expiring_groups(unchanged_since, with_shares);
+        groups
+            .iter()
+            .try_for_each(|group| self.delete_group(group, None))
+    }
+
+    fn delete_topic(&mut self, name: &str, created: Position) -> Result<(), KafkaError> {
+        let known = self.names_by_id.remove(&topic_id(name, created));
+        self.topics.remove(&known.ok_or(KafkaError::UnknownTopic)?);
+
+        self.shares.remove_topic(name);
+        for group in self.groups.values_mut() {
+            group.offsets.retain(|(topic, _), _| topic != name);
+            group.orders.retain(|(topic, _), _| topic != name);
+        }
+        Ok(())
+    }
+
     fn adopt(&mut self, at: Position, cluster: ClusterId) {
         if self.adopted_by(cluster).is_some() {
             return;
@@ -280,15 +327,7 @@ impl Object for Catalog {
                 self.check_not_refused(&name)?;
                 self.create(at, name, partitions, BTreeMap::new())?;
             }
-            CatalogUpdate::DeleteTopic { name, created } => {
-                let known = self.names_by_id.remove(&topic_id(&name, created));
-                self.topics.remove(&known.ok_or(KafkaError::UnknownTopic)?);
-                self.shares.remove_topic(&name);
-                for group in self.groups.values_mut() {
-                    group.offsets.retain(|(topic, _), _| *topic != name);
-                    group.orders.retain(|(topic, _), _| *topic != name);
-                }
-            }
+            CatalogUpdate::DeleteTopic { name, created } => self.delete_topic(&name, created)?,
             CatalogUpdate::AddPartitions { name, partitions } => {
                 let topic = self.topic(&name)?;
                 topic.check_growth(partitions)?;
@@ -360,6 +399,10 @@ impl Object for Catalog {
             CatalogUpdate::AnnounceOffsets { group, partitions } => {
                 self.announce_offsets(at, group, partitions);
             }
+            CatalogUpdate::ExpireGroups {
+                unchanged_since,
+                with_shares,
+            } => self.expire_groups(unchanged_since, with_shares)?,
         }
         Ok(CatalogOutcome::Applied)
     }
@@ -368,6 +411,7 @@ impl Object for Catalog {
         let frees_space = match update {
             CatalogUpdate::DeleteTopic { .. }
             | CatalogUpdate::DeleteGroup { .. }
+            | CatalogUpdate::ExpireGroups { .. }
             | CatalogUpdate::DeleteOffsets { .. } => true,
             CatalogUpdate::Configure { settings, .. } => settings.keys().any(|it| is_retention(it)),
             // A group is deleted only after its members have left.

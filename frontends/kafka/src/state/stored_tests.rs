@@ -280,6 +280,20 @@ fn the_table_of_transactions_keeps_its_bytes() {
     check_bytes::<TransactionTable>(updates, include_str!("stored/transaction_table.hex"));
 }
 
+#[test]
+fn the_expiries_of_level_two_keep_their_bytes() {
+    let unchanged_since = FIRST;
+
+    let groups = postcard::to_stdvec(&CatalogUpdate::ExpireGroups {
+        unchanged_since,
+        with_shares: true,
+    });
+    let ids = postcard::to_stdvec(&TransactionUpdate::ExpireIds { unchanged_since });
+
+    assert_eq!(groups.unwrap(), [20, 100, 1]);
+    assert_eq!(ids.unwrap(), [5, 100]);
+}
+
 /// The update with which a member joins a new group.
 fn first_consumer() -> CatalogUpdate {
     let beat = Heartbeat {

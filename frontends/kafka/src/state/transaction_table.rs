@@ -183,6 +183,7 @@ impl ProducerTransaction {
             TransactionUpdate::Begin { .. } => (true, false),
             TransactionUpdate::Extend { .. }
             | TransactionUpdate::Forget { .. }
+            | TransactionUpdate::ExpireIds { .. }
             | TransactionUpdate::Finish { .. } => return None,
         };
         Some(PendingMarkers {
@@ -238,6 +239,9 @@ pub(crate) enum TransactionUpdate {
     },
     /// All partitions have the markers of the transaction that began at a position.
     Finish { id: String, transaction: Position },
+    /// Forgets all ids that were not used since a position. Needs
+    /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
+    ExpireIds { unchanged_since: Position },
 }
 
 impl TransactionUpdate {
@@ -256,13 +260,16 @@ impl TransactionUpdate {
         })
     }
 
-    pub(crate) fn id(&self) -> &String {
-        let (Self::Begin { id, .. }
-        | Self::Extend { id, .. }
-        | Self::End { id, .. }
-        | Self::Finish { id, .. }
-        | Self::Forget { id, .. }) = self;
-        id
+    /// The transactional id that it names. Empty if there is none: no entry has that id.
+    pub(crate) fn id(&self) -> &str {
+        match self {
+            Self::Begin { id, .. }
+            | Self::Extend { id, .. }
+            | Self::End { id, .. }
+            | Self::Finish { id, .. }
+            | Self::Forget { id, .. } => id,
+            Self::ExpireIds { .. } => "",
+        }
     }
 }
 
@@ -304,6 +311,12 @@ impl TransactionTable {
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (&String, &ProducerTransaction)> {
         self.entries.iter()
+    }
+
+    /// The ids without an unfinished transaction that were not used at or after `since`.
+    pub(crate) fn unused_ids(&self, since: Position) -> Vec<String> {
+        let unused = self.all().filter(|(_, entry)| entry.is_idle(since));
+        unused.map(|(id, _)| id.clone()).collect()
     }
 
     /// The entry of a producer that was not replaced.
@@ -413,6 +426,11 @@ impl Object for TransactionTable {
                     self.replace(id, None);
                 }
             }
+            TransactionUpdate::ExpireIds { unchanged_since } => {
+                for id in self.unused_ids(unchanged_since) {
+                    self.replace(id, None);
+                }
+            }
         }
         Ok(())
     }
@@ -431,12 +449,18 @@ impl Object for TransactionTable {
         Ok(table)
     }
 
-    fn space(_: &TransactionUpdate) -> SpaceClass {
-        SpaceClass::Essential
+    fn space(update: &TransactionUpdate) -> SpaceClass {
+        match update {
+            TransactionUpdate::ExpireIds { .. } => SpaceClass::Reserve,
+            _ => SpaceClass::Essential,
+        }
     }
 
     fn part(update: &TransactionUpdate) -> ObjectPart {
-        part_of(update.id())
+        match update {
+            TransactionUpdate::ExpireIds { .. } => ObjectPart::Whole,
+            _ => part_of(update.id()),
+        }
     }
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {

@@ -63,6 +63,14 @@ pub(crate) mod namespace_admin {
         empty_or_refused(objects).await
     }
 
+    pub(crate) async fn expire_unused(
+        objects: &Objects,
+        _: &str,
+        _: std::time::Duration,
+    ) -> Outcome<usize> {
+        empty_or_refused(objects).await
+    }
+
     pub(crate) async fn served_namespaces(objects: &Objects) -> Outcome<Vec<String>> {
         empty_or_refused(objects).await
     }

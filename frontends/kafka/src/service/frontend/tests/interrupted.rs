@@ -15,7 +15,7 @@ fn hold_next_append(cluster: &Cluster) -> Gate {
     gate
 }
 
-fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {
+pub(super) fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {
     let offset = 7;
     let metadata = String::new();
     (

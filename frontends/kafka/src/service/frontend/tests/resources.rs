@@ -7,10 +7,13 @@ use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Network, Peer};
 use milonga_objects::{ImageWriter, View};
 
+use super::interrupted::offset_of;
 use super::*;
 use crate::protocol::batch::{BatchHeader, keyed_records, unpack};
 use crate::service::topics::OtherSettings;
 use crate::state::settings::SettingChange;
+use crate::state::share::group::ShareGroupChange;
+use crate::state::transaction_table::TransactionUpdate;
 
 const FOREVER: (&str, &str) = ("retention.ms", "-1");
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
@@ -438,6 +441,72 @@ async fn a_tool_deletes_one_topic_on_a_disk_that_has_only_its_reserve() {
     assert!(!parts.keys().any(|it| it.starts_with("kafka/t/")));
     assert_eq!(Cursors::of(&objects).all().await.unwrap().len(), 0);
     assert_eq!(consumed(&front_end(&cluster, 1).await, "kept").await, [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tool_expires_only_unused_groups_and_ids_on_a_disk_that_has_only_its_reserve() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let objects = Objects::new(&connect(&cluster));
+    create(&front, "t").await;
+    let transactions = front.transactions();
+    transactions
+        .begin_producer(ANYONE, "idle", 60_000, None)
+        .await
+        .unwrap();
+    let open = transactions
+        .begin_producer(ANYONE, "open", 60_000, None)
+        .await
+        .unwrap();
+    let idle = MemberName {
+        group: "idle".to_owned(),
+        ..member("", -1)
+    };
+    front
+        .groups()
+        .commit_offsets(idle, vec![offset_of(0)], None)
+        .await
+        .unwrap();
+    join(&front).await;
+    let namespace = front.namespace();
+    let share = CatalogUpdate::ChangeShareGroup {
+        group: "share".into(),
+        change: ShareGroupChange::Reset {
+            offsets: vec![(("t".into(), 0), Some(0))],
+            newest_topic: Position(u64::MAX),
+        },
+    };
+    namespace.change(&share).await.unwrap();
+    let extend = TransactionUpdate::Extend {
+        id: "open".into(),
+        producer: open,
+        partitions: vec![],
+        group: Some(("pending".into(), vec![offset_of(0)])),
+        newest_topic: None,
+        time_ms: 0,
+    };
+    namespace.transactions.append(&extend).await.unwrap();
+    namespace
+        .change(&extend.announcement().unwrap())
+        .await
+        .unwrap();
+    cluster.in_reserve("u-00");
+
+    for (name, unused) in [("kafka", 2), ("kafka/transactions", 1)] {
+        for (seconds, count) in [(3_600, 0), (0, unused), (0, 0)] {
+            let expired = namespace_admin::expire_unused(&objects, name, SECOND * seconds).await;
+            assert_eq!(expired.unwrap(), count, "{name}");
+        }
+    }
+
+    assert_eq!(namespace.read(|all| all.groups.len()).await, Ok(2));
+    assert!(
+        namespace
+            .transactions
+            .read(|all| all.get("open").is_some())
+            .await
+            .unwrap()
+    );
 }
 
 /// Otherwise a disk that a compacted topic has filled would stay full.
