@@ -54,7 +54,10 @@ fn a_watcher_notices_the_import_of_a_snapshot() {
 
     fleet.wipe(1);
     start(&mut fleet, &["--new-cluster"]);
-    Frontend::start_with(&fleet.path("1/milonga.toml"), &["--import", &file]);
+    Frontend::start_with(
+        &fleet.path("1/milonga.toml"),
+        &["--import", &file, "--min-revision=2"],
+    );
     put(&address, 25);
 
     assert!(is_compacted(&address, seen + 1));

@@ -98,7 +98,8 @@ pub async fn promote(
     Ok(Promotion {
         term: layout.term,
         end,
-        last_time_ms: last_time(mirror, end.0).await?,
+        // Only for display. An error would keep the caller from its own last steps.
+        last_time_ms: last_time(mirror, end.0).await.unwrap_or_default(),
     })
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use milonga_admin::history::format_seconds;
-use milonga_admin::mirror::{MirrorProcess, Promotion, PromotionNotice, promote};
+use milonga_admin::mirror::{MirrorProcess, Promotion, PromotionError, PromotionNotice, promote};
 use milonga_client::Log;
 use milonga_client::control::MirrorCopier;
 
@@ -76,6 +76,8 @@ impl MirrorArguments {
     }
 }
 
+const RAISE_REVISIONS: &str = "etcd's revisions may not have been raised; run `milonga etcd --min-revision` for each keyspace before its clients return";
+
 impl PromoteArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let mirror = context.cluster.connect()?;
@@ -83,23 +85,31 @@ impl PromoteArguments {
             .source
             .map(|file| connect_to(context, file))
             .transpose()?;
+
+        let is_forced = source.is_none();
+        let promotion = promote(&mirror, source.as_ref(), &print_notice).await;
+        if is_forced && matches!(promotion, Err(PromotionError::NotMirror)) {
+            notice(format_args!(
+                "if a forced promotion was interrupted, {RAISE_REVISIONS}"
+            ));
+        }
         let Promotion {
             term,
             end,
             last_time_ms,
-        } = promote(&mirror, source.as_ref(), &print_notice).await?;
-        if source.is_none()
-            && let Err(why) = Box::pin(skip_lost_revisions(&mirror, None)).await
-        {
-            notice(format_args!(
-                "etcd's revisions may not have been raised ({why}); run `milonga etcd --min-revision` for each keyspace before its clients return"
-            ));
+        } = promotion?;
+        if is_forced {
+            let raised = Box::pin(skip_lost_revisions(&mirror, None)).await;
+            raised.map_err(|why| {
+                why.about(format!("the mirror is promoted, but {RAISE_REVISIONS}"))
+            })?;
         }
+
         let promoted = printed! {
             term,
             end,
             last: last_time_ms.map(format_seconds),
-            may_lack_records: source.is_none(),
+            may_lack_records: is_forced,
         };
         context.output.one(&promoted, || {
             let last = promoted.last.as_ref().map_or(String::new(), |last| format!(", appended {last}"));

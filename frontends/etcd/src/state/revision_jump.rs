@@ -10,7 +10,7 @@ const ORIGIN_MS: u64 = 1_767_225_600_000;
 /// More than a keyspace makes on average. For thirty years the result has at most 14 digits, which
 /// Lua's JSON keeps.
 const REVISIONS_PER_MS: i64 = 100;
-/// The jump of a keyspace that is ahead of the clock: the one that etcd's manual recommends.
+/// The least jump of a keyspace that is ahead of the clock: the one that etcd's manual recommends.
 const FIXED_JUMP: i64 = 1_000_000_000;
 
 pub(crate) fn revision_after_restore(restored: i64, wall_ms: u64) -> i64 {
@@ -19,7 +19,7 @@ pub(crate) fn revision_after_restore(restored: i64, wall_ms: u64) -> i64 {
     if by_clock > restored {
         by_clock
     } else {
-        restored.saturating_add(FIXED_JUMP)
+        restored.saturating_add(by_clock).saturating_add(FIXED_JUMP)
     }
 }
 
@@ -30,10 +30,12 @@ mod tests {
     /// ETCD-16.
     #[test]
     fn a_later_restore_jumps_further_and_one_without_a_clock_jumps_too() {
-        let first = revision_after_restore(7, ORIGIN_MS + 60_000);
-        let second = revision_after_restore(7, ORIGIN_MS + 61_000);
+        for restored in [7, i64::MAX / 2] {
+            let first = revision_after_restore(restored, ORIGIN_MS + 60_000);
+            let second = revision_after_restore(restored, ORIGIN_MS + 61_000);
 
-        assert_eq!(second - first, 100_000);
-        assert_eq!(revision_after_restore(first, 0), first + FIXED_JUMP);
+            assert_eq!(second - first, 100_000);
+            assert_eq!(revision_after_restore(first, 0), first + FIXED_JUMP);
+        }
     }
 }

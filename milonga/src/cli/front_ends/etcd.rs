@@ -104,7 +104,7 @@ fn read_snapshot(path: &Path, options: &EtcdOptions) -> Outcome<EtcdSnapshot> {
     if options.without_users {
         snapshot.remove_users();
     }
-    if !options.keep_revisions && options.min_revision.is_none() {
+    if !options.keep_revisions {
         snapshot.skip_lost_revisions(milonga_host::Clock::real().wall_ms());
         notice(format_args!(
             "the import raises the revision and compacts the history, since --keep-revisions is not given"
