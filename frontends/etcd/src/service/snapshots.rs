@@ -160,6 +160,15 @@ impl Snapshots {
                 Err(error) => return Err(ImportError::Refused(error.to_string())),
             }
         }
+
+        if let Some(revision) = snapshot.jumps_to
+            && let Err(error) = self
+                .replica
+                .update(&KeyspaceUpdate::Compact { revision })
+                .await
+        {
+            tracing::warn!(%error, "the imported history stays in memory until the next compaction");
+        }
         Ok(snapshot.keys)
     }
 }

@@ -76,6 +76,8 @@ pub struct EtcdSnapshot {
     pub(crate) keys: ImportedKeys,
     pub(crate) steps: Vec<ImportStep>,
     pub(crate) users: StoredUsers,
+    /// The revision to compact after the import, if that jumps.
+    pub(crate) jumps_to: Option<i64>,
     warnings: Vec<String>,
 }
 
@@ -104,6 +106,7 @@ impl EtcdSnapshot {
             keys,
             steps: stored.steps()?,
             users: StoredUsers::read(file)?,
+            jumps_to: None,
             warnings: warnings.into_iter().flatten().collect(),
         })
     }
@@ -126,7 +129,9 @@ impl EtcdSnapshot {
         }) = self.steps.last_mut()
         {
             *revision = revision_after_restore(*revision, wall_ms);
-            *compacted = Some(*revision);
+            // The end of an import removes no history. A compaction of the last revision does.
+            *compacted = Some(*revision - 1);
+            self.jumps_to = Some(*revision);
         }
     }
 
