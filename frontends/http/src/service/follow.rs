@@ -42,7 +42,7 @@ pub(super) async fn follow(
     let revoked = access.clone().until_revoked(stream);
     let end = api.log.end().await?.counter;
     let start = from.unwrap_or(end);
-    if start > end {
+    if start > end && !api.log.is_mirror() {
         // After a restore, the client would miss all new records below its position.
         check_start(&api.log, start).await?;
     }
