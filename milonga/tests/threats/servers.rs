@@ -247,13 +247,20 @@ fn read_unit(attacker: &Attacker<'_>) -> String {
 #[track_caller]
 fn assert_denied(attacker: &Attacker<'_>, request: Request, payload: &'static [u8]) {
     let reply = call(attacker, request, payload).map(|it| it.reply);
+    // Only these certificates are of another authority.
+    if ["annabel", "boss"].contains(&attacker.name) {
+        return assert!(
+            matches!(reply, Err(CallError::Untrusted { .. })),
+            "{reply:?}"
+        );
+    }
+
     let is_denied = matches!(
         reply,
-        Err(CallError::Untrusted { .. })
-            | Ok(Err(Refusal::WrongRole { .. }
-                | Refusal::OtherStream { .. }
-                | Refusal::NotGranted { .. }
-                | Refusal::InvalidVoucher))
+        Ok(Err(Refusal::WrongRole { .. }
+            | Refusal::OtherStream { .. }
+            | Refusal::NotGranted { .. }
+            | Refusal::InvalidVoucher))
     );
     assert!(is_denied, "{reply:?}");
 }
