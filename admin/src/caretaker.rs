@@ -27,9 +27,10 @@ use milonga_client::verify::BackgroundComparison;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
-use milonga_objects::Objects;
-use milonga_objects::retention::RetentionTask;
-use milonga_wire::{CaretakerStatus, HealthReport, Role, ServerName, Span};
+use milonga_objects::cursors::CursorCondition;
+use milonga_objects::retention::{DIVERGED_CURSOR, RetentionTask};
+use milonga_objects::{Cursors, Objects};
+use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, SpaceClass, Span};
 use tokio::sync::{mpsc, watch};
 
 use self::grants::answer_grants;
@@ -245,13 +246,35 @@ fn split_reports(
 async fn compare_replicas(log: &Log, reports: &ReportList) {
     let log = log.with_deadline(COMPARISON_INTERVAL).with_outdated_reads();
     let mut comparison = BackgroundComparison::default();
+    let mut is_marked = false;
+
     loop {
         log.host().clock.sleep(COMPARISON_INTERVAL).await;
         match comparison.step(&log).await {
-            Ok(divergence) => reports.set_divergence(divergence),
+            Ok(divergence) => {
+                let has_diverged = divergence.is_some();
+                reports.set_divergence(divergence);
+                is_marked = has_diverged && (is_marked || mark_diverged(&log).await);
+            }
             Err(error) => tracing::debug!(%error, "the replicas were not compared"),
         }
     }
+}
+
+/// Stops snapshots and trims, which could replace the right records by a state that was built from
+/// the wrong ones. Returns false if that has failed.
+async fn mark_diverged(log: &Log) -> bool {
+    tracing::error!("replicas differ, so snapshots and trims stop; see `milonga cluster status`");
+    let cursors = Cursors::of(&Objects::new(&log.with_space(SpaceClass::Reserve)));
+    cursors
+        .move_in(
+            DIVERGED_CURSOR,
+            None,
+            Position::FIRST,
+            CursorCondition::Absent,
+        )
+        .await
+        .is_ok()
 }
 
 /// Writes due snapshots, ends leases that are not renewed, and trims.
@@ -312,6 +335,41 @@ async fn restart_after_panic<S>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_differing_replicas_mark_the_log_as_diverged() {
+        let cluster = miniature::Cluster::new(1, 3, 1, 1);
+        let (host, caller) = cluster.connect(Role::Control);
+        let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        log.append("right").await.unwrap();
+        let is_marked_soon = async || {
+            let reports = &cluster.report_lists()[0];
+            let comparison = Box::pin(compare_replicas(&log, reports));
+            let _ = log
+                .host()
+                .clock
+                .within(3 * COMPARISON_INTERVAL, comparison)
+                .await;
+            let cursors = Cursors::of(&Objects::new(&log));
+            cursors.get(DIVERGED_CURSOR).await.unwrap().is_some()
+        };
+        assert!(!is_marked_soon().await);
+
+        let Some(miniature::Slot::Data(head, _)) = cluster.slot("u-00", 0) else {
+            panic!("the log begins with a record");
+        };
+        cluster.put(
+            "u-00",
+            0,
+            Some(miniature::Slot::Data(
+                head,
+                bytes::Bytes::from("wrong").into(),
+            )),
+        );
+
+        cluster.in_reserve("u-00");
+        assert!(is_marked_soon().await);
+    }
 
     /// Regression: the layout server went on without healing or trims until its next start.
     #[tokio::test(start_paused = true)]

@@ -69,6 +69,9 @@ use crate::{Object, Objects, View};
 
 /// Default limit for the size of snapshots that a retention task handles, in bytes.
 pub const MEMORY: u64 = 256 << 20;
+/// The cursor that caretakers set when replicas differ. While it exists, retention trims nothing
+/// and writes no snapshot, since any copy of an object may have replayed the wrong records.
+pub const DIVERGED_CURSOR: &str = "milonga/diverged";
 
 /// Retention policy of a log and its streams, with their pins and trim points.
 pub type RetentionPolicy = View<RetentionState>;

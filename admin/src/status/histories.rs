@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use milonga_client::{Log, control};
 use milonga_host::join_all;
+use milonga_objects::retention::DIVERGED_CURSOR;
 use milonga_wire::{Divergence, Layout, MachineReply, MachineRequest, ServerName};
 
 use super::issues::{ClusterIssue, issue};
@@ -32,7 +33,11 @@ pub(super) async fn find_history_issues(log: &Log, layout: &Layout) -> Vec<Clust
         .map(|(voter, _)| &voter.name)
         .chain(&others)
         .collect();
-    let divergence = findings.iter().find_map(|found| found.divergence.as_ref());
+    // A caretaker that has compared while a replica was away names both of the others.
+    let divergences = findings
+        .iter()
+        .filter_map(|found| found.divergence.as_ref());
+    let divergence = divergences.min_by_key(|divergence| divergence.units.len());
 
     let mut issues: Vec<_> = others
         .iter()
@@ -75,7 +80,7 @@ fn diverged(layout: &Layout, Divergence { position, units }: &Divergence) -> Clu
         "remove the unit with the wrong records by `milonga cluster remove unit NAME --now`, and keep its directory"
     };
     let fix = format!(
-        "replace no other disk yet; `milonga cluster verify` lists all differences; {replace}"
+        "replace no other disk yet; if several units are named, ask again once all replicas run; {replace}; then restart all front ends, and run `milonga cursor delete {DIVERGED_CURSOR}`"
     );
     issue("diverged", names.join(", "), text, fix)
 }

@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use milonga_objects::retention::{BlockingCursor, FullDisk, MEMORY, RangeOwner, StreamSummary};
-use milonga_objects::{Objects, RetentionPolicy};
+use milonga_objects::retention::{
+    BlockingCursor, DIVERGED_CURSOR, FullDisk, MEMORY, RangeOwner, StreamSummary,
+};
+use milonga_objects::{Cursors, Objects, RetentionPolicy};
 
 use super::issues::issue;
 use super::{ClusterIssue, ClusterStatus};
@@ -31,12 +33,16 @@ impl ClusterStatus {
             return vec![];
         }
         let policy = RetentionPolicy::of(objects);
-        let cursors = policy.blocking_cursors().await.unwrap_or_default();
+        let mut cursors = policy.blocking_cursors().await.unwrap_or_default();
+        cursors.retain(|cursor| cursor.name != DIVERGED_CURSOR);
+        let mark = Vec::from_iter(divergence_mark(objects).await);
+
         let mut full = self.issues.iter().filter(|it| it.code == "disk-full");
         let is_full = full.any(|it| self.units.iter().any(|unit| unit.name == it.subject));
         if !is_full && cursors.is_empty() {
-            return vec![];
+            return mark;
         }
+
         let streams = policy.streams().await.unwrap_or_default();
         let disk = FullDisk::find(objects.log()).await.unwrap_or_default();
         let largest = largest_streams(&streams, disk.unwrap_or(CLOSED_DISK))
@@ -44,8 +50,27 @@ impl ClusterStatus {
             .filter(|_| is_full);
         largest
             .chain(cursors.iter().map(|it| blocked_trim(it, &streams)))
+            .chain(mark)
             .collect()
     }
+}
+
+/// This cursor also stops snapshots, so it may fill the disks without holding up any trim.
+async fn divergence_mark(objects: &Objects) -> Option<ClusterIssue> {
+    Cursors::of(objects).get(DIVERGED_CURSOR).await.ok()??;
+    let text = "stops all snapshots and trims, since replicas have differed";
+    Some(issue(
+        "trim-blocked",
+        format!("cursor {DIVERGED_CURSOR}"),
+        text,
+        way_to_unmark(),
+    ))
+}
+
+fn way_to_unmark() -> String {
+    format!(
+        "once the wrong replica is replaced and all front ends have restarted, run `milonga cursor delete {DIVERGED_CURSOR}`"
+    )
 }
 
 fn largest_streams(streams: &[StreamSummary], disk: FullDisk) -> Vec<ClusterIssue> {
@@ -81,7 +106,9 @@ fn deletable(streams: &[StreamSummary]) -> Vec<StreamSummary> {
 fn ways_to_release(stream: &StreamSummary) -> Vec<String> {
     let mut steps = vec![];
     for hold in stream.held_by.iter().take(LARGEST_SHOWN) {
-        if let RangeOwner::Cursor(cursor) = &hold.what {
+        if matches!(&hold.what, RangeOwner::Cursor(cursor) if cursor == DIVERGED_CURSOR) {
+            steps.push(way_to_unmark());
+        } else if let RangeOwner::Cursor(cursor) = &hold.what {
             let cursor = quoted(cursor);
             steps.push(format!(
                 "let the cursor {cursor} catch up, or give up its consumer with `milonga cursor delete {cursor}`"

@@ -434,6 +434,25 @@ async fn a_full_disk_is_freed_at_once() {
     assert_eq!(value(&site.map("busy").await, "k").await, 7);
 }
 
+/// Regression: a snapshot of the wrong replica's records outlived the repair of that replica.
+#[tokio::test(start_paused = true)]
+async fn no_snapshot_is_written_while_the_log_is_marked_as_diverged() {
+    let mut site = Site::new();
+    let map = site.map("m").await;
+    churn(&map, "7").await;
+    site.cursors
+        .move_in(DIVERGED_CURSOR, None, Position::FIRST, Always)
+        .await
+        .unwrap();
+
+    for is_repaired in [false, true] {
+        site.rounds(3, MINUTE).await;
+        let listed = snapshot::list(&site.log, map.named()).await.unwrap();
+        assert_eq!(listed.newest().is_some(), is_repaired);
+        site.cursors.remove(DIVERGED_CURSOR, Always).await.unwrap();
+    }
+}
+
 /// R7. Regression: the lock was refused, so each task wrote a snapshot into the same room.
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_gets_one_snapshot_once_that_fits() {

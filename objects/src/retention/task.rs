@@ -12,8 +12,8 @@ use super::snapshots::SnapshotWriter;
 use super::survey::StreamSurvey;
 use super::trimmer::StreamTrimmer;
 use super::{
-    FullDisk, LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
-    TimedEnd, TrimResult,
+    DIVERGED_CURSOR, FullDisk, LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState,
+    RetentionUpdate, TimedEnd, TrimResult,
 };
 use crate::metrics::retention_blocked;
 use crate::types::observed_leases::ObservedLeases;
@@ -53,7 +53,7 @@ pub struct RetentionTask {
     pins: ObservedLeases,
     pub(super) trimmer: StreamTrimmer,
     /// Stays loaded between rounds.
-    _cursors: Cursors,
+    cursors: Cursors,
     rounds: usize,
     /// The end of the log at the last check for holes.
     earlier_end: Position,
@@ -75,7 +75,7 @@ impl RetentionTask {
             pins: ObservedLeases::default(),
             trimmed: Position::FIRST,
             trimmer: StreamTrimmer::new(&RetentionPolicy::of(objects)),
-            _cursors: Cursors::of(objects),
+            cursors: Cursors::of(objects),
             rounds: 0,
             earlier_end: Position::FIRST,
             blockers: vec![],
@@ -166,7 +166,14 @@ impl RetentionTask {
             if self.snapshots.kinds.is_empty() {
                 noted = noted.and(self.write_mark(&survey, end).await);
             }
-            let written = Box::pin(self.snapshots.write_due(&survey, full)).await;
+            let written = if self
+                .cursors
+                .read_stale(|all| all.get(DIVERGED_CURSOR).is_some())
+            {
+                Ok(false)
+            } else {
+                Box::pin(self.snapshots.write_due(&survey, full)).await
+            };
             let mut result = None;
             if self.snapshots.kinds.is_empty() && self.log().caller().may(Role::Control) {
                 self.fill_holes(Span::new(survey.watermark.min(end), end), is_full)
