@@ -15,7 +15,7 @@ use milonga_wire::{
 };
 use serde::Serialize;
 
-use self::histories::find_history_issues;
+use self::histories::{find_dissent_issues, find_history_issues};
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
 use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
@@ -205,10 +205,7 @@ impl ClusterStatus {
         let decided = match log.newest_layout().await {
             Ok(decided) => decided,
             Err(Unavailable::Deadline(_, last)) => {
-                return Ok(match control::moved_layout_servers(log).await {
-                    Some(addresses) => Self::moved(&addresses),
-                    None => Self::unreadable(last),
-                });
+                return Ok(Self::without_majority(log, last).await);
             }
             Err(error) => return Err(error),
         };
@@ -326,6 +323,17 @@ impl ClusterStatus {
                 "all servers and front ends are ready for `milonga cluster upgrade`, after which older programs are refused",
             ),
         })
+    }
+
+    /// The status after a read of the layout has run out of time, with its `last` error.
+    async fn without_majority(log: &Log, last: String) -> Self {
+        if let Some(addresses) = control::moved_layout_servers(log).await {
+            return Self::moved(&addresses);
+        }
+
+        let mut status = Self::unreadable(last);
+        status.issues.extend(find_dissent_issues(log).await);
+        status
     }
 
     /// The status without a readable layout.

@@ -21,6 +21,14 @@ async fn a_machine_that_went_on_from_an_old_copy_is_set_aside() {
     fleet.run(1, &["log", "append", "first"]).done();
     fork(&mut fleet, 0);
 
+    fleet.signal(2, Signal::CONT);
+    Wait::until("it is named even without a majority", || {
+        let status = fleet.run(2, &["cluster", "status", "--deadline=2s"]);
+        status
+            .out
+            .contains(&format!("other-history: {}", fleet.address(1)))
+    })
+    .await;
     check_set_aside(&fleet).await;
     let saved = fleet.path("saved");
     start(&mut fleet, 4, &["--restore", &saved]);

@@ -48,6 +48,18 @@ pub(super) async fn find_history_issues(log: &Log, layout: &Layout) -> Vec<Clust
     issues
 }
 
+/// The servers of another history, while the cluster has no majority that could set them aside.
+pub(super) async fn find_dissent_issues(log: &Log) -> Vec<ClusterIssue> {
+    let text = "has another history than the cluster, as after a start from an old copy of its directory, and may still serve that to its own clients";
+    let fix = "stop it, and use no join token from it; keep the directories of the others, and start a majority of them";
+
+    let dissenters = control::find_dissenters(log).await;
+    dissenters
+        .iter()
+        .map(|address| issue("other-history", address.as_str(), text, fix))
+        .collect()
+}
+
 fn other_history(layout: &Layout, name: &ServerName) -> ClusterIssue {
     let text = "has another history than the cluster, as after a start from an old copy of its directory, and is not used";
     let fix = if layout.has_machines() {

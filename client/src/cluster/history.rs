@@ -72,12 +72,17 @@ impl NewestAnswer {
 
     /// True if the later of the two answers is known to continue the other.
     pub(crate) async fn agrees_with(&self, calls: &Calls, other: &Self) -> bool {
+        self.shares_history(calls, other).await == Some(true)
+    }
+
+    /// Tells whether the later of the two answers continues the other. `None` if that is unknown.
+    pub(crate) async fn shares_history(&self, calls: &Calls, other: &Self) -> Option<bool> {
         let (earlier, later) = if self.term() < other.term() {
             (self, other)
         } else {
             (other, self)
         };
-        later.continues(calls, &earlier.decided.layout).await == Some(true)
+        later.continues(calls, &earlier.decided.layout).await
     }
 }
 

@@ -315,7 +315,7 @@ impl Layouts {
     }
 
     /// The layout servers of the newest known layout, or the configured ones.
-    fn addresses(&self) -> Vec<Address> {
+    pub(crate) fn addresses(&self) -> Vec<Address> {
         match self.known() {
             Some(decided) => servers_of(&decided.layout),
             None => self.configured.clone(),

@@ -45,7 +45,7 @@ pub use copy::source::{SourceBatch, SourceReader, SourceTrims};
 pub use health::appendable::{AppendObstacle, check_appendable};
 pub use health::describe::{describe, is_empty, listed_servers, metrics, moved_layout_servers};
 pub use health::other_histories::{
-    fetch_findings, find_other_histories, set_other_histories_aside,
+    fetch_findings, find_dissenters, find_other_histories, set_other_histories_aside,
 };
 pub use health::probe::{ClusterProbe, ProbedServer, probe_all};
 pub use health::readiness::{NotReady, check_standby_ready, check_unit_ready};

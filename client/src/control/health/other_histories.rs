@@ -17,7 +17,7 @@ use milonga_wire::{
 };
 
 use crate::cluster::calls::ServerFailure;
-use crate::cluster::history::holds;
+use crate::cluster::history::{NewestAnswer, holds};
 use crate::cluster::layouts::HistoryCheck;
 use crate::control::health::describe::described_server;
 use crate::log::Log;
@@ -26,6 +26,8 @@ use crate::log::Log;
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 /// The same otherwise. A new term ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(5);
+/// Time for an answer to [`find_dissenters`], whose caller has already waited for all servers.
+const DISSENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Sets servers of other histories aside. `log` needs the control role. Never ends.
 pub fn set_other_histories_aside(log: &Log) -> BoxFuture<'_, ()> {
@@ -42,7 +44,7 @@ pub fn set_other_histories_aside(log: &Log) -> BoxFuture<'_, ()> {
                     if matches!(check, HistoryCheck::Other(_))
                         && let Err(error) = set_aside(log, &known.layout, &address).await
                     {
-                        tracing::warn!(%name, %error, "a server has another history, and was not set aside");
+                        tracing::warn!(%name, %error, "a server of another history has not confirmed that it is set aside");
                     }
                 }
             }
@@ -60,6 +62,39 @@ pub fn find_other_histories<'a>(
         let all = compare_all(log, layout).await.into_iter();
         all.filter_map(|(name, _, check)| matches!(check, HistoryCheck::Other(_)).then_some(name))
             .collect()
+    })
+}
+
+/// Like [`find_other_histories`], while no majority answers. Returns the layout servers that
+/// contradict the layout with the most voters, and have fewer in their own.
+pub fn find_dissenters(log: &Log) -> BoxFuture<'_, Vec<Address>> {
+    Box::pin(async move {
+        let addresses = log.shared.layouts.addresses();
+        let fetch = |address| {
+            log.host()
+                .clock
+                .within(DISSENT_TIMEOUT, NewestAnswer::fetch(&log.calls, address))
+        };
+        let fetches: Vec<_> = addresses.iter().map(fetch).collect();
+        let answers = join_all(fetches).await;
+        let mut answers: Vec<_> = answers
+            .into_iter()
+            .filter_map(|answer| answer.ok()?.ok()?)
+            .collect();
+        answers.sort_by_key(|answer| answer.decided.layout.majority());
+        let Some(widest) = answers.pop() else {
+            return vec![];
+        };
+
+        let mut dissenters = vec![];
+        for answer in answers {
+            if answer.decided.layout.majority() < widest.decided.layout.majority()
+                && answer.shares_history(&log.calls, &widest).await == Some(false)
+            {
+                dissenters.push(answer.address);
+            }
+        }
+        dissenters
     })
 }
 

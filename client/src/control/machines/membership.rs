@@ -55,7 +55,8 @@ pub enum MembershipError {
     TokenUsed(ServerName),
     /// A running machine has this name or address. Nothing changed.
     #[error(
-        "{0} runs at {1}; give each machine its own name and address, and never a copy of another one's directory"
+        "{0} runs at {1}; give each machine its own name and address, and never a copy of another one's directory; \
+         if a machine was started from an old copy, keep this directory, which may have the newest records"
     )]
     InUse(ServerName, Address),
     /// The machine was removed, and its directory is outdated. Nothing changed.
