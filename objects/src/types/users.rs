@@ -156,7 +156,7 @@ impl Object for UsersState {
 
     /// A script that keeps adding users must leave room for their removal.
     fn freed_bytes(&self, update: &UsersUpdate) -> Option<u64> {
-        matches!(update, UsersUpdate::Change(change) if change.adds_content()).then_some(0)
+        matches!(update, UsersUpdate::Change(PolicyChange::AddUser(..))).then_some(0)
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {

@@ -438,9 +438,7 @@ impl Object for Catalog {
     fn freed_bytes(&self, update: &CatalogUpdate) -> Option<u64> {
         match update {
             CatalogUpdate::DeleteGroup { group, .. } => Some(self.deletable_bytes(group) as u64),
-            CatalogUpdate::DeleteOffsets { .. }
-            | CatalogUpdate::Configure { .. }
-            | CatalogUpdate::ConfigureGroup { .. } => Some(0),
+            CatalogUpdate::DeleteOffsets { .. } | CatalogUpdate::ConfigureGroup { .. } => Some(0),
             _ => None,
         }
     }

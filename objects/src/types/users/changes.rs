@@ -60,25 +60,6 @@ pub enum PolicyChange {
 }
 
 impl PolicyChange {
-    /// True if it stores something, and does not only remove.
-    pub(super) fn adds_content(&self) -> bool {
-        match self {
-            Self::ChangeGrants { granted, .. } => !granted.is_empty(),
-            Self::AddUser(..)
-            | Self::EnsureUser(_)
-            | Self::SetPassword(..)
-            | Self::SetScramHash(..)
-            | Self::AddRole(_)
-            | Self::AssignRole(..)
-            | Self::SetRates(..) => true,
-            Self::RemoveUser(_)
-            | Self::RemoveScramHash(..)
-            | Self::RemoveRole(_)
-            | Self::UnassignRole(..)
-            | Self::RequireLogin(_) => false,
-        }
-    }
-
     /// The reserve is for changes that can take rights away, or let an admin back in.
     pub(super) fn space(&self) -> SpaceClass {
         match self {
