@@ -4,7 +4,8 @@
 
 use crate::{
     ClusterId, FillRequest, HealthReport, Identity, Incarnation, LayoutRequest, MachineRequest,
-    Refusal, Request, RequestHead, Role, SequencerRequest, ServerName, UnitRequest, WriteKind,
+    Refusal, Request, RequestHead, Role, SequencerRequest, ServerKind, ServerName, UnitRequest,
+    WriteKind,
 };
 
 /// Client or server that a certificate names.
@@ -54,6 +55,8 @@ pub enum RequiredRole {
     AtLeastOrServer(Role),
     /// A server of any kind.
     Server,
+    /// A server of this kind.
+    ServerOf(ServerKind),
     /// An admin, or a machine, which begins a cluster by itself.
     AdminOrMachine,
     /// The holder of a join token.
@@ -103,9 +106,8 @@ impl RequiredRole {
                 | UnitRequest::CopyTombstones { .. }
                 | UnitRequest::ForgetStreams { .. }
                 | UnitRequest::LearnStreams { .. } => Self::AtLeast(Role::Control),
-                UnitRequest::Probe | UnitRequest::Place { .. } => {
-                    Self::AtLeastOrServer(Role::Control)
-                }
+                UnitRequest::Probe => Self::AtLeastOrServer(Role::Control),
+                UnitRequest::Place { .. } => Self::ServerOf(ServerKind::Sequencer),
             },
             Request::Sequencer(request) => match request {
                 SequencerRequest::End { .. }
@@ -117,7 +119,7 @@ impl RequiredRole {
                     Self::AtLeast(Role::Trusted)
                 }
                 SequencerRequest::VouchedTokens { .. } => Self::AtLeast(Role::Writer),
-                SequencerRequest::VoucherKey => Self::Server,
+                SequencerRequest::VoucherKey => Self::ServerOf(ServerKind::LogUnit),
                 SequencerRequest::Seal
                 | SequencerRequest::Bootstrap(_)
                 | SequencerRequest::Advance { .. } => Self::AtLeast(Role::Control),
@@ -178,6 +180,7 @@ impl RequiredRole {
             Self::AtLeast(least) => role.includes(least),
             Self::AtLeastOrServer(least) => role.is_server() || role.includes(least),
             Self::Server => role.is_server(),
+            Self::ServerOf(kind) => role.may_serve(kind),
             Self::AdminOrMachine => matches!(role, Role::Admin | Role::Machine),
             Self::Token => role == Role::Token,
         }
@@ -186,7 +189,7 @@ impl RequiredRole {
     fn needs(self) -> Role {
         match self {
             Self::Anyone => Role::Reader,
-            Self::Server => Role::Server,
+            Self::Server | Self::ServerOf(_) => Role::Server,
             Self::AdminOrMachine => Role::Admin,
             Self::Token => Role::Token,
             Self::AtLeast(least) | Self::AtLeastOrServer(least) => least,
@@ -373,6 +376,23 @@ mod tests {
                 && access != RequiredRole::Server
                 && !exempt.contains(&request.verb());
             assert_eq!(RequiredRole::is_audited(&request), changes, "{request:?}");
+        }
+    }
+
+    /// Regression: with either, the key of a layout server could choose where records go.
+    #[test]
+    fn only_sequencers_place_records_and_only_units_get_the_key_of_vouchers() {
+        for request in every_request() {
+            let needs = match request {
+                Request::Unit(UnitRequest::Place { .. }) => Role::Sequencer,
+                Request::Sequencer(SequencerRequest::VoucherKey) => Role::LogUnit,
+                _ => continue,
+            };
+
+            for role in [Role::Layout, Role::LogUnit, Role::Sequencer, Role::Machine] {
+                let is_allowed = role == needs || role == Role::Machine;
+                assert_eq!(is_admitted(role, &[], request.clone()), is_allowed);
+            }
         }
     }
 

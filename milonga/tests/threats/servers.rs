@@ -90,6 +90,11 @@ pub(super) fn bypass_vouchers(attacker: &Attacker<'_>) {
         bytes: 1,
     };
     assert_denied(attacker, Request::Sequencer(tokens), b"");
+    assert_denied(
+        attacker,
+        Request::Sequencer(SequencerRequest::VoucherKey),
+        b"",
+    );
     for write in plain_writes(attacker) {
         assert_denied(attacker, write, FORGERY);
     }
