@@ -530,3 +530,26 @@ fn records_between_those_of_a_sparse_file_are_found() {
         (SlotContent::Absent, span(1, 100_000))
     );
 }
+
+/// FILE-4: another program has taken all free space.
+#[test]
+fn the_last_spare_file_is_enough_to_collect() {
+    let disk = MemoryDisk::new(1 << 20);
+    let mut store = open_sized(&disk, FILE_BYTES);
+    while append(&mut store, 10, 900) < 100 {}
+    tidy(&mut store);
+    disk.set_capacity((1 << 20) - disk.attach().free_bytes().unwrap());
+    tidy(&mut store);
+    while store.room() >= FreeSpace::Reserve {
+        append(&mut store, 10, 900);
+        tidy(&mut store);
+    }
+    let end = store.durable().end.0;
+
+    store.commit(&[trim_stream(BUSY, end)]).unwrap();
+    tidy(&mut store);
+
+    assert!(store.room() >= FreeSpace::Reserve);
+    disk.kill();
+    check_survivors(&mut open(&disk), 10, end);
+}

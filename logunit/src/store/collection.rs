@@ -17,6 +17,7 @@ use std::io;
 use milonga_wire::{Position, Span};
 
 use super::UnitStore;
+use super::file::SpareFile;
 use super::format::{BATCH_HEAD, LISTED_BYTES, ListedFile, PAGE, RECORD_HEAD};
 use super::index::FileIndex;
 use super::selection::{FileUsage, SpacePressure, choose};
@@ -260,11 +261,15 @@ impl UnitStore {
             .sort_by_key(|number| self.index.file(*number).map(|file| file.start));
         let live: u64 = chosen.iter().map(|usage| usage.live).sum();
         if live > 0 {
-            let Some(spare) = self.take_space(PAGE + live)? else {
+            // Without free space, a spare file serves as it is, if that still gains space.
+            let sizes = PAGE + live..chosen.iter().map(|usage| usage.bytes).sum();
+            let gains_space = |spare: &mut SpareFile| sizes.contains(&spare.file.size());
+            let exact = self.take_space(PAGE + live)?;
+            let Some(spare) = exact.or_else(|| self.space.spares.pop_if(gains_space)) else {
                 self.collection.chosen_with = None;
                 return Ok(false);
             };
-            self.space.lent = PAGE + live;
+            self.space.lent = spare.file.size();
             let key = self.new_key().with_rank(rank);
             job.target = Some(SurvivorFile::new(spare, key, self.state));
         }

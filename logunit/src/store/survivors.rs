@@ -1,8 +1,8 @@
 //! A file of survivors while it is written.
 //!
-//! It has the format of a data file, and just the size that it needs. Its batches are numbered by
-//! themselves and synced together, and the last one lists the files that it replaces. It gets its
-//! name once it is complete, so one without that list has lost its end.
+//! It has the format of a data file, and usually just the size that it needs. Its batches are
+//! numbered by themselves and synced together, and the last one lists the files that it replaces.
+//! It gets its name once it is complete, so one without that list has lost its end.
 
 use std::io::{self, IoSlice};
 
