@@ -553,3 +553,31 @@ fn the_last_spare_file_is_enough_to_collect() {
     disk.kill();
     check_survivors(&mut open(&disk), 10, end);
 }
+
+/// A full disk has no room for a second move.
+#[test]
+fn junk_is_not_moved_again_after_a_crash() {
+    let disk = disk(16);
+    let mut store = open(&disk);
+    let junk = StorageChange::Junk {
+        span: span(0, 1),
+        term: Term(1),
+    };
+    store.commit(&[junk]).unwrap();
+    while append(&mut store, 10, 900) < 100 {}
+    store.commit(&[trim_stream(BUSY, 100)]).unwrap();
+    while store.collection().moved_bytes == 0 {
+        assert!(store.housekeep());
+    }
+    disk.kill();
+
+    let mut store = open(&disk);
+    while store.collection().collected_bytes == 0 {
+        assert!(store.housekeep());
+    }
+
+    assert_eq!(store.collection().moved_bytes, 0);
+    tidy(&mut store);
+    disk.kill();
+    assert_eq!(open(&disk).slot(Position(0)), SlotContent::Junk(Term(1)));
+}

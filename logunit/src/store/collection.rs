@@ -363,7 +363,8 @@ impl UnitStore {
             let border = junk_border.clamp(span.start, span.end);
             self.index.put_tombstones(Span::new(span.start, border));
             let span = Span::new(border, span.end);
-            if !span.is_empty() {
+            let is_moved = job.target.is_none() && self.index.has_newer_junk(number, span);
+            if !span.is_empty() && !is_moved {
                 batch.push(StorageChange::Junk { span, term });
             }
         }

@@ -410,6 +410,20 @@ impl Index {
             .flat_map(|(span, _)| self.junk.overlapping(span))
     }
 
+    /// True if a file that is newer than `number` has junk in all of `span`.
+    pub(super) fn has_newer_junk(&self, number: u64, span: Span) -> bool {
+        let own = (self.files[&number].rank, number);
+        let mut newer = self
+            .files
+            .iter()
+            .filter(|(other, file)| (file.rank, **other) > own);
+        newer.any(|(_, file)| {
+            file.junk
+                .at(span.start)
+                .is_some_and(|(junk, _)| junk.end >= span.end)
+        })
+    }
+
     /// True if `position` holds a record, readable or not, and the one in file `number` counts.
     pub(super) fn is_served_by(&self, position: Position, number: u64) -> bool {
         matches!(
