@@ -754,3 +754,17 @@ async fn an_append_without_known_positions_is_resumed() {
         assert_eq!(other.resume(&saved).await.unwrap(), [(0, outcome)]);
     }
 }
+
+/// VOUCH-5. Regression: each attempt left a hole.
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_is_refused_the_reserve_takes_no_more_tokens() {
+    let cluster = Cluster::new(1, 2, 1);
+    let log = cluster.client(Role::Writer).with_space(SpaceClass::Reserve);
+    cluster.in_reserve("u-00");
+    log.append("a").await.unwrap_err();
+    let end = log.end().await.unwrap().counter;
+
+    log.append("b").await.unwrap_err();
+
+    assert_eq!(log.end().await.unwrap().counter, end);
+}
