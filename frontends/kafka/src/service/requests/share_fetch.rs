@@ -51,7 +51,8 @@ pub(super) async fn fetch(
         let step = SessionStep {
             connection: context.connection,
             epoch: request.share_session_epoch,
-            is_fetch: true,
+            // A renewal of locks must not use up the turn of a partition.
+            is_fetch: request.max_records > 0 || request.share_session_epoch == OPENING,
             added: named.keys().copied().collect(),
             forgotten: forgotten
                 .flat_map(|it| std::iter::repeat(it.topic_id).zip(it.partitions))

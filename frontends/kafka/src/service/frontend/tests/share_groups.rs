@@ -605,3 +605,45 @@ async fn a_name_is_that_of_a_share_group_or_of_another() {
         ["share"]
     );
 }
+
+/// Regression: each renewal took the turn of the second partition.
+#[tokio::test(start_paused = true)]
+async fn renewals_between_fetches_starve_no_partition() {
+    let front = queue(&Cluster::new(1, 2, 8, 1), 9, &[EARLIEST]).await;
+    let grow = CatalogUpdate::AddPartitions {
+        name: "t".to_owned(),
+        partitions: 2,
+    };
+    front.namespace().change(&grow).await.unwrap();
+    let added = front.partitions().open("t", 1).await.unwrap();
+    let job = batch(PLAIN, -1, &["job"]);
+    let appended = front
+        .partitions()
+        .append(&added, job, SendOrder::Unknown, SECOND);
+    appended.unwrap().await.unwrap().unwrap();
+    let mut worker = Worker::join(&front, "w").await;
+    let mut served = vec![];
+
+    for _ in 0..2 {
+        let mut request = worker.next_request(1);
+        let second = AcknowledgedPartition {
+            partition: 1,
+            batches: vec![],
+        };
+        request.topics[0].partitions.push(second);
+        let answer = ask(&front, request).await;
+        let all = answer.topics[0].partitions.iter();
+        served.extend(
+            all.filter(|it| !it.acquired_records.is_empty())
+                .map(|it| it.partition),
+        );
+        let renewal = ShareFetchRequest {
+            is_renew_ack: true,
+            max_bytes: 0,
+            ..worker.next_request(0)
+        };
+        assert_eq!(ask(&front, renewal).await.error_code, 0);
+    }
+
+    assert_eq!(served, [0, 1]);
+}
