@@ -118,11 +118,14 @@ impl ShareHandle {
         let mut letters = DeadLetters::default();
         while let Some((next, _)) = dead.front().filter(|_| !letters.is_full()) {
             let offset = next.offsets.start;
-            let source = match self
-                .source
-                .look_up(|it, loaded| it.batch_at(offset, loaded))
-                .await?
-            {
+            let found = self.source.look_up(|partition, loaded| {
+                // A deletion may end inside a batch.
+                let (start, _) = partition.bounds();
+                Ok(partition
+                    .batch_at(offset, loaded)?
+                    .filter(|_| offset >= start))
+            });
+            let source = match found.await? {
                 Some(entry) => self.source.stored_batches(vec![entry]).await?.pop(),
                 None => None,
             };

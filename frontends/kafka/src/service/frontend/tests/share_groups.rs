@@ -647,3 +647,19 @@ async fn renewals_between_fetches_starve_no_partition() {
 
     assert_eq!(served, [0, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_letter_omits_a_record_that_was_deleted_from_its_batch() {
+    let front = queue(&Cluster::new(1, 2, 8, 1), 2, &LETTERS).await;
+    create_letterbox(&front).await;
+    let mut worker = Worker::join(&front, "w").await;
+    worker.fetch(1).await;
+    let trim = crate::state::partition::PartitionUpdate::Trim { below: 1 };
+    let source = front.partitions().open("t", 0).await.unwrap();
+    source.update(&trim).await.unwrap();
+
+    assert_eq!(worker.acknowledge(&[(0, 0, REJECT)]).await, 0);
+
+    let (written, _) = read_all(&front, "dlq.t", 0).await;
+    assert!(String::from_utf8_lossy(&written[0].1).contains("__dlq.errors.omitted"));
+}
