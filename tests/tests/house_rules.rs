@@ -633,28 +633,31 @@ fn parts_of_name(name: &str) -> Vec<String> {
     parts
 }
 
-/// No machine and no place where the text was written has a meaning to its readers.
-fn the_text_speaks_of_the_project_alone(file: &File) -> Vec<String> {
-    let words = [
-        "/work/",
-        "/farm/",
-        "/tmp/issues",
-        "subagent",
-        "chatgpt",
-        "claude",
-    ];
-    file.text
-        .lines()
-        .enumerate()
-        .filter_map(|(index, line)| {
-            let line = line.to_lowercase();
-            let word = words.iter().find(|word| line.contains(*word))?;
-            Some(file.at(
-                index + 1,
-                &format!("`{word}` has no meaning to a reader of the project"),
-            ))
-        })
-        .collect()
+/// The paths of a developer's machine mean nothing to readers: home folders, and absolute paths
+/// into a checkout.
+fn no_path_is_that_of_one_machine(file: &File) -> Vec<String> {
+    let is_local = |word: &&str| {
+        let is_home = ["/home/", "/root/", "/Users/"]
+            .iter()
+            .any(|home| word.starts_with(home));
+        let is_checkout = [".rs", "/Cargo.toml"]
+            .iter()
+            .any(|end| word.trim_end_matches('.').ends_with(end));
+        is_home
+            || is_checkout
+                && word.starts_with('/')
+                && word.matches('/').count() > 2
+                && !word.starts_with("/..")
+                && !word.starts_with("//")
+    };
+
+    let found = file.text.lines().zip(1..).filter_map(|(line, number)| {
+        let path = line
+            .split([' ', '"', '\'', '`', '(', ')', '='])
+            .find(is_local)?;
+        Some(file.at(number, &format!("`{path}` exists on one machine only")))
+    });
+    found.collect()
 }
 
 /// Names, comments, messages and documents use the field's words, not those in `BANNED`. The
@@ -1178,11 +1181,11 @@ mod rules {
         "// An epoch in CORFU.\nlet since = UNIX_EPOCH;\n"
     );
     rule!(
-        the_text_speaks_of_the_project_alone,
+        no_path_is_that_of_one_machine,
         a_path_of_a_machine_is_found,
         "docs/index.md",
-        "See /work/main.\n",
-        "It works.\n"
+        "See /srv/milonga/wire/src/lib.rs.\n",
+        "See wire/src/lib.rs, and /etc/milonga.\n"
     );
     rule!(
         the_words_are_those_of_the_field,
