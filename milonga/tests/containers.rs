@@ -2,11 +2,12 @@
 //! records, and continues when a container is killed. Skipped without a container engine. Removes
 //! its containers, networks, volumes and images.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
+
+use crate::support::tools::skip;
 
 /// A copy of the folder, an image, and a compose project that ends with the test.
 struct Project {
@@ -45,11 +46,9 @@ impl Project {
             }
         }
         let why = why.join("; ").replace('\n', " ");
-        // Written to stderr directly, since the test harness hides what passing tests print.
-        let _ = writeln!(
-            std::io::stderr(),
-            "skipped: no containers ({why}); install podman and podman-compose"
-        );
+        skip(&format!(
+            "no containers ({why}); install podman and podman-compose"
+        ));
         None
     }
 

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::support::load::Wait;
+use crate::support::tools::skip;
 use crate::support::{Dev, SMALL, milonga, run, tls};
 
 /// A running `milonga etcd`.
@@ -496,7 +497,7 @@ fn a_snapshot_fills_another_keyspace() {
 #[test]
 fn etcdctl_works_unchanged() {
     if Command::new("etcdctl").arg("version").output().is_err() {
-        println!("skipped: there is no etcdctl here");
+        skip("there is no etcdctl here");
         return;
     }
     let dev = Dev::start(&SMALL);

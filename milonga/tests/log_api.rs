@@ -10,6 +10,7 @@ use milonga_wire::FeatureLevel;
 use serde_json::{Value, json};
 
 use crate::etcd::Frontend;
+use crate::support::tools::skip;
 use crate::support::{Dev, SMALL};
 use crate::verify::{filled, flip};
 
@@ -175,7 +176,7 @@ fn readers_of_a_quiet_stream_pass_other_records() {
 #[test]
 fn the_description_fits_what_the_server_does() {
     if Command::new("st").arg("--version").output().is_err() {
-        println!("skipped: there is no `st` here; install schemathesis");
+        skip("there is no `st` here; install schemathesis");
         return;
     }
     let dev = Dev::start(&SMALL);

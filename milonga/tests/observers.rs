@@ -17,6 +17,8 @@ use crate::verify::flip;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::support::tools::skip;
+
 /// A process that is killed when this is dropped.
 struct Process(Child);
 
@@ -57,7 +59,7 @@ impl Console {
 #[test]
 fn the_console_lives_in_a_browser() {
     let Some(mut browser) = Browser::start() else {
-        println!("skipped: there is no Chromium here");
+        skip("there is no Chromium here");
         return;
     };
     let dev = Dev::start(&SMALL);
@@ -116,7 +118,7 @@ fn promtool(args: &[&str], input: &[u8]) {
 #[test]
 fn prometheus_takes_what_it_is_given() {
     if Command::new("promtool").arg("--version").output().is_err() {
-        println!("skipped: there is no promtool here");
+        skip("there is no promtool here");
         return;
     }
     promtool(&["check", "config", "prometheus.yml"], b"");

@@ -15,7 +15,7 @@
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium.
 # Backups need micromamba and curl.
 # The clients' packages come from their registries and go to a temporary folder.
-# A client whose programs are missing is skipped.
+# A client whose programs are missing is skipped; with MILONGA_REQUIRE_TOOLS set, that is a failure.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
 # the history of Kafka's clients.
 set -euo pipefail
@@ -203,6 +203,11 @@ outbox_example() {
     cargo build --manifest-path "$here/../../Cargo.toml" -p milonga-kafka --example outbox
 }
 
+skip() { # message
+    echo "$1"
+    [ -z "${MILONGA_REQUIRE_TOOLS:-}" ] || failed=yes
+}
+
 run_client() { # name, log, command...
     local name=$1 log=$2 code=0
     shift 2
@@ -212,7 +217,7 @@ run_client() { # name, log, command...
     client=''
     case $code in
     0) echo "ok: $name" ;;
-    77) tail -n 1 "$log" ;; # It says why it was skipped.
+    77) skip "$(tail -n 1 "$log")" ;; # It says why it was skipped.
     *)
         tail -n 30 "$log"
         echo "FAILED: $name"
@@ -226,7 +231,7 @@ try_client() { # name, command, installer, packages...
     shift 2
     [[ $clients = "  " || $clients = *" $name "* ]] || return 0
     if ! "$@" >"$log" 2>&1; then
-        echo "skipped: $name: no packages: $(tail -n 1 "$log")"
+        skip "skipped: $name: no packages: $(tail -n 1 "$log")"
         return
     fi
     # The client before may have left one killed.

@@ -12,6 +12,7 @@ pub(crate) mod machines;
 pub(crate) mod net;
 pub(crate) mod page;
 pub(crate) mod tls;
+pub(crate) mod tools;
 pub(crate) mod volume;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use super::link::{Slow, SlowLink, device};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use super::tools::skip;
+
 /// Prefix of all test namespaces.
 const PREFIX: &str = "milonga-test-";
 
@@ -53,10 +55,9 @@ impl Net {
             nodes: nodes.iter().map(|&node| node.to_owned()).collect(),
         };
         if let Err(why) = net.probe() {
-            let skipped =
-                format!("skipped: no network namespaces ({why}); run as root, with iproute2");
-            // Written to stderr directly, since the test harness hides what passing tests print.
-            let _ = writeln!(std::io::stderr(), "{skipped}");
+            skip(&format!(
+                "no network namespaces ({why}); run as root, with iproute2"
+            ));
             return None;
         }
         net.build().unwrap();
@@ -165,8 +166,9 @@ impl Net {
         let devices = match made {
             Ok(devices) => devices,
             Err(why) => {
-                let skipped = format!("skipped: no TUN devices (/dev/net/tun: {why}); run as root");
-                let _ = writeln!(std::io::stderr(), "{skipped}");
+                skip(&format!(
+                    "no TUN devices (/dev/net/tun: {why}); run as root"
+                ));
                 return None;
             }
         };

@@ -24,6 +24,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use super::tools::skip;
+
 /// Timeout of a command, longer than any command of a page takes.
 const HANGS: Duration = Duration::from_secs(120);
 /// Marks the end of each command's output.
@@ -278,7 +280,7 @@ pub(crate) fn run(path: &str, section: Option<&str>, first: &str, machines: &Mac
         if let Some(program) = program
             && Command::new(program).arg("-h").output().is_err()
         {
-            println!("skipped: there is no {program} here");
+            skip(&format!("there is no {program} here"));
             continue;
         }
         let on = match block.on.as_str() {

@@ -2,7 +2,6 @@
 //! Cleans up, even when the test fails.
 
 use std::fs::File;
-use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,6 +11,8 @@ use milonga_host::Clock;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::ioctl::{Opcode, Setter, ioctl};
 use tempfile::TempDir;
+
+use super::tools::skip;
 
 /// Prefix of the folders of all volumes. The id of the process that made them follows.
 const PREFIX: &str = "milonga-volume-";
@@ -39,12 +40,9 @@ impl Volume {
         match volume.mount(mebibytes) {
             Ok(()) => Some(volume),
             Err(why) => {
-                let skipped = format!(
-                    "skipped: no disk to break ({why}); run as root, with e2fsprogs and loop devices"
-                );
-                // Written to stderr directly, since the test harness hides what passing tests
-                // print.
-                let _ = writeln!(std::io::stderr(), "{skipped}");
+                skip(&format!(
+                    "no disk to break ({why}); run as root, with e2fsprogs and loop devices"
+                ));
                 None
             }
         }
