@@ -7,7 +7,10 @@
 # MINUTES is 60 by default. `--hogs` adds N processes that use all the processor time they get.
 set -euo pipefail
 hogs=0
-if [ "${1:-}" = --hogs ] && [ $# -ge 2 ]; then hogs=$2; shift 2; fi
+if [ "${1:-}" = --hogs ] && [ $# -ge 2 ]; then
+    hogs=$2
+    shift 2
+fi
 milonga=${1:-} minutes=${2:-60}
 if ! [[ -n $milonga && $# -le 2 && $hogs =~ ^[0-9]+$ && $minutes =~ ^[1-9][0-9]*$ ]]; then
     echo "usage: $0 [--hogs N] MILONGA [MINUTES]" >&2
@@ -17,7 +20,7 @@ dir=$(mktemp -d "${TMPDIR:-/var/tmp}/milonga-jitter-XXXXXX")
 servers=()
 finish() {
     status=$?
-    kill -CONT "${servers[@]}" 2> /dev/null || true
+    kill -CONT "${servers[@]}" 2>/dev/null || true
     for job in $(jobs -pr); do kill "$job" || true; done
     wait
     if [ "$status" = 0 ]; then rm -rf "$dir"; else echo "failed; the cluster and its logs are in $dir" >&2; fi
@@ -25,9 +28,13 @@ finish() {
 trap finish EXIT
 trap 'exit 130' INT TERM
 
-"$milonga" dev --dir "$dir/cluster" --parent $$ > "$dir/said" 2>&1 &
+"$milonga" dev --dir "$dir/cluster" --parent $$ >"$dir/said" 2>&1 &
 dev=$!
-until grep -qs '^ready' "$dir/said"; do kill -0 "$dev"; [ "$SECONDS" -lt 120 ]; sleep 0.2; done
+until grep -qs '^ready' "$dir/said"; do
+    kill -0 "$dev"
+    [ "$SECONDS" -lt 120 ]
+    sleep 0.2
+done
 export MILONGA_CLUSTER="$dir/cluster/milonga.toml"
 mapfile -t servers < <(sed -n 's/.* process \([0-9]*\)$/\1/p' "$dir/said")
 term() { "$milonga" cluster status -o json | grep -o '"term":[0-9]*' | cut -d: -f2 | sort -n | tail -n 1 || true; }
@@ -35,10 +42,10 @@ before=$(term)
 
 for _ in $(seq "$hogs"); do sh -c 'while :; do :; done' & done
 timeout "$((minutes + 2))m" "$milonga" bench append --rate 20 --concurrency 8 --rounds 1 --seconds "${minutes}m" \
-    --baseline false -o json > "$dir/report" &
+    --baseline false -o json >"$dir/report" &
 appends=$!
 stops=0
-while kill -0 "$appends" 2> /dev/null; do
+while kill -0 "$appends" 2>/dev/null; do
     server=${servers[RANDOM % ${#servers[@]}]}
     printf -v length '0.%03d' $((5 + RANDOM % 196))
     kill -STOP "$server"

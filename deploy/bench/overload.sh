@@ -9,10 +9,13 @@ cd "$(dirname "$0")/../.."
 cargo build --quiet --profile dist -p milonga
 milonga=$PWD/target/dist/milonga
 dir=$(mktemp -d "${TMPDIR:-/var/tmp}/milonga-overload-XXXXXX")
-"$milonga" dev --dir "$dir/cluster" --chains 1 --standbys 0 --spares 0 --parent $$ > "$dir/said" 2>&1 &
+"$milonga" dev --dir "$dir/cluster" --chains 1 --standbys 0 --spares 0 --parent $$ >"$dir/said" 2>&1 &
 dev=$!
 trap 'kill "$dev"; wait "$dev" || true; rm -rf "$dir"' EXIT
-until grep -q '^ready' "$dir/said"; do kill -0 "$dev"; sleep 0.2; done
+until grep -q '^ready' "$dir/said"; do
+    kill -0 "$dev"
+    sleep 0.2
+done
 export MILONGA_CLUSTER="$dir/cluster/milonga.toml"
 
 end() { "$milonga" cluster status -o json | grep -o '"end":[0-9]*' | head -n 1 | cut -d: -f2; }
@@ -28,7 +31,7 @@ load() {
     rm -f "$dir"/report-*
     started=
     for client in $(seq "$clients"); do
-        "$milonga" bench append --rounds 1 --baseline false --output json "$@" > "$dir/report-$client" &
+        "$milonga" bench append --rounds 1 --baseline false --output json "$@" >"$dir/report-$client" &
         started="$started $!"
     done
     for process in $started; do wait "$process"; done
@@ -37,7 +40,7 @@ load() {
 trim() {
     while sleep 5; do
         upto=$(($(end) - 20000000))
-        if [ "$upto" -gt 0 ]; then "$milonga" log trim --force "$upto" > /dev/null 2> "$dir/trim" || cat "$dir/trim"; fi
+        if [ "$upto" -gt 0 ]; then "$milonga" log trim --force "$upto" >/dev/null 2>"$dir/trim" || cat "$dir/trim"; fi
     done
 }
 quiet() { "$milonga" bench append --concurrency 64 --rounds 1 --seconds 1s --warm-up 0s --baseline false; }

@@ -7,17 +7,26 @@
 # which needs room for two backups and one cluster with all its replicas.
 set -euo pipefail
 
-[ $# -ge 2 ] || { sed -n '2,7s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 2 ] || {
+    sed -n '2,7s/^# \?//p' "$0" >&2
+    exit 2
+}
 declare -A programs=([new]=$(realpath "$1") [old]=$(realpath "$2"))
 shift 2
 megabytes=1900 record_bytes=1024 rounds=3
 while [ $# -gt 0 ]; do
     case $1 in
-        --megabytes) megabytes=$2 ;;
-        --record-bytes) record_bytes=$2 ;;
-        --rounds) rounds=$2 ;;
-        --) shift; break ;;
-        *) echo "unknown option $1" >&2; exit 2 ;;
+    --megabytes) megabytes=$2 ;;
+    --record-bytes) record_bytes=$2 ;;
+    --rounds) rounds=$2 ;;
+    --)
+        shift
+        break
+        ;;
+    *)
+        echo "unknown option $1" >&2
+        exit 2
+        ;;
     esac
     shift 2
 done
@@ -34,7 +43,10 @@ start() {
     cluster=$!
     local deadline=$((SECONDS + 1800))
     until grep -qx ready "$home/output"; do
-        kill -0 "$cluster" && ((SECONDS < deadline)) || { cat "$home/output" >&2; exit 1; }
+        kill -0 "$cluster" && ((SECONDS < deadline)) || {
+            cat "$home/output" >&2
+            exit 1
+        }
         sleep 0.05
     done
 }

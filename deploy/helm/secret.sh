@@ -38,5 +38,5 @@ done
 
 printf 'apiVersion: v1\nkind: Secret\nmetadata: {name: "%s-certs", namespace: "%s"}\ndata:\n' "$release" "$namespace"
 for file in $files; do
-    printf '  %s: %s\n' "$file" "$(base64 < "$dir/$file" | tr -d '\n')"
+    printf '  %s: %s\n' "$file" "$(base64 <"$dir/$file" | tr -d '\n')"
 done

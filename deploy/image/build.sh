@@ -18,7 +18,7 @@ strip -o "$root/milonga" "$program"
 install -D -m 644 "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}" "$root/etc/ssl/certs/ca-certificates.crt"
 chmod 755 "$root"
 for tool in podman docker; do
-    if command -v "$tool" > /dev/null; then
+    if command -v "$tool" >/dev/null; then
         tar -C "$root" --owner=0 --group=0 -c . | "$tool" import --change 'ENTRYPOINT ["/milonga"]' --change 'WORKDIR /data' - "$name"
         exit
     fi

@@ -18,21 +18,21 @@ files=$assets/$name
 rm -rf "$assets" "$to"
 mkdir -p "$to" "$files/man" "$files/completions"
 strip -o "$files/milonga" "$program"
-"$files/milonga" man "$files/man" > /dev/null
+"$files/milonga" man "$files/man" >/dev/null
 for shell in bash zsh fish; do
-    "$files/milonga" completions "$shell" > "$files/completions/milonga.$shell"
+    "$files/milonga" completions "$shell" >"$files/completions/milonga.$shell"
 done
 cp -r LICENSE-* README.md CHANGELOG.md docs deploy/systemd "$files"
 
 # Reproducible: the same files make the same archive.
-date=$(git log -1 --format=%ct 2> /dev/null || echo 0)
-tar -C "$assets" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$date" -c "$name" | gzip -n > "$to/$name.tar.gz"
+date=$(git log -1 --format=%ct 2>/dev/null || echo 0)
+tar -C "$assets" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$date" -c "$name" | gzip -n >"$to/$name.tar.gz"
 
 ln -sfn "$name" "$assets/milonga"
-SOURCE_DATE_EPOCH=$date cargo deb --no-build --no-strip -p milonga --output "$to/" > /dev/null
+SOURCE_DATE_EPOCH=$date cargo deb --no-build --no-strip -p milonga --output "$to/" >/dev/null
 
 cargo cyclonedx --quiet --manifest-path milonga/Cargo.toml --format json --override-filename release
 mv milonga/release.json "$to/$name.cdx.json"
 find . -path ./target -prune -o -name release.json -exec rm {} +
 
-(cd "$to" && sha256sum -- * > SHA256SUMS && cat SHA256SUMS)
+(cd "$to" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)

@@ -20,6 +20,7 @@ counts=$(realpath -m "${CARGO_TARGET_DIR:-target}/profile")
 case $counts in *[[:space:]]*)
     echo "error: $counts has a blank, which compiler flags cannot; set CARGO_TARGET_DIR" >&2
     exit 1
+    ;;
 esac
 rm -rf "$counts"
 

@@ -8,17 +8,20 @@ package=$(realpath "$1")
 suite=${2:-bookworm}
 root=$(mktemp -d)
 end() {
-    umount "$root/proc" 2> /dev/null || true
+    umount "$root/proc" 2>/dev/null || true
     rm -rf --one-file-system "$root"
 }
 trap end EXIT
-debootstrap --variant=minbase "$suite" "$root" ${3:+"$3"} > "$root.log" || { tail "$root.log"; exit 1; }
+debootstrap --variant=minbase "$suite" "$root" ${3:+"$3"} >"$root.log" || {
+    tail "$root.log"
+    exit 1
+}
 rm "$root.log"
 mount -t proc proc "$root/proc"
 cp "$package" "$root/tmp/milonga.deb"
 in_root() { chroot "$root" /usr/bin/env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
 
-in_root apt-get install -y --no-install-recommends /tmp/milonga.deb > /dev/null
+in_root apt-get install -y --no-install-recommends /tmp/milonga.deb >/dev/null
 in_root milonga --version
 in_root getent passwd milonga
 in_root sh -c 'test -e /usr/share/man/man1/milonga.1.gz -o -e /usr/share/man/man1/milonga.1 && bash -n /usr/share/bash-completion/completions/milonga'
@@ -30,6 +33,6 @@ in_root sh -ec '
     milonga log read 0.. --raw
     kill -INT $!
     wait $! || true'
-in_root apt-get purge -y milonga > /dev/null
+in_root apt-get purge -y milonga >/dev/null
 in_root sh -c '! command -v milonga && test -d /etc/milonga'
 echo "the package is fine on $suite"

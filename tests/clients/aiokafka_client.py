@@ -97,8 +97,11 @@ async def across_losses():
     """An idempotent producer writes and a group reads while each front end dies once."""
     await create("aio-losses", 2)
     losses, answers = await asyncio.create_subprocess_exec("kafka_losses.sh"), []
-    async with (AIOKafkaProducer(**SERVERS, enable_idempotence=True) as producer,
-                consume("aio-losses", group_id="aio-losses") as consumer):
+    async with (
+        AIOKafkaProducer(**SERVERS, enable_idempotence=True) as producer,
+        consume("aio-losses", group_id="aio-losses") as consumer,
+    ):
+
         async def write():
             while losses.returncode is None:
                 answers.append(await producer.send("aio-losses", b"%d" % len(answers), partition=len(answers) % 2))

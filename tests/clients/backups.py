@@ -72,9 +72,19 @@ class SeaweedFs(Process):
         (home / "users.json").write_text(json.dumps({"identities": users}))
         parts = ["master", "volume", "filer", "s3"]
         ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ["", ".grpc"]}
-        command = [TOOLS / "weed", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.port.iceberg=0"]
+        command = [
+            TOOLS / "weed",
+            "server",
+            "-dir=.",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+            "-s3",
+            "-s3.port.iceberg=0",
+        ]
         command += ["-s3.config=users.json", "-master.volumeSizeLimitMB=64", "-volume.max=100", "-master.raftHashicorp"]
-        super().__init__(home / "weed.log", command + [f"-{name}={port}" for name, port in ports.items()], ports["s3.port"])
+        super().__init__(
+            home / "weed.log", command + [f"-{name}={port}" for name, port in ports.items()], ports["s3.port"]
+        )
         self.url = f"http://127.0.0.1:{self.port}"
 
     def request(self, method, path, body=b""):
@@ -168,7 +178,16 @@ def check_refusals(home, cluster):
     port = free_port()
     expect(3, "refused", backup, AWS_ENDPOINT_URL=f"http://127.0.0.1:{port}")
     (home / "rclone/backups").mkdir(parents=True)
-    rclone = [TOOLS / "rclone", "serve", "s3", "rclone", "--addr", f"127.0.0.1:{port}", "--auth-key", f"writer,{SECRET}"]
+    rclone = [
+        TOOLS / "rclone",
+        "serve",
+        "s3",
+        "rclone",
+        "--addr",
+        f"127.0.0.1:{port}",
+        "--auth-key",
+        f"writer,{SECRET}",
+    ]
     with Process(home / "rclone.log", rclone, port):
         expect(1, "unfit", backup, AWS_ENDPOINT_URL=f"http://127.0.0.1:{port}")
 

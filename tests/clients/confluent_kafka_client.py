@@ -7,10 +7,16 @@ import sys
 import threading
 import time
 
-from confluent_kafka import (OFFSET_END, Consumer, ConsumerGroupState, KafkaError, KafkaException, Producer,
-                             TopicPartition)
-from confluent_kafka.admin import (AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions,
-                                   NewTopic)
+from confluent_kafka import (
+    OFFSET_END,
+    Consumer,
+    ConsumerGroupState,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
 SERVERS = {"bootstrap.servers": f"{os.environ['KAFKA_1']},{os.environ['KAFKA_2']}", "log_level": 2}
 ADMIN = AdminClient(SERVERS)
@@ -21,8 +27,14 @@ def done(futures):
 
 
 def consume(topic=None, **settings):
-    defaults = {"auto.offset.reset": "earliest", "session.timeout.ms": 6000, "heartbeat.interval.ms": 500,
-                "partition.assignment.strategy": "cooperative-sticky", "enable.partition.eof": True, "group.id": "c"}
+    defaults = {
+        "auto.offset.reset": "earliest",
+        "session.timeout.ms": 6000,
+        "heartbeat.interval.ms": 500,
+        "partition.assignment.strategy": "cooperative-sticky",
+        "enable.partition.eof": True,
+        "group.id": "c",
+    }
     settings = {name.replace("_", "."): value for name, value in settings.items()}
     consumer = Consumer(SERVERS | defaults | settings)
     if topic:
@@ -95,6 +107,7 @@ def groups():
 
 def removal():
     """Of records, and of the offsets of a group. A group with members stays."""
+
     def listed():
         return "c" in [group.group_id for group in ADMIN.list_consumer_groups().result(30).valid]
 

@@ -47,7 +47,9 @@ PAGES = [
 
 
 def add_user(command, name, *grant):
-    subprocess.run([*command, "user", "add", name, "--password-stdin"], input=PASSWORD, text=True, check=True, timeout=60)
+    subprocess.run(
+        [*command, "user", "add", name, "--password-stdin"], input=PASSWORD, text=True, check=True, timeout=60
+    )
     subprocess.run([*command, "user", "grant", name, *grant], check=True, timeout=60)
 
 
@@ -160,7 +162,13 @@ class ConsoleChecks:
                 viewer.click(MARKUP)
                 viewer.sees(MARKUP)
                 expect(viewer.main.locator("img, script")).to_have_count(0)
-            shown = ['12345678901234567890, "price": 1.10, "far": 1e999', "ff 00 fe", r"\u{202e}exe\u{1b}", "wEND", "null"]
+            shown = [
+                '12345678901234567890, "price": 1.10, "far": 1e999',
+                "ff 00 fe",
+                r"\u{202e}exe\u{1b}",
+                "wEND",
+                "null",
+            ]
             for offset, text in enumerate(shown, 1):
                 viewer.open(f"record?topic=oddities&partition=0&offset={offset}")
                 viewer.sees(text)
@@ -233,7 +241,9 @@ class ConsoleChecks:
             operator.open("topics")
             staff_order = json.loads(clerk.fetch("api/records?topic=orders&search=staff")[1])["items"][0]["position"]
             filtered = ["topics", "groups", "keyspaces", "keys", "leases", "locks", "streams?all=true"]
-            filtered += [f"{it}={staff_order}" for it in ("position?position", "keys?at", "timeline?housekeeping=true&from")]
+            filtered += [
+                f"{it}={staff_order}" for it in ("position?position", "keys?at", "timeline?housekeeping=true&from")
+            ]
             refused = [f"{it}={PRIVATE}" for it in ("topic?topic", "records?topic", "group?group", "keys?keyspace")]
             for path in [*filtered, *refused, "key?key=/payroll/ann", "../status.json"]:
                 assert PRIVATE in operator.fetch(f"api/{path}")[1], path
@@ -243,7 +253,14 @@ class ConsoleChecks:
     def check_machine_with_tls(self):
         with scratch_folder("console") as folder, open(folder / "machine.log", "w") as log:
             port = free_port()
-            flags = ["--listen", f"127.0.0.1:{free_port()}", "--console", f"127.0.0.1:{port}", "--console-option", "tls"]
+            flags = [
+                "--listen",
+                f"127.0.0.1:{free_port()}",
+                "--console",
+                f"127.0.0.1:{port}",
+                "--console-option",
+                "tls",
+            ]
             machine = spawn([self.cluster.program, "start", "--dir", folder / "data", *flags], stdout=log, stderr=log)
             try:
                 wait_until(lambda: is_open(port), 120, "the machine")

@@ -58,7 +58,9 @@ def visit(viewer, console, route, text):
     viewer.sees(text)
     seconds = time.monotonic() - start
     elements = viewer.element_count()
-    largest = viewer.page.evaluate("Math.max(...performance.getEntriesByType('resource').map((it) => it.decodedBodySize))")
+    largest = viewer.page.evaluate(
+        "Math.max(...performance.getEntriesByType('resource').map((it) => it.decodedBodySize))"
+    )
     memory = console.memory_bytes() // MIB
     print(f"{route:42} {seconds:5.1f} s {elements:5} elements {largest:7} bytes at once {memory:5} MiB", flush=True)
     assert elements <= ELEMENTS_MAX and largest <= ANSWER_BYTES_MAX
@@ -85,7 +87,13 @@ def browse(viewer, console, options, positions):
     last_key, last_partition = key_of(options.keys - 1), options.partitions - 1
     visit(viewer, console, "overview", "Health")
     visit(viewer, console, "topics", "wide")
-    for route in ("topic?topic=wide&tab=partitions", "topic?topic=wide", "group?group=reader", "streams?all=true", "keys"):
+    for route in (
+        "topic?topic=wide&tab=partitions",
+        "topic?topic=wide",
+        "group?group=reader",
+        "streams?all=true",
+        "keys",
+    ):
         visit(viewer, console, route, "Next page")
         first = viewer.rows.first.text_content()
         viewer.click("Next page")

@@ -69,7 +69,9 @@ class Shop:
             self.producer.produce("orders", compact(order), str(number), partition=number % 3)
         self.produce("payments", [(str(it), compact({"order": it})) for it in range(900, 940)], partition=0)
         self.commit("billing", "payments", 15)
-        self.member = self.kafka.consumer({"group.id": "billing", "client.id": "billing-1", "auto.offset.reset": "latest"})
+        self.member = self.kafka.consumer(
+            {"group.id": "billing", "client.id": "billing-1", "auto.offset.reset": "latest"}
+        )
         self.member.subscribe(["payments"])
         wait_until(lambda: self.member.poll(1), 120, "the group")
         self.lease = self.etcd.grant(3600)

@@ -46,7 +46,17 @@ def wait_for(name, wanted):
 configuration = os.path.join(os.environ["WORK"], "Corefile")
 with open(configuration, "w") as file:
     endpoints = " ".join(f"http://127.0.0.1:{port}" for port in PORTS.values())
-    print(f"test:{DNS_PORT} {{", "bind 127.0.0.1", "errors", "etcd {", f"endpoint {endpoints}", "}", "}", sep="\n", file=file)
+    print(
+        f"test:{DNS_PORT} {{",
+        "bind 127.0.0.1",
+        "errors",
+        "etcd {",
+        f"endpoint {endpoints}",
+        "}",
+        "}",
+        sep="\n",
+        file=file,
+    )
 server = subprocess.Popen([sys.argv[1], "-conf", configuration])
 try:
     addresses = ["192.0.2.0"]

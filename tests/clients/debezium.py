@@ -54,7 +54,9 @@ def postgresql(logs, port):
     with tempfile.TemporaryDirectory() as folder, open(logs / "postgresql.log", "w") as log:
         os.chmod(folder, 0o777)
         options = {"cwd": folder, "stdout": log, "stderr": log} | user
-        subprocess.run([f"{POSTGRESQL}/initdb", "--no-sync", "-U", "postgres", "-E", "UTF8", "data"], check=True, **options)
+        subprocess.run(
+            [f"{POSTGRESQL}/initdb", "--no-sync", "-U", "postgres", "-E", "UTF8", "data"], check=True, **options
+        )
         flags = ["-D", "data", "-h", "127.0.0.1", "-p", port, "-k", folder, "--wal_level=logical", "--fsync=off"]
         with spawn([f"{POSTGRESQL}/postgres", *flags], **options) as server:
             try:
@@ -196,7 +198,9 @@ with Cluster(MILONGA, replicas=3, layout_servers=3) as cluster, postgresql(clust
     audit.send()  # For Debezium's snapshot.
     wait_until(connect.is_ready, 240, "the workers")
     connect.call("PUT", "/source/config", SOURCE | {"database.port": port})
-    wait_until(lambda: connect.check_alive() or {*TOPICS} <= {*kafka.admin.list_topics(timeout=60).topics}, 240, "topics")
+    wait_until(
+        lambda: connect.check_alive() or {*TOPICS} <= {*kafka.admin.list_topics(timeout=60).topics}, 240, "topics"
+    )
     sink = FileSink(connect, cluster.dir / "sink.txt")
     audit.read_from_start()
     audit.drain()

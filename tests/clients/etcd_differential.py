@@ -42,7 +42,9 @@ TIMEOUT = 30
 STREAM_MESSAGE_BYTES_MAX = 3 << 19
 SERVICES = {"KV": "Range RangeStream Put DeleteRange Txn Compact", "Maintenance": "HashKV"}
 SERVICES["Lease"] = "LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases"
-SERVICES["Auth"] = """Authenticate AuthEnable AuthDisable AuthStatus UserAdd UserGet UserList UserDelete UserChangePassword
+SERVICES[
+    "Auth"
+] = """Authenticate AuthEnable AuthDisable AuthStatus UserAdd UserGet UserList UserDelete UserChangePassword
     UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission RoleRevokePermission"""
 PATHS = {name: f"/etcdserverpb.{service}/{name}" for service, names in SERVICES.items() for name in names.split()}
 
@@ -156,7 +158,16 @@ def message_type(method, suffix):
 class UserRequests(Requests):
     """Also draws changes of users and roles."""
 
-    RANGES = [(b"\0", b"\0"), (b"a", b"b"), (b"aa", b""), (b"b", b"c"), (b"b/", b"b0"), (b"c", b"\0"), (b"d", b"a"), (b"", b"a")]
+    RANGES = [
+        (b"\0", b"\0"),
+        (b"a", b"b"),
+        (b"aa", b""),
+        (b"b", b"c"),
+        (b"b/", b"b0"),
+        (b"c", b"\0"),
+        (b"d", b"a"),
+        (b"", b"a"),
+    ]
 
     def span(self):
         span = super().span()
@@ -259,7 +270,9 @@ class WatchStream:
         if response.events:
             self.seen[watcher].extend(response.events)
         elif response.created or response.canceled:
-            self.seen[watcher].append((response.created, response.canceled, response.compact_revision, response.cancel_reason))
+            self.seen[watcher].append(
+                (response.created, response.canceled, response.compact_revision, response.cancel_reason)
+            )
         if response.compact_revision:
             # etcd answers no progress request until then.
             self.cancel(watcher)
@@ -318,7 +331,9 @@ def deletes_and_puts(txn):
     def covers(delete, put):
         if not (isinstance(delete, pb.DeleteRangeRequest) and isinstance(put, pb.PutRequest)):
             return False
-        return delete.key <= put.key and (delete.range_end == b"\0" or put.key < (delete.range_end or delete.key + b"\0"))
+        return delete.key <= put.key and (
+            delete.range_end == b"\0" or put.key < (delete.range_end or delete.key + b"\0")
+        )
 
     for branch in txn.success, txn.failure:
         written = [(number, write) for number, operation in enumerate(branch) for write in writes(operation)]
@@ -343,7 +358,9 @@ class Comparison:
     def expect_equal(self, what, ours, theirs, request=""):
         if type(ours) is not type(theirs) or ours != theirs:
             request, ours, theirs = (str(it).replace("v" * 1000, "")[:4000] for it in (request, ours, theirs))
-            sys.exit(f"different answers at revision {self.draw.revision} to {what} {request}\nMilonga: {ours}\netcd: {theirs}")
+            sys.exit(
+                f"different answers at revision {self.draw.revision} to {what} {request}\nMilonga: {ours}\netcd: {theirs}"
+            )
 
     def call(self, method, request):
         ours = self.ours.call(method, request)
@@ -404,7 +421,9 @@ class Comparison:
         for _ in range(4):
             request = draw.watch()
             if self.compactions and draw.percent(10):
-                request = pb.WatchCreateRequest(key=b"a", range_end=b"\0", start_revision=self.compactions[-1], prev_kv=True)
+                request = pb.WatchCreateRequest(
+                    key=b"a", range_end=b"\0", start_revision=self.compactions[-1], prev_kv=True
+                )
             self.expect_equal("Watch", *(stream.create(request) for stream in streams), request)
             for _ in range(draw.random.randrange(25)):
                 self.call(*draw.call())
@@ -500,7 +519,14 @@ def main():
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         milonga = [options.milonga, "start", "--dir", folder / "milonga", "--new-cluster", "--listen", log]
         stack.enter_context(running([*milonga, "--etcd", ours, "--kafka", kafka], folder / "milonga.log"))
-        etcd = [options.etcd, "--data-dir", folder / "etcd", "--unsafe-no-fsync", "--listen-peer-urls", "http://127.0.0.1:0"]
+        etcd = [
+            options.etcd,
+            "--data-dir",
+            folder / "etcd",
+            "--unsafe-no-fsync",
+            "--listen-peer-urls",
+            "http://127.0.0.1:0",
+        ]
         etcd += ["--listen-client-urls", f"http://{theirs}", "--advertise-client-urls", f"http://{theirs}"]
         stack.enter_context(running(etcd, folder / "etcd.log"))
         comparison = Comparison(Server(ports[0]), Server(ports[1]), options.seed)

@@ -18,8 +18,12 @@ ROOT, ANN = "root:of-root", "ann:of-ann"
 
 
 def etcdctl(address, user, command, refusal=None):
-    options = [f"--endpoints={address}", "--dial-timeout=60s", "--command-timeout=60s"] + ([f"--user={user}"] if user else [])
-    done = subprocess.run([PROGRAMS / "etcdctl", *options, *command.split()], capture_output=True, text=True, timeout=120)
+    options = [f"--endpoints={address}", "--dial-timeout=60s", "--command-timeout=60s"] + (
+        [f"--user={user}"] if user else []
+    )
+    done = subprocess.run(
+        [PROGRAMS / "etcdctl", *options, *command.split()], capture_output=True, text=True, timeout=120
+    )
     assert (done.returncode != 0 and refusal in done.stderr) if refusal else done.returncode == 0, done
     return done.stdout
 
@@ -76,7 +80,9 @@ with Cluster(MILONGA) as cluster:
     subprocess.run([PROGRAMS / "etcdutl", "snapshot", "restore", ours, "--data-dir", data], check=True, timeout=120)
     port = free_port()
     etcd = [PROGRAMS / "etcd", "--data-dir", data, "--log-level=error", "--listen-peer-urls=http://127.0.0.1:0"]
-    with serving(etcd + [f"--{kind}-client-urls=http://127.0.0.1:{port}" for kind in ("listen", "advertise")], port) as address:
+    with serving(
+        etcd + [f"--{kind}-client-urls=http://127.0.0.1:{port}" for kind in ("listen", "advertise")], port
+    ) as address:
         assert check_rights(address) == shown
         etcdctl(address, ROOT, "user add bob:of-bob")
         shown = check_rights(address)

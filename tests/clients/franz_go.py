@@ -31,7 +31,9 @@ class GoTests:
         settings = {"KGO_TEST_RECORDS": "20000"} | os.environ | {"KGO_SEEDS": kafka.settings["bootstrap.servers"]}
         command = [sys.argv[2], "-test.v", "-test.timeout=10m", "-test.parallel=8", f"-test.run={pattern}"]
         with open(output, "w") as results, open(output.with_suffix(".log"), "w") as log:
-            self.process = spawn(command, cwd=Path(sys.argv[2]).with_name("kgo"), env=settings, stdout=results, stderr=log)
+            self.process = spawn(
+                command, cwd=Path(sys.argv[2]).with_name("kgo"), env=settings, stdout=results, stderr=log
+            )
 
     def check(self, skipped, failing):
         self.process.wait()

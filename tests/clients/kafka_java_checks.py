@@ -149,7 +149,9 @@ class ShareChecker:
 
     def may_be_accepted(self, place):
         deliveries = self.deliveries[place]
-        return any(it.decision == "accept" and all(it.count >= other.count for other in deliveries) for it in deliveries)
+        return any(
+            it.decision == "accept" and all(it.count >= other.count for other in deliveries) for it in deliveries
+        )
 
 
 def check(lines, topics):

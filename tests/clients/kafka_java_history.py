@@ -31,7 +31,12 @@ class Clients:
         self.folder, self.processes, self.starts = folder, {}, 0
         classes = f"{jars}/*:{folder}"
         subprocess.run(["javac", "-cp", classes, "-d", folder, Path(__file__).parent / "KafkaHistory.java"], check=True)
-        self.command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+        self.command = [
+            "java",
+            "-XX:TieredStopAtLevel=1",
+            "-XX:+UseSerialGC",
+            "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+        ]
         self.command += ["-cp", classes, "KafkaHistory", kafka.settings["bootstrap.servers"], folder]
         subprocess.run([*self.command, "setup", str(DELIVERY_LIMIT)], check=True, timeout=120)
         (folder / "history").touch()
@@ -128,7 +133,9 @@ def read_topics(kafka):
 
     def parse(letter):
         headers = dict(letter.headers())
-        partition, offset, count = (int(headers[f"__dlq.errors.{it}"]) for it in ("partition", "offset", "delivery.count"))
+        partition, offset, count = (
+            int(headers[f"__dlq.errors.{it}"]) for it in ("partition", "offset", "delivery.count")
+        )
         return (partition, offset), count
 
     return Topics(values("input"), values("output"), [parse(it) for it in kafka.read("dlq.input", PARTITIONS)])

@@ -42,7 +42,10 @@ class Issuer(http.server.BaseHTTPRequestHandler):
     keys |= {"ES384": ec.generate_private_key(ec.SECP384R1()), "EdDSA": ed25519.Ed25519PrivateKey.generate()}
 
     def do_GET(self):
-        public = {name: jwt.get_algorithm_by_name(name).to_jwk(key.public_key(), as_dict=True) for name, key in self.keys.items()}
+        public = {
+            name: jwt.get_algorithm_by_name(name).to_jwk(key.public_key(), as_dict=True)
+            for name, key in self.keys.items()
+        }
         body = json.dumps({"keys": [key | {"kid": name} for name, key in public.items()]}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
@@ -133,7 +136,9 @@ def python(mechanism, user, secret, topic):
     log = io.StringIO()
     logging.getLogger("kafka").handlers = [logging.StreamHandler(log)]
     try:
-        with kafka_python.KafkaProducer(bootstrap_timeout_ms=5000, ssl_cafile=authority() or None, **settings) as producer:
+        with kafka_python.KafkaProducer(
+            bootstrap_timeout_ms=5000, ssl_cafile=authority() or None, **settings
+        ) as producer:
             producer.send(topic, b"kafka-python").get(60)
     except kafka_python.errors.KafkaError as error:
         return repr(error) + log.getvalue()
@@ -180,7 +185,9 @@ def logins(earlier_runs=0):
             expect(FAILED, client, mechanism, Issuer.token("app", audience="other") if is_token else "wrong")
         expect(FORBIDDEN, client, "PLAIN", PASSWORD, topic="other")
         print(client.__name__, "logs in with", protocol(), flush=True)
-    records = Kafka(front_end, settings=librdkafka_login("PLAIN", "app", PASSWORD)).read("app.logins", 1, {"group.id": "app.r"})
+    records = Kafka(front_end, settings=librdkafka_login("PLAIN", "app", PASSWORD)).read(
+        "app.logins", 1, {"group.id": "app.r"}
+    )
     assert len(list(records)) == 5 * len(MECHANISMS) * (earlier_runs + 1)
 
 
@@ -248,7 +255,10 @@ with Cluster(sys.argv[1]) as cluster:
     flags = ["--require-login", "--reauthenticate-after", f"{SESSION_SECONDS}s", "--log", "debug"]
     front_end = cluster.add_front_end("kafka", *flags, *oauth)
     token_file = cluster.home / "token"
-    allowed = [f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.{it}" for it in (f"urls={token_file.as_uri()}", f"files={token_file}")]
+    allowed = [
+        f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.{it}"
+        for it in (f"urls={token_file.as_uri()}", f"files={token_file}")
+    ]
     tools = Tools(sys.argv[2], front_end.address, *allowed)
     for step in create_user, logins, logins_over_tls, algorithms, key_rotation, sessions, quotas, revocation:
         step()

@@ -49,7 +49,9 @@ def topics(tools):
 
 def settings(tools):
     tools.run(CONFIGS, "--alter --topic orders --add-config retention.ms=7200000", "Completed")
-    tools.run(CONFIGS, "--describe --entity-type topics", "retention.ms=7200000", "DEFAULT_CONFIG:log.retention.ms=6048")
+    tools.run(
+        CONFIGS, "--describe --entity-type topics", "retention.ms=7200000", "DEFAULT_CONFIG:log.retention.ms=6048"
+    )
     tools.run(CONFIGS, "--alter --topic orders --delete-config retention.ms", "Completed")
     tools.run(CONFIGS, "--describe --all --topic orders", " retention.ms=604800000")
     tools.run(CONFIGS, "--describe --all --entity-type brokers", "node.id=0", "node.id=1", "replication.factor=3")
@@ -70,7 +72,9 @@ def records(tools, kafka):
     tools.run("GetOffsetShell", "--topic orders", "orders:0:0", "orders:1:3")
     tools.run("GetOffsetShell", "--topic orders --time max-timestamp", "orders:1:1")
     brokers = json.loads(tools.run("LogDirsCommand", "--describe").splitlines()[-1])["brokers"]
-    sizes = sorted((it["partition"], it["size"] // 1000) for broker in brokers for it in broker["logDirs"][0]["partitions"])
+    sizes = sorted(
+        (it["partition"], it["size"] // 1000) for broker in brokers for it in broker["logDirs"][0]["partitions"]
+    )
     assert sizes == [("orders-0", 0), ("orders-1", 3), ("orders-2", 0)], sizes
 
 
@@ -79,7 +83,9 @@ def placement(tools, folder):
     plan = folder / "plan.json"
     plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [1]}]}))
     tools.run(REASSIGN, f"--execute --reassignment-json-file {plan}", "the log places all copies", fails=True)
-    tools.run("LeaderElectionCommand", "--election-type preferred --topic orders --partition 0", "Valid replica already")
+    tools.run(
+        "LeaderElectionCommand", "--election-type preferred --topic orders --partition 0", "Valid replica already"
+    )
 
 
 def groups(tools, kafka):
@@ -133,7 +139,9 @@ class Queue:
         self.tools.run(SHARE_GROUPS, self.describe, rf"workers\s+jobs\s+0\s+{offset}\s+{self.end - offset}\b")
 
     def work(self, offsets, flag=""):
-        output = self.tools.run(SHARE_CONSUMER, f"{self.consume} --max-messages {len(offsets)} --timeout-ms 120000 {flag}")
+        output = self.tools.run(
+            SHARE_CONSUMER, f"{self.consume} --max-messages {len(offsets)} --timeout-ms 120000 {flag}"
+        )
         assert re.findall(r"job-\d+", output) == [f"job-{offset}" for offset in offsets]
         self.check_start(offsets.stop)
 

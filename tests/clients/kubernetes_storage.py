@@ -47,12 +47,16 @@ def main():
         variables = os.environ | {"MILONGA": options.milonga, "MILONGA_CLUSTER": str(cluster.dir / "milonga.toml")}
         output = cluster.logs / "tests.log"
         with open(output, "w") as log:
-            tests = spawn([options.tests, "-test.v", "-test.timeout=15m", *flags], env=variables, stdout=log, stderr=log)
+            tests = spawn(
+                [options.tests, "-test.v", "-test.timeout=15m", *flags], env=variables, stdout=log, stderr=log
+            )
         kills = kill_servers_during(tests, cluster) if options.kills else 0
         tests.wait()
         report = output.read_text(errors="replace")
         passed = len(re.findall(r"^--- PASS", report, re.MULTILINE))
-        print(*re.findall(r"--- (?:FAIL|SKIP).*", report), f"{passed} of {expected} passed, with {kills} kills", sep="\n")
+        print(
+            *re.findall(r"--- (?:FAIL|SKIP).*", report), f"{passed} of {expected} passed, with {kills} kills", sep="\n"
+        )
         assert (tests.returncode, passed) == (0, expected), "see tests.log"
         assert not options.kills or kills >= len(cluster.servers()), "some servers were never killed"
         cluster.verify()

@@ -25,8 +25,12 @@ TOOLS = {
     "kafka-console-consumer": (TOOL_JARS, "org.apache.kafka.tools.consumer.ConsoleConsumer"),
     "kafka-consumer-groups": (TOOL_JARS, "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand"),
 }
-TLS = {"security.protocol": "ssl", "ssl.ca.location": "data/certs/ca.pem",
-       "ssl.certificate.location": "data/certs/mover.pem", "ssl.key.location": "data/certs/mover.key"}
+TLS = {
+    "security.protocol": "ssl",
+    "ssl.ca.location": "data/certs/ca.pem",
+    "ssl.certificate.location": "data/certs/mover.pem",
+    "ssl.key.location": "data/certs/mover.key",
+}
 LONG_AGO_MS = int(time.time() - 30 * 24 * 3600) * 1000
 # Time, key and value. Keys repeat, so a compaction that comes too early is noticed.
 RECORDS = [(LONG_AGO_MS + number, b"%d" % (number % 5), b"%d" % number) for number in range(10)]
@@ -39,10 +43,46 @@ MOVED = {
     "shop-compacted": ({"cleanup.policy": "compact", "remote.storage.enable": "false"}, DISTINCT),
     "shop-lagging": ({"cleanup.policy": "compact", "min.compaction.lag.ms": "31536000000"}, RECORDS),
 }
-VALUES = ["", "abc", "-131073", "-3", "-2", "-1", "0", "0.5", "1", " 2 ", "+3", "4", "9", "10", "17", "18", "22", "23",
-          "1048575", "1048576", "2147483639", "2147483647", "2147483648", "9223372036854775807", "9223372036854775808",
-          "TRUE", "false", "zstd", "ZSTD", "none", "compact, delete", "delete,delete", "delete,", "CreateTime",
-          "LogAppendTime", "*", "0:1, 1:2", "*,0:1"]
+VALUES = [
+    "",
+    "abc",
+    "-131073",
+    "-3",
+    "-2",
+    "-1",
+    "0",
+    "0.5",
+    "1",
+    " 2 ",
+    "+3",
+    "4",
+    "9",
+    "10",
+    "17",
+    "18",
+    "22",
+    "23",
+    "1048575",
+    "1048576",
+    "2147483639",
+    "2147483647",
+    "2147483648",
+    "9223372036854775807",
+    "9223372036854775808",
+    "TRUE",
+    "false",
+    "zstd",
+    "ZSTD",
+    "none",
+    "compact, delete",
+    "delete,delete",
+    "delete,",
+    "CreateTime",
+    "LogAppendTime",
+    "*",
+    "0:1, 1:2",
+    "*,0:1",
+]
 # Milonga refuses some values of these that Kafka accepts.
 LIMITED = {"max.message.bytes", "min.insync.replicas"}
 
@@ -71,8 +111,12 @@ class System:
         producer.abort_transaction(60)
 
     def consumer(self, group):
-        options = {"group.id": group, "enable.partition.eof": True, "enable.auto.commit": False,
-                   "auto.offset.reset": "earliest"}
+        options = {
+            "group.id": group,
+            "enable.partition.eof": True,
+            "enable.auto.commit": False,
+            "auto.offset.reset": "earliest",
+        }
         return contextlib.closing(Consumer(self.options | options))
 
     def commit(self, group, topic, offset):
@@ -119,8 +163,9 @@ class Guide:
             Path("bin", name).chmod(0o755)
         self.kafka_address = kafka_address
         with open("guide.log", "w") as log:
-            self.shell = subprocess.Popen(["bash", "-euo", "pipefail"], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                          stderr=log, text=True)
+            self.shell = subprocess.Popen(
+                ["bash", "-euo", "pipefail"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True
+            )
 
     def step(self, heading):
         print(heading, flush=True)

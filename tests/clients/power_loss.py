@@ -55,7 +55,9 @@ class ApacheKafka:
         """Returns the process of each machine that serves Kafka's protocol."""
         controllers = {machine.number: f"{machine.host}:9093" for machine in machines}
         settings = {"min.insync.replicas": 2}
-        commands = [format_broker(self.jars, folder, it.number, f"{it.host}:{PORT}", controllers, settings) for it in machines]
+        commands = [
+            format_broker(self.jars, folder, it.number, f"{it.host}:{PORT}", controllers, settings) for it in machines
+        ]
         return [serve(machine, folder, command) for machine, command in zip(machines, commands)]
 
 
@@ -154,8 +156,13 @@ def measure(system, fault, folder):
         with client.inside():
             create_topic(machines)
             servers = ",".join(f"{machine.host}:{PORT}" for machine in machines)
-            groups = {name: [TimedProducer(f"{name}-{number}", servers, settings, folder)
-                             for number in range(PRODUCERS_PER_SETTINGS)] for name, settings in SETTINGS.items()}
+            groups = {
+                name: [
+                    TimedProducer(f"{name}-{number}", servers, settings, folder)
+                    for number in range(PRODUCERS_PER_SETTINGS)
+                ]
+                for name, settings in SETTINGS.items()
+            }
             producers = list(itertools.chain(*groups.values()))
             produce(producers, random.uniform(10, 13))
             for producer in producers:

@@ -140,6 +140,14 @@ def certificates(*_):
 
 first, second = connect(1), connect(2)
 print(first.status().version, [member.name for member in first.members])
-for check in [health_and_gzip, several_addresses, certificates, keys_and_transactions, leases, locks, watch_across_a_loss]:
+for check in [
+    health_and_gzip,
+    several_addresses,
+    certificates,
+    keys_and_transactions,
+    leases,
+    locks,
+    watch_across_a_loss,
+]:
     print(check.__name__, flush=True)
     check(first, second)

@@ -53,7 +53,13 @@ def parse_options():
     add("--curve-turns", type=int, default=1, metavar="TURNS", help="for each point of a curve; default: %(default)s")
     add("--warm-up", type=float, default=240, metavar="SECONDS", help="of Kafka's JVMs; default: %(default)s")
     add("--cache", type=absolute, default=cache, metavar="DIR", help="keeps Kafka, etcd and the load generator")
-    add("--postgres", type=absolute, default=systems.find_postgres(), metavar="DIR", help="has initdb; default: %(default)s")
+    add(
+        "--postgres",
+        type=absolute,
+        default=systems.find_postgres(),
+        metavar="DIR",
+        help="has initdb; default: %(default)s",
+    )
     add("--json", type=absolute, metavar="FILE", help="gets the results, with every turn")
     add("--plot", type=absolute, metavar="DIR", help="gets an SVG for each curve")
     options = parser.parse_args()
@@ -101,7 +107,9 @@ def describe(options):
         facts[name] = f"{output(getattr(options, name), '--version')} ({getattr(options, name).name})"
     if names.intersection(PEERS["kafka"]):
         systems.kafka_jars(options.cache)
-        facts["kafka"] = f"{systems.KAFKA} on {output('java', '--version').splitlines()[0]}, warmed up for {options.warm_up:g} s"
+        facts["kafka"] = (
+            f"{systems.KAFKA} on {output('java', '--version').splitlines()[0]}, warmed up for {options.warm_up:g} s"
+        )
     if "etcd" in names:
         facts["etcd"] = output(systems.etcd_program(options.cache), "--version").split()[2]
     if "postgres" in names:
@@ -133,7 +141,9 @@ def take_turn(options, bed, running, workload, seconds, clients=1):
     for name, system in running.items():
         if is_supported(workload, name):
             bed.check_alive()
-            assert shutil.disk_usage(bed.folder).free > FREE_BYTES_MIN, "the disk is nearly full: use fewer seconds or turns"
+            assert shutil.disk_usage(bed.folder).free > FREE_BYTES_MIN, (
+                "the disk is nearly full: use fewer seconds or turns"
+            )
             turn[name] = measure(options.load, workload, system, seconds, running.values(), clients)
     return turn
 
@@ -154,7 +164,9 @@ def summarise(label, turns):
 def trace_curves(options, bed, running, workload):
     curves = {}
     for clients in CURVE_CLIENTS:
-        turns = [take_turn(options, bed, running, workload, options.seconds / 2, clients) for _ in range(options.curve_turns)]
+        turns = [
+            take_turn(options, bed, running, workload, options.seconds / 2, clients) for _ in range(options.curve_turns)
+        ]
         for name, row in summarise(f"{workload}, {clients}", turns).items():
             curves.setdefault(name, {})[clients] = row
     if options.plot:

@@ -24,7 +24,9 @@ def add_users(cluster):
         cluster.attempt("user", "add", f"user-{number}", "--password-stdin", stdin=PASSWORD).check_returncode()
     cluster.run("user", "grant", "user-0", "write", "--topic", "produce-*")
     for flag, name in ("--topic", "produce{}"), ("--key", "key-{}"):
-        cluster.run("user", "grant", "user-0", "write", *(f"{flag}={name.format(number)}" for number in range(GRANTS // 2)))
+        cluster.run(
+            "user", "grant", "user-0", "write", *(f"{flag}={name.format(number)}" for number in range(GRANTS // 2))
+        )
 
 
 def measure(options, workload, cluster, login="", is_flooded=False):
@@ -47,7 +49,11 @@ def compare(options, workload, cases):
     rates = [it["logins"]["rate"] / it["no logins"]["rate"] for it in turns]
     delays = [it["flood"]["p99"] / it["logins"]["p99"] for it in turns]
     for name in cases:
-        ratio = f"p99 {spread(delays)}" if name == "flood" else spread([it[name]["rate"] / it["no logins"]["rate"] for it in turns])
+        ratio = (
+            f"p99 {spread(delays)}"
+            if name == "flood"
+            else spread([it[name]["rate"] / it["no logins"]["rate"] for it in turns])
+        )
         row = {key: statistics.median(it[name][key] for it in turns) for key in turns[0][name]}
         cells = "{rate:,.0f} | {cpu:,.1f} | {p99:.2f} | {refusals:.0f}".format(**row)
         print(f"| {workload} | {name} | {cells} | {ratio} |", flush=True)
@@ -61,7 +67,9 @@ def spread(ratios):
 def main():
     parser = argparse.ArgumentParser(prog="logins.sh", description=__doc__)
     parser.add_argument("milonga")
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS)[:3], help="default: the first three")
+    parser.add_argument(
+        "--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS)[:3], help="default: the first three"
+    )
     parser.add_argument("--seconds", type=float, default=1.5, help="of one measurement")
     parser.add_argument("--turns", type=int, default=7)
     parser.add_argument("--load", help="the program that clients/build.sh has made; default: build it now")
@@ -73,8 +81,15 @@ def main():
             plain.add_front_end(protocol)
             guarded.add_front_end(protocol, "--require-login")
         login = f"user-0:{PASSWORD}"
-        cases = {"no logins": [plain], "unchecked token": [plain, "t" * 43], "logins": [guarded, login], "flood": [guarded, login, True]}
-        print("| workload | case | per second | server CPU µs | p99 ms | wrong passwords per second | rate to `no logins`; p99 to `logins` |")
+        cases = {
+            "no logins": [plain],
+            "unchecked token": [plain, "t" * 43],
+            "logins": [guarded, login],
+            "flood": [guarded, login, True],
+        }
+        print(
+            "| workload | case | per second | server CPU µs | p99 ms | wrong passwords per second | rate to `no logins`; p99 to `logins` |"
+        )
         print("|---|---|--:|--:|--:|--:|---|")
         missed = [it for it in options.workloads if not compare(options, it, cases)]
     if missed:

@@ -30,7 +30,9 @@ def text(x, y, content, anchor="start", style=""):
 
 def line(points, colour="#e4e4e4", dashes="none", width=1):
     path = " ".join(f"{x},{y}" for x, y in points)
-    return f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="{width}" stroke-dasharray="{dashes}"/>'
+    return (
+        f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="{width}" stroke-dasharray="{dashes}"/>'
+    )
 
 
 def panel(curves, key, left):
@@ -58,7 +60,9 @@ def draw(title, curves):
         '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 870 440" font-family="sans-serif" font-size="13" fill="#222">',
         f'<title>{title}</title><rect width="870" height="440" fill="white"/>',
         text(60, 28, title, style='font-size="17" font-weight="bold"'),
-        text(60, 49, f"Points: {counts} clients, each with one operation in flight. Lower and further right is better."),
+        text(
+            60, 49, f"Points: {counts} clients, each with one operation in flight. Lower and further right is better."
+        ),
         *panel(curves, "p50", 60),
         *panel(curves, "p99", 490),
     ]

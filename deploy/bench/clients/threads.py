@@ -21,7 +21,9 @@ def measure(options, workload, cluster):
     with load(options.load, workload, front_end.address, options.seconds) as result:
         threads = [f"{pid}/task/{it}" for it in os.listdir(f"/proc/{pid}/task")]
         before, start = {it: cpu_seconds([it]) for it in threads}, time.monotonic()
-    cores = [(cpu_seconds([it]) - before[it]) / (time.monotonic() - start) for it in threads if os.path.exists(f"/proc/{it}")]
+    cores = [
+        (cpu_seconds([it]) - before[it]) / (time.monotonic() - start) for it in threads if os.path.exists(f"/proc/{it}")
+    ]
     return result["rate"], sum(cores), max(cores)
 
 
@@ -39,7 +41,9 @@ def main():
         for threads, cluster in clusters.items():
             for protocol in "kafka", "etcd":
                 cluster.add_front_end(protocol, "--threads", str(threads))
-        print("| workload | threads | per second | cores of the front end | of its busiest thread |\n|---|--:|--:|--:|--:|")
+        print(
+            "| workload | threads | per second | cores of the front end | of its busiest thread |\n|---|--:|--:|--:|--:|"
+        )
         for workload in WORKLOADS:
             turns = [[measure(options, workload, it) for it in clusters.values()] for _ in range(options.turns)]
             for threads, own in zip(clusters, zip(*turns)):

@@ -14,7 +14,9 @@ class Tools:
 
     def run(self, tool, arguments, *patterns, fails=False):
         """Returns the output of a tool, which must match all patterns. `@` stands for the flag with the address."""
-        arguments = (arguments if "@" in arguments else f"@ {arguments}").replace("@", f"--bootstrap-server {self.server}")
+        arguments = (arguments if "@" in arguments else f"@ {arguments}").replace(
+            "@", f"--bootstrap-server {self.server}"
+        )
         print(tool, *arguments.split(), sep="\t", file=self.java.stdin, flush=True)
         output = ""
         while not (line := self.java.stdout.readline()).startswith("@exit"):

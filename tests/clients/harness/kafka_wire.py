@@ -21,7 +21,9 @@ TIMEOUT_SECONDS = 60
 def load_specifications(jars):
     (jar,) = Path(jars).glob("kafka-clients-*[0-9].jar")
     with zipfile.ZipFile(jar) as files:
-        texts = [files.read(name).decode() for name in files.namelist() if re.fullmatch(r"common/message/.*\.json", name)]
+        texts = [
+            files.read(name).decode() for name in files.namelist() if re.fullmatch(r"common/message/.*\.json", name)
+        ]
     return {it["name"]: it for it in (json.loads(re.sub(r"(?m)^\s*//.*", "", text)) for text in texts)}
 
 
@@ -74,7 +76,9 @@ class Codec:
     def encode(self, fields, message):
         unknown = message.keys() - {field["name"] for field in fields}
         assert not unknown, f"unknown fields: {unknown}"
-        parts = [self.encode_value(it, it["type"], message.get(it["name"], default_of(it))) for it in self.untagged(fields)]
+        parts = [
+            self.encode_value(it, it["type"], message.get(it["name"], default_of(it))) for it in self.untagged(fields)
+        ]
         return b"".join(parts) + b"\0" * self.is_flexible
 
     def encode_value(self, field, kind, value):
@@ -85,7 +89,11 @@ class Codec:
         if kind == "uuid":
             return value.to_bytes(16, "big")
         if kind[0].isupper():
-            return b"\xff" if value is None else b"\1" * is_nullable + self.encode(field.get("fields") or self.structs[kind], value)
+            return (
+                b"\xff"
+                if value is None
+                else b"\1" * is_nullable + self.encode(field.get("fields") or self.structs[kind], value)
+            )
         value = value.encode() if isinstance(value, str) else value
         length = -1 if value is None else len(value)
         head = varint(length + 1) if self.is_flexible else struct.pack(">h" if kind == "string" else ">i", length)
@@ -163,5 +171,7 @@ class Connection:
         for api in self.call("ApiVersions", 0, {})["ApiKeys"]:
             request = requests[api["ApiKey"]]
             versions = set(range(api["MinVersion"], api["MaxVersion"] + 1))
-            offered[request["name"].removesuffix("Request")] = versions.intersection(parse_versions(request["validVersions"]))
+            offered[request["name"].removesuffix("Request")] = versions.intersection(
+                parse_versions(request["validVersions"])
+            )
         return offered

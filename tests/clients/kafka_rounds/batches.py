@@ -60,7 +60,12 @@ def decode_batches(data):
         records = [decode_record(io.BytesIO(read_sized(source)), first_ms) for _ in range(count)]
         if attributes & (CONTROL | LOG_APPEND_TIME):
             latest_ms, records = "clock", [("clock", *record[1:]) for record in records]
-        batch = {"FirstOffset": offset, "LastOffset": offset + last, "LeaderEpoch": leader_epoch, "Attributes": attributes}
+        batch = {
+            "FirstOffset": offset,
+            "LastOffset": offset + last,
+            "LeaderEpoch": leader_epoch,
+            "Attributes": attributes,
+        }
         batch |= {"ProducerId": producer, "ProducerEpoch": epoch, "Sequence": sequence}
         yield batch | {"MaxTimestamp": latest_ms, "Entries": tuple(records)}
 

@@ -81,21 +81,29 @@ class ClassicRound(GroupRound):
             response = self.call("JoinGroup", version, **self.join_request(member))
             assert errors_of(response) == {codes.MEMBER_ID_REQUIRED}, response
             member.id = response["MemberId"]
-        self.joining[member.number] = self.comparison.begin("JoinGroup", version, member.number, self.join_request(member))
+        self.joining[member.number] = self.comparison.begin(
+            "JoinGroup", version, member.number, self.join_request(member)
+        )
 
     def finish_joins(self):
         for member in self.members:
             if member.number in self.joining:
                 response = self.comparison.finish(self.joining.pop(member.number))
                 assert not errors_of(response), response
-                member.id, self.generation, self.protocol = response["MemberId"], response["GenerationId"], response["ProtocolName"]
+                member.id, self.generation, self.protocol = (
+                    response["MemberId"],
+                    response["GenerationId"],
+                    response["ProtocolName"],
+                )
                 if response["Leader"] == member.id:
                     self.leader = member
 
     def join(self, member):
         self.begin_join(member)
         has_others = len(self.members) > 1
-        self.comparison.await_both(lambda it: it.channels[member.number].has_response() or has_others and self.is_preparing(it), "a join")
+        self.comparison.await_both(
+            lambda it: it.channels[member.number].has_response() or has_others and self.is_preparing(it), "a join"
+        )
         self.rebalance()
 
     def rebalance(self):
@@ -122,9 +130,13 @@ class ClassicRound(GroupRound):
     def sync(self, members):
         sent = []
         for member in self.random.sample(members, len(members)):
-            assignments = [{"MemberId": it.id, "Assignment": self.assignment(it)} for it in self.members if member is self.leader]
+            assignments = [
+                {"MemberId": it.id, "Assignment": self.assignment(it)} for it in self.members if member is self.leader
+            ]
             request = self.sync_request(member) | {"Assignments": assignments}
-            sent.append(self.comparison.begin("SyncGroup", self.version_for("SyncGroup", member), member.number, request))
+            sent.append(
+                self.comparison.begin("SyncGroup", self.version_for("SyncGroup", member), member.number, request)
+            )
         for request in sent:
             self.comparison.finish(request)
 
@@ -156,10 +168,21 @@ class ClassicRound(GroupRound):
         self.rebalance()
 
     def send_leave(self, member):
-        self.call("LeaveGroup", self.version_for("LeaveGroup", member), GroupId=self.group, MemberId=member.id, Members=[member.fields()])
+        self.call(
+            "LeaveGroup",
+            self.version_for("LeaveGroup", member),
+            GroupId=self.group,
+            MemberId=member.id,
+            Members=[member.fields()],
+        )
 
     def join_in_vain(self):
-        faults = [{"SessionTimeoutMs": 999}, {"SessionTimeoutMs": 1_800_001}, {"ProtocolType": "connect"}, {"GroupId": ""}]
+        faults = [
+            {"SessionTimeoutMs": 999},
+            {"SessionTimeoutMs": 1_800_001},
+            {"ProtocolType": "connect"},
+            {"GroupId": ""},
+        ]
         faults += [{"Protocols": [{"Name": "other"}]}, self.pick(self.former).fields()]
         self.call("JoinGroup", **self.join_request(self.new_member()) | self.pick(faults))
 
@@ -175,11 +198,19 @@ class ClassicRound(GroupRound):
 
     def sender(self):
         members = [it for it in self.members if it.number not in self.joining] or self.former
-        return self.mostly(self.pick(members), *self.former), self.mostly(self.generation, self.generation + 1, max(0, self.generation - 1))
+        return self.mostly(self.pick(members), *self.former), self.mostly(
+            self.generation, self.generation + 1, max(0, self.generation - 1)
+        )
 
     def heartbeat(self):
         member, generation = self.sender()
-        self.call("Heartbeat", self.version_for("Heartbeat", member), GroupId=self.group, GenerationId=generation, **member.fields())
+        self.call(
+            "Heartbeat",
+            self.version_for("Heartbeat", member),
+            GroupId=self.group,
+            GenerationId=generation,
+            **member.fields(),
+        )
 
     def commit_as_member(self):
         member, generation = self.sender()
@@ -192,7 +223,11 @@ class ClassicRound(GroupRound):
     def sync_late(self):
         member, _ = self.sender()
         generation = self.generation - (not self.is_preparing(self.comparison.kafka))
-        self.call("SyncGroup", self.version_for("SyncGroup", member), **self.sync_request(member) | {"GenerationId": generation})
+        self.call(
+            "SyncGroup",
+            self.version_for("SyncGroup", member),
+            **self.sync_request(member) | {"GenerationId": generation},
+        )
 
     def leave_again(self):
         self.send_leave(self.pick(self.former))

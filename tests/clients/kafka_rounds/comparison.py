@@ -42,7 +42,9 @@ def prepare_kafka(specifications, address):
         topic = {"Name": BARRIER["ResourceName"], "NumPartitions": 1, "ReplicationFactor": 1}
         kafka.call("CreateTopics", 7, {"Topics": [topic]})
         share_partition = "group:bWlsb25nYS1jbGllbnRzMQ:0"
-        requests = [("FindCoordinator", 6, {"KeyType": kind, "CoordinatorKeys": [share_partition]}) for kind in range(3)]
+        requests = [
+            ("FindCoordinator", 6, {"KeyType": kind, "CoordinatorKeys": [share_partition]}) for kind in range(3)
+        ]
         # This also uses up the producer id 0, which responses have where they mean none.
         requests.append(("InitProducerId", 4, {"TransactionalId": "first", "TransactionTimeoutMs": 1000}))
         for request in [*requests, ("OffsetFetch", 7, {"GroupId": "first"})]:
@@ -157,7 +159,10 @@ class Comparison:
                 value = next(barrier_values)
                 change = BARRIER | {"Configs": [{"Name": "retention.ms", "Value": str(value)}]}
                 self.kafka.call("IncrementalAlterConfigs", 1, Resources=[change])
-                poll(lambda: str(value) in values_of(self.kafka.call("DescribeConfigs", 4, Resources=shown), "Value"), "metadata")
+                poll(
+                    lambda: str(value) in values_of(self.kafka.call("DescribeConfigs", 4, Resources=shown), "Value"),
+                    "metadata",
+                )
 
     def await_markers(self, transactional_id):
         poll(lambda: not transaction_state(self.kafka, transactional_id).startswith("Prepare"), "Kafka's markers")
@@ -168,4 +173,6 @@ class Comparison:
 
 
 def transaction_state(server, transactional_id):
-    return next(values_of(server.call("DescribeTransactions", 0, TransactionalIds=[transactional_id]), "TransactionState"))
+    return next(
+        values_of(server.call("DescribeTransactions", 0, TransactionalIds=[transactional_id]), "TransactionState")
+    )

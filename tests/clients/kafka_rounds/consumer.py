@@ -27,15 +27,29 @@ class ConsumerRound(GroupRound):
         self.consumers, self.former_consumers = [], [Consumer("stranger", None, self.topics, 1)]
 
     def steps(self):
-        steps = self.group_admin_steps() | {self.add_consumer: 2 * max(0, 3 - len(self.consumers)), self.beat_in_vain: 3}
+        steps = self.group_admin_steps() | {
+            self.add_consumer: 2 * max(0, 3 - len(self.consumers)),
+            self.beat_in_vain: 3,
+        }
         steps |= {self.commit_as_consumer: 8, self.fetch_as_consumer: 2, self.describe_consumers: 6}
         if self.consumers:
-            steps |= {self.acknowledge: 20, self.keep_alive: 5, self.subscribe: 3, self.join_again: 1, self.change_topic: 1}
+            steps |= {
+                self.acknowledge: 20,
+                self.keep_alive: 5,
+                self.subscribe: 3,
+                self.join_again: 1,
+                self.change_topic: 1,
+            }
             steps |= {self.remove_consumer: 2, self.restart_consumer: 2}
         return steps
 
     def send_beat(self, consumer, **fields):
-        usual = {"GroupId": self.group, "MemberId": consumer.id, "MemberEpoch": consumer.epoch, "InstanceId": consumer.instance}
+        usual = {
+            "GroupId": self.group,
+            "MemberId": consumer.id,
+            "MemberEpoch": consumer.epoch,
+            "InstanceId": consumer.instance,
+        }
         self.comparison.facts |= {"assigned": consumer.assigned, "is member": consumer in self.consumers}
         if fields.get("MemberEpoch") == JOINING:
             self.comparison.facts.setdefault("racks", {})[consumer.id] = fields.get("RackId")
@@ -50,7 +64,12 @@ class ConsumerRound(GroupRound):
         return not errors_of(response)
 
     def joining_fields(self, consumer):
-        fields = {"MemberEpoch": JOINING, "RebalanceTimeoutMs": LONG_MS, "TopicPartitions": [], "ServerAssignor": "range"}
+        fields = {
+            "MemberEpoch": JOINING,
+            "RebalanceTimeoutMs": LONG_MS,
+            "TopicPartitions": [],
+            "ServerAssignor": "range",
+        }
         return fields | {"SubscribedTopicNames": consumer.topics}
 
     def new_consumer(self):
@@ -98,7 +117,12 @@ class ConsumerRound(GroupRound):
     def remove_consumer(self):
         consumer = self.pick(self.consumers)
         if consumer.instance and self.percent(50):
-            self.call("LeaveGroup", self.version("LeaveGroup", 3), GroupId=self.group, Members=[{"GroupInstanceId": consumer.instance}])
+            self.call(
+                "LeaveGroup",
+                self.version("LeaveGroup", 3),
+                GroupId=self.group,
+                Members=[{"GroupInstanceId": consumer.instance}],
+            )
         else:
             self.send_beat(consumer, MemberEpoch=LEAVING)
         self.retire(consumer)
@@ -115,7 +139,9 @@ class ConsumerRound(GroupRound):
                 self.send_beat(consumer, MemberEpoch=AWAY)
                 self.retire(consumer)
                 self.describe_consumers()
-            self.add_consumer(Consumer(f"member-{next(self.numbers)}", consumer.instance, self.mostly(consumer.topics, self.topics)))
+            self.add_consumer(
+                Consumer(f"member-{next(self.numbers)}", consumer.instance, self.mostly(consumer.topics, self.topics))
+            )
 
     def beat_in_vain(self):
         if self.percent(60):
@@ -123,7 +149,12 @@ class ConsumerRound(GroupRound):
             self.send_beat(consumer, MemberEpoch=consumer.epoch + 1)
         else:
             consumer = self.new_consumer()
-            faults = [{"ServerAssignor": "other"}, {"RebalanceTimeoutMs": -1}, {"SubscribedTopicNames": None}, {"GroupId": ""}]
+            faults = [
+                {"ServerAssignor": "other"},
+                {"RebalanceTimeoutMs": -1},
+                {"SubscribedTopicNames": None},
+                {"GroupId": ""},
+            ]
             self.send_beat(consumer, **self.joining_fields(consumer) | self.pick(faults))
 
     def sending_consumer(self):

@@ -5,12 +5,32 @@ import time
 from .batches import decode_batches, encode_batch
 from .subscriptions import decode_assignment
 
-ID_KINDS = {"TopicId": "topic", "MemberId": "member", "Leader": "member", "ProducerId": "producer", "SessionId": "session"}
+ID_KINDS = {
+    "TopicId": "topic",
+    "MemberId": "member",
+    "Leader": "member",
+    "ProducerId": "producer",
+    "SessionId": "session",
+}
 DROPPED = {"ErrorMessage", "AcknowledgeErrorMessage", "Documentation", "ClusterId", "Port"}
 TIMES = {"LogAppendTimeMs", "TransactionStartTimeMs", "Timestamp", "LastTimestamp"}
 # The first of these that an element has identifies it in its list. Clients do not rely on the order.
-KEYS = ["Name", "Topic", "TopicName", "TopicId", "GroupId", "TransactionalId", "ResourceName", "Key", "MemberId",
-        "PartitionIndex", "Partition", "Index", "FirstOffset", "ProducerId"]
+KEYS = [
+    "Name",
+    "Topic",
+    "TopicName",
+    "TopicId",
+    "GroupId",
+    "TransactionalId",
+    "ResourceName",
+    "Key",
+    "MemberId",
+    "PartitionIndex",
+    "Partition",
+    "Index",
+    "FirstOffset",
+    "ProducerId",
+]
 STARTED_MS = int(time.time() * 1000)
 ABSENT = "absent"
 

@@ -25,8 +25,20 @@ class RecordRound(Round):
         self.create(self.topics[1], 1, settings)
 
     def steps(self):
-        steps = {self.produce: 20, self.produce_untimely: 2, self.fetch: 10, self.fetch_limited: 5, self.fetch_in_session: 2}
-        return steps | {self.search: 15, self.delete_records: 2, self.find_epoch_end: 2, self.metadata: 1, self.create_again: 0.5}
+        steps = {
+            self.produce: 20,
+            self.produce_untimely: 2,
+            self.fetch: 10,
+            self.fetch_limited: 5,
+            self.fetch_in_session: 2,
+        }
+        return steps | {
+            self.search: 15,
+            self.delete_records: 2,
+            self.find_epoch_end: 2,
+            self.metadata: 1,
+            self.create_again: 0.5,
+        }
 
     def produce_untimely(self):
         """The batch has no other fault, since each server could name another one."""
@@ -38,7 +50,11 @@ class RecordRound(Round):
         def entry(partition):
             return self.fetched(partition) | {"PartitionMaxBytes": self.pick([0, 1, 200, 400])}
 
-        self.call("Fetch", Topics=self.by_topic(self.some_partitions(), entry, "Topic", with_id=True), MaxBytes=self.pick([0, 1 << 20]))
+        self.call(
+            "Fetch",
+            Topics=self.by_topic(self.some_partitions(), entry, "Topic", with_id=True),
+            MaxBytes=self.pick([0, 1 << 20]),
+        )
 
     def fetch_in_session(self):
         version, session = self.version("Fetch", 7), 0
@@ -47,24 +63,34 @@ class RecordRound(Round):
             forgotten = self.some([it for it in self.partitions() if it not in changed], 0, int(epoch > 0))
             topics = {"Topics": self.by_topic(changed, self.fetched, "Topic", with_id=True)}
             topics["ForgottenTopicsData"] = self.by_topic(forgotten, name="Topic", with_id=True)
-            session = self.call("Fetch", version, SessionId=session, SessionEpoch=epoch, **topics)["SessionId"] or session
+            session = (
+                self.call("Fetch", version, SessionId=session, SessionEpoch=epoch, **topics)["SessionId"] or session
+            )
             if self.percent(50):
                 self.produce()
 
     def search(self):
         version = self.version("ListOffsets")
-        queries = [it for it, first in QUERIES.items() if first <= version and (self.is_newest_known or it != MAX_TIMESTAMP)]
+        queries = [
+            it for it, first in QUERIES.items() if first <= version and (self.is_newest_known or it != MAX_TIMESTAMP)
+        ]
         self.list_offsets(queries + [BASE_MS + self.random.randrange(110) for _ in range(4)], version)
 
     def delete_records(self):
         # Kafka's search for the greatest time would find deleted records.
         self.is_newest_known = False
-        topics = self.by_topic(self.some_partitions(), lambda it: {"PartitionIndex": it[1], "Offset": self.mostly(self.offset_in(it), -1)})
+        topics = self.by_topic(
+            self.some_partitions(), lambda it: {"PartitionIndex": it[1], "Offset": self.mostly(self.offset_in(it), -1)}
+        )
         self.call("DeleteRecords", Topics=topics, TimeoutMs=LONG_MS)
 
     def find_epoch_end(self):
         def entry(partition):
-            return {"Partition": partition[1], "CurrentLeaderEpoch": self.leader_epoch(), "LeaderEpoch": self.mostly(0, -1, 1)}
+            return {
+                "Partition": partition[1],
+                "CurrentLeaderEpoch": self.leader_epoch(),
+                "LeaderEpoch": self.mostly(0, -1, 1),
+            }
 
         self.call("OffsetForLeaderEpoch", ReplicaId=-1, Topics=self.by_topic(self.some_partitions(), entry, "Topic"))
 

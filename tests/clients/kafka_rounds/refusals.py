@@ -11,8 +11,19 @@ PASSWORD = "correct-horse"
 # For a topic, a group, the cluster and a transactional id.
 REFUSALS = {29, 30, 31, 53}
 RESOURCES = {"topic": 2, "group": 3, "cluster": 4, "transaction": 5}
-OPERATIONS = {"All": 2, "Read": 3, "Write": 4, "Create": 5, "Delete": 6, "Alter": 7, "Describe": 8, "ClusterAction": 9,
-              "DescribeConfigs": 10, "AlterConfigs": 11, "IdempotentWrite": 12}
+OPERATIONS = {
+    "All": 2,
+    "Read": 3,
+    "Write": 4,
+    "Create": 5,
+    "Delete": 6,
+    "Alter": 7,
+    "Describe": 8,
+    "ClusterAction": 9,
+    "DescribeConfigs": 10,
+    "AlterConfigs": 11,
+    "IdempotentWrite": 12,
+}
 LITERAL, PREFIXED, DENY, ALLOW, BROKER = 3, 4, 2, 3, 4
 # These would remove what the other requests are about.
 LAST = ["DeleteGroups", "DeleteTopics"]
@@ -49,8 +60,15 @@ class RefusalRound(Round):
 
     def acl(self, resource, operation, permission):
         name, pattern = ("kafka-cluster", LITERAL) if resource == "cluster" else (self.named(""), PREFIXED)
-        return {"ResourceType": RESOURCES[resource], "ResourceName": name, "ResourcePatternType": pattern, "Host": "*",
-                "Principal": f"User:{self.comparison.name}", "Operation": OPERATIONS[operation], "PermissionType": permission}
+        return {
+            "ResourceType": RESOURCES[resource],
+            "ResourceName": name,
+            "ResourcePatternType": pattern,
+            "Host": "*",
+            "Principal": f"User:{self.comparison.name}",
+            "Operation": OPERATIONS[operation],
+            "PermissionType": permission,
+        }
 
     def values(self, topic):
         """Returns the values of fields, by patterns for their names. The last match counts."""
@@ -77,13 +95,17 @@ class RefusalRound(Round):
             others = (GROUP, self.group), (BROKER, "")
             return [{}, *({"ResourceType": kind, "ResourceName": name} for kind, name in others)]
         if api.endswith("Acls"):
-            return [{f"{field}(Filter)?": value for field, value in self.acl("topic", "Read", ALLOW).items()}
-                    | {"Principal.*": "User:other", "PatternTypeFilter": PREFIXED}]
+            return [
+                {f"{field}(Filter)?": value for field, value in self.acl("topic", "Read", ALLOW).items()}
+                | {"Principal.*": "User:other", "PatternTypeFilter": PREFIXED}
+            ]
         if "Share" in api:
             return [share | member]
         by_name, by_id = {"TopicId": 0}, {"Name": None}
         return {
-            "AlterClientQuotas": [{"EntityType": "user", "EntityName": self.comparison.name, "Key": "producer_byte_rate", "Value": 1e9}],
+            "AlterClientQuotas": [
+                {"EntityType": "user", "EntityName": self.comparison.name, "Key": "producer_byte_rate", "Value": 1e9}
+            ],
             "ConsumerGroupDescribe": [{"GroupIds": self.named("consumers")}],
             "ConsumerGroupHeartbeat": [member | {"GroupId": self.named("consumers"), "TopicPartitions": []}],
             "DeleteTopics": [by_id] * (version >= 6) + [by_name],
@@ -92,7 +114,10 @@ class RefusalRound(Round):
             "JoinGroup": [member | {"ProtocolType": "other"}],
             "Metadata": [by_id] * (version >= 12) + [by_name, by_name | {"AllowAutoTopicCreation": True}],
             "OffsetDelete": [{}, {"GroupId": self.named("missing")}],
-            "Produce": [{"TransactionalId": None}, {"Records": self.batch(TRANSACTIONAL, ProducerId=1 << 40, ProducerEpoch=0, Sequence=0)}],
+            "Produce": [
+                {"TransactionalId": None},
+                {"Records": self.batch(TRANSACTIONAL, ProducerId=1 << 40, ProducerEpoch=0, Sequence=0)},
+            ],
             "SyncGroup": [{"ProtocolType|ProtocolName": "other"}],
         }.get(api, [{}])
 
@@ -115,7 +140,9 @@ class RefusalRound(Round):
         else:
             ours, theirs = ([] if errors_of(responses) else permitted(api, it) for it in responses)
         if ours != theirs:
-            comparison.failures.setdefault(f"{api}: Milonga {ours}, Kafka {theirs}", f"{comparison.name}, version {version}")
+            comparison.failures.setdefault(
+                f"{api}: Milonga {ours}, Kafka {theirs}", f"{comparison.name}, version {version}"
+            )
 
 
 def log_in(connection, user, password):

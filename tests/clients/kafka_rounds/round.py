@@ -65,11 +65,17 @@ class Round:
 
     def grow(self, topic):
         self.sizes[topic] += 1
-        self.call("CreatePartitions", Topics=[{"Name": topic, "Count": self.sizes[topic], "Assignments": None}], TimeoutMs=LONG_MS)
+        self.call(
+            "CreatePartitions",
+            Topics=[{"Name": topic, "Count": self.sizes[topic], "Assignments": None}],
+            TimeoutMs=LONG_MS,
+        )
 
     def configure(self, kind, name, settings):
         configs = [{"Name": setting, "Value": str(value)} for setting, value in settings.items()]
-        response = self.call("IncrementalAlterConfigs", Resources=[{"ResourceType": kind, "ResourceName": name, "Configs": configs}])
+        response = self.call(
+            "IncrementalAlterConfigs", Resources=[{"ResourceType": kind, "ResourceName": name, "Configs": configs}]
+        )
         assert not errors_of(response), response
 
     def partitions(self):
@@ -84,13 +90,20 @@ class Round:
         topics = {}
         for partition in partitions:
             topic = partition[0]
-            head = ({name: topic} if name else {}) | ({"TopicId": self.ids.get(topic, UNKNOWN_TOPIC_ID)} if with_id else {})
+            head = ({name: topic} if name else {}) | (
+                {"TopicId": self.ids.get(topic, UNKNOWN_TOPIC_ID)} if with_id else {}
+            )
             topics.setdefault(topic, head | {entries: []})[entries].append(entry(partition))
         return list(topics.values())
 
     def record(self):
         value = self.pick([None, b"", self.random.randbytes(3), b"v" * 40])
-        return BASE_MS + self.random.randrange(100), self.mostly(b"key", None, b""), value, self.mostly((), ((b"h", b"1"),))
+        return (
+            BASE_MS + self.random.randrange(100),
+            self.mostly(b"key", None, b""),
+            value,
+            self.mostly((), ((b"h", b"1"),)),
+        )
 
     def batch(self, attributes=0, **producer):
         records = tuple(self.record() for _ in range(self.random.randint(1, 4)))
@@ -98,7 +111,9 @@ class Round:
 
     def send_batches(self, batches, version=None, **fields):
         """Returns true if all are stored."""
-        topics = self.by_topic(batches, lambda it: {"Index": it[1], "Records": batches[it]}, entries="PartitionData", with_id=True)
+        topics = self.by_topic(
+            batches, lambda it: {"Index": it[1], "Records": batches[it]}, entries="PartitionData", with_id=True
+        )
         response = self.call("Produce", version, **{"Acks": -1, "TimeoutMs": 30_000} | fields, TopicData=topics)
         for (topic, number), batch in batches.items():
             for answer in response["Responses"]:
@@ -112,7 +127,9 @@ class Round:
         self.send_batches({it: self.batch() for it in self.some_partitions()})
 
     def offset_in(self, partition):
-        return self.mostly(self.random.randint(0, self.ends[partition]), 0, self.ends[partition], self.ends[partition] + 3)
+        return self.mostly(
+            self.random.randint(0, self.ends[partition]), 0, self.ends[partition], self.ends[partition] + 3
+        )
 
     def leader_epoch(self):
         return self.mostly(self.pick([-1, 0]), 0, 0, 5)
@@ -127,10 +144,16 @@ class Round:
 
     def list_offsets(self, queries=(LATEST, EARLIEST), version=None):
         def entry(partition):
-            return {"PartitionIndex": partition[1], "Timestamp": self.pick(queries), "CurrentLeaderEpoch": self.leader_epoch()}
+            return {
+                "PartitionIndex": partition[1],
+                "Timestamp": self.pick(queries),
+                "CurrentLeaderEpoch": self.leader_epoch(),
+            }
 
         topics = self.by_topic(self.some_partitions(), entry)
-        self.call("ListOffsets", version, ReplicaId=-1, IsolationLevel=self.pick([0, 1]), Topics=topics, TimeoutMs=30_000)
+        self.call(
+            "ListOffsets", version, ReplicaId=-1, IsolationLevel=self.pick([0, 1]), Topics=topics, TimeoutMs=30_000
+        )
 
     def offsets(self):
         def entry(partition):
@@ -147,10 +170,19 @@ class Round:
         version = self.version("OffsetFetch", 9 if member else 0)
         topics = self.by_topic(self.some_partitions(), entries="PartitionIndexes", with_id=version >= 8)
         asked = {"GroupId": self.group, "Topics": None if version >= 2 and self.percent(40) else topics}
-        self.call("OffsetFetch", version, RequireStable=self.percent(50), **{"Groups": [asked | member]} if version >= 8 else asked)
+        self.call(
+            "OffsetFetch",
+            version,
+            RequireStable=self.percent(50),
+            **{"Groups": [asked | member]} if version >= 8 else asked,
+        )
 
     def delete_offsets(self):
-        self.call("OffsetDelete", GroupId=self.group, Topics=self.by_topic(self.some_partitions(), lambda it: {"PartitionIndex": it[1]}))
+        self.call(
+            "OffsetDelete",
+            GroupId=self.group,
+            Topics=self.by_topic(self.some_partitions(), lambda it: {"PartitionIndex": it[1]}),
+        )
 
     def delete_group(self):
         return not errors_of(self.call("DeleteGroups", GroupsNames=[self.group]))
@@ -170,4 +202,6 @@ class Round:
         return steps | {self.describe_classic: 1, self.describe_consumers: 1, self.list_groups: 2}
 
     def await_removal(self, member_id, api, version, **request):
-        self.comparison.await_both(lambda it: member_id not in values_of(it.call(api, version, **request), "MemberId"), "a timeout")
+        self.comparison.await_both(
+            lambda it: member_id not in values_of(it.call(api, version, **request), "MemberId"), "a timeout"
+        )

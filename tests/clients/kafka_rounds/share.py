@@ -51,7 +51,12 @@ class ShareRound(Round):
         steps = {self.produce: 8, self.add_worker: 3 * (2 - len(self.workers))}
         steps |= {self.describe: 2, self.describe_offsets: 5, self.alter_offsets: 1, self.delete_share_offsets: 1}
         if self.workers:
-            steps |= {self.acquire: 18 * (not self.is_cache_stale), self.acknowledge: 10, self.acknowledge_in_vain: 2, self.close: 1}
+            steps |= {
+                self.acquire: 18 * (not self.is_cache_stale),
+                self.acknowledge: 10,
+                self.acknowledge_in_vain: 2,
+                self.close: 1,
+            }
             steps |= {self.beat: 2, self.beat_in_vain: 1, self.leave: 3, self.use_as_consumer_group: 3}
         return steps
 
@@ -66,7 +71,9 @@ class ShareRound(Round):
         worker = Worker(f"{next(self.numbers):A>21}A")
         self.workers.append(worker)
         request = self.names(worker) | {"SubscribedTopicNames": self.topics}
-        self.comparison.await_both(lambda it: any(values_of(it.call("ShareGroupHeartbeat", 1, **request), "TopicId")), "an assignment")
+        self.comparison.await_both(
+            lambda it: any(values_of(it.call("ShareGroupHeartbeat", 1, **request), "TopicId")), "an assignment"
+        )
         self.send_beat(worker, SubscribedTopicNames=self.topics)
 
     def send_beat(self, worker, **fields):
@@ -82,7 +89,12 @@ class ShareRound(Round):
         self.send_beat(worker, MemberEpoch=Alias(f"epoch of {worker.id}"))
 
     def beat_in_vain(self):
-        faults = [{"MemberEpoch": 999}, {"MemberEpoch": 1, "MemberId": "stranger"}, {"MemberEpoch": JOINING}, {"GroupId": ""}]
+        faults = [
+            {"MemberEpoch": 999},
+            {"MemberEpoch": 1, "MemberId": "stranger"},
+            {"MemberEpoch": JOINING},
+            {"GroupId": ""},
+        ]
         self.call("ShareGroupHeartbeat", **self.names(self.pick(self.workers)) | self.pick(faults))
 
     def leave(self):
@@ -111,7 +123,9 @@ class ShareRound(Round):
 
     def send(self, api, version, worker, batches, **fields):
         topics = self.by_topic([self.partition], lambda _: {"AcknowledgementBatches": batches}, name=None, with_id=True)
-        response = self.call(api, version, **self.names(worker) | {"ShareSessionEpoch": worker.session_epoch, "Topics": topics} | fields)
+        response = self.call(
+            api, version, **self.names(worker) | {"ShareSessionEpoch": worker.session_epoch, "Topics": topics} | fields
+        )
         worker.session_epoch += not response["ErrorCode"]
         return response
 
@@ -147,7 +161,14 @@ class ShareRound(Round):
         """Names the records to release: Kafka would release them only some time after its response."""
         worker = worker or self.pick(self.workers)
         releases = [{"FirstOffset": it, "LastOffset": it, "AcknowledgeTypes": [RELEASE]} for it in sorted(worker.held)]
-        self.send("ShareAcknowledge", None, worker, releases, ShareSessionEpoch=CLOSING, **({} if releases else {"Topics": []}))
+        self.send(
+            "ShareAcknowledge",
+            None,
+            worker,
+            releases,
+            ShareSessionEpoch=CLOSING,
+            **({} if releases else {"Topics": []}),
+        )
         self.has_split |= bool(worker.held)
         worker.session_epoch, worker.held = OPENING, set()
 
@@ -201,9 +222,13 @@ class DeadLetterRound(ShareRound):
         self.comparison.compare(sent, {"Letters": ours}, {"Letters": self.read_letters(self.comparison.kafka)})
 
     def read_letters(self, server):
-        response = server.call("Fetch", 12, Topics=[{"Topic": self.letters, "Partitions": [{"PartitionMaxBytes": 1 << 20}]}])
+        response = server.call(
+            "Fetch", 12, Topics=[{"Topic": self.letters, "Partitions": [{"PartitionMaxBytes": 1 << 20}]}]
+        )
         letters = []
         for _, key, value, headers in sum(values_of(response, "Entries"), ()):
             named = {name.decode().removeprefix("__dlq.errors."): text for name, text in headers}
-            letters.append(named | {"Index": int(named["offset"]), "message": bool(named["message"]), "key": key, "value": value})
+            letters.append(
+                named | {"Index": int(named["offset"]), "message": bool(named["message"]), "key": key, "value": value}
+            )
         return letters

@@ -13,7 +13,11 @@ def field(name, kind, **more):
 
 VERSION, USER_DATA = field("Version", "int16"), field("UserData", "bytes", nullableVersions="0+", default="null")
 SUBSCRIPTION = [VERSION, field("Topics", "[]string"), USER_DATA]
-ASSIGNMENT = [VERSION, field("Topics", "[]Topic", fields=[field("Name", "string"), field("Partitions", "[]int32")]), USER_DATA]
+ASSIGNMENT = [
+    VERSION,
+    field("Topics", "[]Topic", fields=[field("Name", "string"), field("Partitions", "[]int32")]),
+    USER_DATA,
+]
 
 
 def subscription(topics):

@@ -67,12 +67,18 @@ class ShareTimeoutRound(DeadLetterRound):
         assert self.delivery_counts(first, LOCK_MS) == {1}
         assert not self.delivery_counts(second, 1000)
         assert self.delivery_counts(second, 2 * LOCK_MS) == {2}
-        late = {"FirstOffset": 0, "LastOffset": self.ends[self.partition] - 1, "AcknowledgeTypes": [self.pick([ACCEPT, RELEASE, REJECT])]}
+        late = {
+            "FirstOffset": 0,
+            "LastOffset": self.ends[self.partition] - 1,
+            "AcknowledgeTypes": [self.pick([ACCEPT, RELEASE, REJECT])],
+        }
         assert errors_of(self.send("ShareAcknowledge", None, first, [late]))
         self.comparison.await_both(lambda it: len(self.read_letters(it)) >= self.ends[self.partition], "the letters")
         self.compare_letters()
         assert not self.delivery_counts(second, 1000)
 
     def delivery_counts(self, worker, wait_ms):
-        response = self.send("ShareFetch", None, worker, [], MaxWaitMs=wait_ms, MinBytes=1, MaxRecords=500, BatchSize=500)
+        response = self.send(
+            "ShareFetch", None, worker, [], MaxWaitMs=wait_ms, MinBytes=1, MaxRecords=500, BatchSize=500
+        )
         return set(values_of(response, "DeliveryCount"))

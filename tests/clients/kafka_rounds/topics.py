@@ -16,7 +16,11 @@ class SettingsRound(Round):
         return [{"ResourceType": self.KIND, "ResourceName": name} | draw() for name in self.some_names()]
 
     def replace_settings(self):
-        self.call("AlterConfigs", Resources=self.resources(lambda: {"Configs": self.settings()}), ValidateOnly=self.percent(15))
+        self.call(
+            "AlterConfigs",
+            Resources=self.resources(lambda: {"Configs": self.settings()}),
+            ValidateOnly=self.percent(15),
+        )
 
     def change_settings(self):
         def change(setting):
@@ -78,25 +82,46 @@ class TopicRound(SettingsRound):
 
     def delete(self):
         names = self.some_names()
-        self.call("DeleteTopics", Topics=self.pick([[{"Name": it} for it in names], self.some_ids()]), TopicNames=names, TimeoutMs=LONG_MS)
+        self.call(
+            "DeleteTopics",
+            Topics=self.pick([[{"Name": it} for it in names], self.some_ids()]),
+            TopicNames=names,
+            TimeoutMs=LONG_MS,
+        )
 
     def add_partitions(self):
         def topic(name):
             placed = self.mostly(None, [{"BrokerIds": [0]}], [{"BrokerIds": [7]}])
             return {"Name": name, "Count": self.random.randint(1, 5), "Assignments": placed}
 
-        self.call("CreatePartitions", Topics=[topic(it) for it in self.some_names()], TimeoutMs=LONG_MS, ValidateOnly=self.percent(15))
+        self.call(
+            "CreatePartitions",
+            Topics=[topic(it) for it in self.some_names()],
+            TimeoutMs=LONG_MS,
+            ValidateOnly=self.percent(15),
+        )
 
     def metadata(self):
         version = self.version("Metadata", 4)
         topics = self.some_ids() if version >= 12 and self.percent(40) else [{"Name": it} for it in self.some_names()]
-        self.call("Metadata", version, Topics=topics, AllowAutoTopicCreation=False, IncludeTopicAuthorizedOperations=self.percent(30))
+        self.call(
+            "Metadata",
+            version,
+            Topics=topics,
+            AllowAutoTopicCreation=False,
+            IncludeTopicAuthorizedOperations=self.percent(30),
+        )
 
     def describe_page(self):
         names = self.some_names()
         cursor = self.pick([None, {"TopicName": self.pick(names), "PartitionIndex": self.pick([0, 0, 1])}])
         limit = self.pick([1, 2, 3, 2000])
-        self.call("DescribeTopicPartitions", Topics=[{"Name": it} for it in names], Cursor=cursor, ResponsePartitionLimit=limit)
+        self.call(
+            "DescribeTopicPartitions",
+            Topics=[{"Name": it} for it in names],
+            Cursor=cursor,
+            ResponsePartitionLimit=limit,
+        )
 
     def describe_cluster(self):
         self.call("DescribeCluster")
@@ -113,7 +138,14 @@ class GroupSettingsRound(SettingsRound):
         "share.record.lock.duration.ms": ["15000", "60000", "60001", "14999"],
         "share.delivery.count.limit": ["2", "10", "1", "11"],
         "share.partition.max.record.locks": ["100", "4000", "99", "4001"],
-        "share.auto.offset.reset": ["earliest", "latest", "by_duration:PT1H", "by_duration:P2DT0.5S", "by_duration:1h", "none"],
+        "share.auto.offset.reset": [
+            "earliest",
+            "latest",
+            "by_duration:PT1H",
+            "by_duration:P2DT0.5S",
+            "by_duration:1h",
+            "none",
+        ],
         "share.isolation.level": ["read_committed", "read_uncommitted", "READ_COMMITTED"],
         "share.renew.acknowledge.enable": ["true", "FALSE", "no"],
         "errors.deadletterqueue.copy.record.enable": ["true", "false"],

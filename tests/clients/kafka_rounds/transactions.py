@@ -24,7 +24,14 @@ class TransactionRound(IdempotenceRound):
             self.initialise(name)
 
     def steps(self):
-        steps = {self.write: 15, self.send_offsets: 8, self.end: 10, self.restart: 1, self.resume: 1, self.time_out: 0.4}
+        steps = {
+            self.write: 15,
+            self.send_offsets: 8,
+            self.end: 10,
+            self.restart: 1,
+            self.resume: 1,
+            self.time_out: 0.4,
+        }
         steps |= {self.produce: 2, self.fetch: 6, self.list_offsets: 3, self.describe_producers: 2, self.inspect: 3}
         return steps | self.group_admin_steps() | {self.fetch_offsets: 8}
 
@@ -44,7 +51,9 @@ class TransactionRound(IdempotenceRound):
         version = self.version("InitProducerId", 3 if before else 0)
         is_used = before and self.KEEPS_EPOCH and transaction_state(self.comparison.kafka, name) != "Empty"
         self.comparison.facts["used epoch"] = self.producers[name][-1].epoch if is_used else None
-        self.adopt(name, self.call("InitProducerId", version, TransactionalId=name, TransactionTimeoutMs=timeout_ms, **before))
+        self.adopt(
+            name, self.call("InitProducerId", version, TransactionalId=name, TransactionTimeoutMs=timeout_ms, **before)
+        )
 
     def restart(self):
         self.initialise(self.sender()[0], self.mostly(LONG_MS, 0, 900_001))
@@ -83,13 +92,22 @@ class TransactionRound(IdempotenceRound):
         if self.percent(90):
             self.add_group(name, producer)
         version = self.protocol_version("TxnOffsetCommit")
-        self.call("TxnOffsetCommit", version, TransactionalId=name, GroupId=self.group, Topics=self.offsets(), **producer.fields())
+        self.call(
+            "TxnOffsetCommit",
+            version,
+            TransactionalId=name,
+            GroupId=self.group,
+            Topics=self.offsets(),
+            **producer.fields(),
+        )
 
     def end(self, sender=None):
         name, producer = sender or self.sender()
         for _ in range(self.mostly(1, 2)):
             version = self.protocol_version("EndTxn")
-            response = self.call("EndTxn", version, TransactionalId=name, Committed=self.percent(65), **producer.fields())
+            response = self.call(
+                "EndTxn", version, TransactionalId=name, Committed=self.percent(65), **producer.fields()
+            )
             self.adopt(name, producer.fields() | response)
 
     def time_out(self):
@@ -98,7 +116,9 @@ class TransactionRound(IdempotenceRound):
         producer = self.producers[name][-1]
         self.add_partitions(name, producer, [partition])
         self.send(name, producer, partition)
-        self.comparison.await_both(lambda it: transaction_state(it, name) == "CompleteAbort", "the timeout of a transaction")
+        self.comparison.await_both(
+            lambda it: transaction_state(it, name) == "CompleteAbort", "the timeout of a transaction"
+        )
         self.send(name, producer, partition)
         self.end((name, producer))
         self.initialise(name, **producer.fields())
