@@ -58,4 +58,4 @@ kill "$trimming"
 goodput=$(($(sum ops) / seconds)) positions=$(($(end) - before)) appended=$(sum ops_in_all)
 echo "asked for $((peak * 2)) appends/s over $seconds s: $goodput/s done ($((goodput * 100 / peak)) % of the peak), $(sum errors) failed"
 echo "$positions positions taken, $((positions - appended)) of them without a record that was acknowledged; memory: $(memory)"
-for second in 1 2 3 4 5; do quiet; done
+for _ in 1 2 3 4 5; do quiet; done

@@ -167,7 +167,8 @@ fi
 echo quota # etcd's way out: delete, compact, and disarm.
 (
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
-    export ETCDCTL_ENDPOINTS=127.0.0.1:$(free_ports.sh 1)
+    ETCDCTL_ENDPOINTS=127.0.0.1:$(free_ports.sh 1)
+    export ETCDCTL_ENDPOINTS
     "$MILONGA" --cluster "$WORK/cluster/milonga.toml" etcd --listen "$ETCDCTL_ENDPOINTS" \
         --keyspace "small_$1" --quota 1KiB >small.log 2>&1 &
     wait_for.sh 30 "a front end" etcdctl endpoint health

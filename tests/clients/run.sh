@@ -27,7 +27,7 @@ WORK=$(mktemp -d)
 chmod 755 "$WORK" # PostgreSQL runs as another user.
 export MILONGA WORK
 export PATH=$here:$PATH
-export NODE_PATH=$WORK/node/node_modules CLASSPATH=$WORK/java/*
+export NODE_PATH=$WORK/node/node_modules CLASSPATH="$WORK/java/*"
 # protobuf 3 has no fast implementation for some versions of Python.
 export PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python
 export PYTHONDONTWRITEBYTECODE=1

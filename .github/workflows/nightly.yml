@@ -1,0 +1,33 @@
+# The slow checks. They take longer than a hosted runner may run, and need root and the tools that
+# docs/testing.md lists.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    # A login shell has the programs of `.ci/tools.yml`.
+    shell: bash -el {0}
+
+jobs:
+  checks:
+    runs-on: [self-hosted, linux]
+    timeout-minutes: 1200
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade test builds the last release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-file: .ci/tools.yml
+      - run: .ci/nightly
+        env:
+          MILONGA_REQUIRE_TOOLS: "1"
