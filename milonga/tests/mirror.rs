@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
 
-use crate::etcd::Frontend;
+use crate::etcd::{Frontend, send};
 use crate::support::load::Wait;
 use crate::support::{Dev, milonga};
 
@@ -292,4 +292,34 @@ async fn a_former_source_serves_nothing_as_current_until_it_follows() {
     })
     .await;
     assert_eq!(source.run(&["kv", "get", "colour"]).done().out, "new\n");
+}
+
+/// Regression: it went on waiting, and missed the new records below its position.
+#[test]
+fn a_follower_ahead_of_a_mirror_waits_and_is_sent_back_by_a_forced_promotion() {
+    let source = Dev::start(&SMALL);
+    let mirror = Dev::start(&SMALL);
+    let copier = Copier::start(&source, &mirror);
+    let front = Frontend::start_command("http", &mirror.file("milonga.toml"), &[]);
+    let [mut near, mut far] = [50, 200].map(|from| {
+        let request = format!("GET /v1/log/follow?from={from} HTTP/1.0");
+        let mut answer = BufReader::new(send(&front.address, &request, ""))
+            .lines()
+            .map(Result::unwrap);
+        assert!(answer.next().unwrap().contains("200"));
+        answer.filter(|line| line.starts_with("id: ") || line.starts_with("event: "))
+    });
+    let append = ["log", "append", "--lines", "-"];
+
+    source.feed(&append, lines(0..100).as_bytes()).done();
+    assert_eq!(near.next().unwrap(), "id: 50");
+
+    catches_up(&mirror, &source);
+    drop(copier);
+    let promoted = mirror.run(&["cluster", "promote", "--force-lose-data", "-o", "json"]);
+    let end = promoted.done().json()["end"].as_u64().unwrap();
+    mirror.feed(&append, lines(0..200).as_bytes()).done();
+
+    assert_eq!(far.next().unwrap(), "event: rewound");
+    assert_eq!(far.collect::<Vec<_>>(), [format!("id: {}", end - 1)]);
 }
