@@ -210,7 +210,9 @@ impl From<AppendError> for Failure {
 impl From<UpdateError> for Failure {
     fn from(error: UpdateError) -> Self {
         match error {
-            UpdateError::TooLarge { .. } | UpdateError::TooMany { .. } => Self::failed(error),
+            UpdateError::TooLarge { .. }
+            | UpdateError::TooMany { .. }
+            | UpdateError::TableFull { .. } => Self::failed(error),
             UpdateError::NotAppended(why) => Self::from(why).about("not written"),
             UpdateError::Removed => Self::not_found(error),
             UpdateError::Unresolved(_) => Self::new(FailureKind::Unknown, error.to_string()),

@@ -131,6 +131,15 @@ pub enum UpdateError {
         /// The most allowed.
         limit: usize,
     },
+    /// Definite: nothing was appended. The number of objects, cursors, users or leases is limited
+    /// by the size of the disks, so that a full disk still has room to delete them.
+    #[error(
+        "the cluster has as many {what} as its smallest disk allows; delete some, or see the limits in docs/operations.md"
+    )]
+    TableFull {
+        /// The entries of the table, such as `cursors`.
+        what: &'static str,
+    },
     /// Definite: the update is not in the log and never will be. Fix the cause, or try
     /// again.
     #[error("not updated: {0}")]

@@ -55,6 +55,8 @@ mod error;
 mod follow;
 mod full_disk;
 #[cfg(test)]
+mod full_disk_tests;
+#[cfg(test)]
 mod hostile_tests;
 mod idempotency;
 mod image;
@@ -81,6 +83,7 @@ pub use codec::{
 };
 pub use error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 pub use follow::ChangeSignal;
+pub use full_disk::TABLE_ENTRY_BYTES;
 pub use idempotency::{KEY_LIFETIME, ONCE_BYTES_MAX};
 pub use image::{ImageError, ImageReader, ImageWriter};
 pub use objects::Objects;

@@ -32,6 +32,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::Object;
 use crate::codec::{ObjectId, TransactionDecision};
 use crate::error::{AtError, PlayError};
+use crate::full_disk::TableLimit;
 use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
 use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
@@ -96,6 +97,7 @@ struct LoadedObjects {
     cache: Mutex<Cache>,
     /// Never locked together with others.
     losses: Mutex<KnownLosses>,
+    table_limit: TableLimit,
     metrics: TransactionMetrics,
 }
 
@@ -213,6 +215,7 @@ impl Objects {
             views: Mutex::default(),
             cache: Mutex::default(),
             losses: Mutex::default(),
+            table_limit: TableLimit::default(),
             metrics: TransactionMetrics::new(),
         };
         Self {
@@ -251,6 +254,10 @@ impl Objects {
 
     pub(crate) fn losses(&self) -> MutexGuard<'_, KnownLosses> {
         self.shared.losses.lock()
+    }
+
+    pub(crate) fn table_limit(&self) -> &TableLimit {
+        &self.shared.table_limit
     }
 
     pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {

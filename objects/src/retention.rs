@@ -24,6 +24,7 @@
 //!   a trim stays blocked. Exception: it takes the lock again and again for an object that fails.
 //! - R9 An object is lost only by a trim. If its start depends on a record that no unit can read,
 //!   nothing is trimmed until that is repaired, or declared lost.
+//! - R16 While [`DIVERGED_CURSOR`] exists, retention writes no snapshot and trims nothing.
 //!
 //! Age is measured by the time that most servers agree on, which retention tasks write to the log
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be

@@ -241,6 +241,46 @@ impl<O: Object> View<O> {
         matches!(freed, Ok(Some(freed)) if freed < least)
     }
 
+    /// Checks that a table of this object may grow. It is for entries that a full disk could not
+    /// delete in bulk, such as leases. `bytes_after` estimates the table's size in a snapshot after
+    /// the caller's update, or is 0 if that adds nothing. Concurrent updates may exceed the limit.
+    ///
+    /// # Errors
+    /// [`UpdateError::TableFull`], which names `what`, or [`UpdateError::NotAppended`].
+    pub async fn check_table(
+        &self,
+        what: &'static str,
+        bytes_after: impl Fn(&O) -> u64,
+    ) -> Result<(), UpdateError> {
+        let limit = self.objects().table_limit();
+        let check = |bytes| Box::pin(limit.check(self.log(), what, bytes));
+
+        // Each update replays the object, so a copy that has seen none is the only one to distrust.
+        if self.applied().is_some() && check(self.read_stale(&bytes_after)).await.is_ok() {
+            return Ok(());
+        }
+
+        // Another process may just have deleted entries.
+        match Box::pin(self.read(&bytes_after)).await {
+            Ok(bytes) => check(bytes).await,
+            Err(PlayError::Unavailable(why)) => Err(UpdateError::NotAppended(why)),
+            // An object that cannot be replayed still takes updates.
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Applies `updates` of [`SpaceClass::Reserve`] in few batches, and returns their outcomes.
+    pub(crate) async fn delete_in_batches(
+        &self,
+        updates: &[O::Update],
+    ) -> Result<Vec<O::Outcome>, DecideError> {
+        let records = updates.iter().map(|update| self.record(update));
+        let records: Vec<_> = records.collect::<Result<_, _>>()?;
+
+        let results = self.update_batch(&records, SpaceClass::Reserve).await;
+        results.into_iter().map(|result| Ok(result?.1)).collect()
+    }
+
     /// Fails if this process has replayed the removal of the object.
     pub(crate) fn check_exists(&self) -> Result<(), UpdateError> {
         match &self.removal {

@@ -36,7 +36,6 @@ use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Moment, Random};
 use milonga_objects::users::{
     AccessPolicy, Operation, PolicyChange, Resource, TokenDigest, Users, UsersError, UsersState,
-    UsersUpdate,
 };
 use milonga_objects::{DecideError, Objects, PlayError};
 
@@ -257,7 +256,7 @@ impl Logins {
             if !may_set_rates && !by.allows(Operation::Alter, Resource::CLUSTER) {
                 return Err(ManageError::Denied);
             }
-            Ok(self.users.update(&UsersUpdate::Change(change)).await?.1?)
+            Ok(self.users.change(change).await?.1?)
         };
         let outcome = outcome.await;
         let client = by.client();

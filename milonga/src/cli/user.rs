@@ -8,7 +8,7 @@ use std::path::Path;
 use clap::Subcommand;
 use milonga_frontend_server::login::passwords::hash_password;
 use milonga_objects::Objects;
-use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, Users, UsersUpdate};
+use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, Users};
 
 use self::grants::GrantArguments;
 use super::context::CommandContext;
@@ -186,7 +186,7 @@ impl RoleCommand {
 
 impl UserEditor<'_> {
     async fn apply(&self, change: PolicyChange, done: &str) -> Outcome {
-        let (position, outcome) = self.users.update(&UsersUpdate::Change(change)).await?;
+        let (position, outcome) = self.users.change(change).await?;
         outcome?;
         self.context
             .output

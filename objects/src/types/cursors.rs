@@ -13,6 +13,8 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
 
+use crate::directory::INTERNAL_PREFIX;
+use crate::full_disk::TABLE_ENTRY_BYTES;
 use crate::{
     DecideError, ImageError, ImageReader, ImageWriter, Object, ObjectPart, Objects, PartVersion,
     PlayError, UpdateError, View,
@@ -289,6 +291,7 @@ impl Cursors {
     ) -> BoxFuture<'a, Result<(Position, CursorOutcome), DecideError>> {
         Box::pin(async move {
             let name = checked(name)?;
+            self.check_room(&name).await?;
             self.update(&CursorUpdate::Move { name, to, expect }).await
         })
     }
@@ -310,6 +313,7 @@ impl Cursors {
     ) -> BoxFuture<'a, Result<(Position, CursorOutcome), DecideError>> {
         Box::pin(async move {
             let name = checked(name)?;
+            self.check_room(&name).await?;
             self.update(&CursorUpdate::MoveIn {
                 name,
                 stream,
@@ -335,6 +339,43 @@ impl Cursors {
             self.update(&CursorUpdate::Remove { name, expect }).await
         })
     }
+
+    /// Removes many cursors, with less space and time than one call for each would take.
+    ///
+    /// # Errors
+    /// [`DecideError`]. Some may have been removed, and the call can be repeated.
+    pub fn remove_all(&self, names: Vec<String>) -> BoxFuture<'_, Result<(), DecideError>> {
+        let expect = CursorCondition::Always;
+        let updates: Vec<_> = names
+            .into_iter()
+            .map(|name| CursorUpdate::Remove { name, expect })
+            .collect();
+        Box::pin(async move { self.delete_in_batches(&updates).await.map(drop) })
+    }
+
+    /// R15.
+    async fn check_room(&self, name: &str) -> Result<(), UpdateError> {
+        let bytes_after = |state: &CursorsState| {
+            if is_managed_cursor(name) || state.cursors.contains_key(name) {
+                return 0;
+            }
+            (state.cursors.len() as u64 + 1) * TABLE_ENTRY_BYTES
+        };
+        self.check_table("cursors", bytes_after).await
+    }
+}
+
+/// True for the cursors of the cluster itself, of mirrors and of change feeds. They protect records
+/// that no application asks for, so no limit refuses them.
+pub fn is_managed_cursor(name: &str) -> bool {
+    name.starts_with(INTERNAL_PREFIX) || is_feed_cursor(name)
+}
+
+/// True for the form `NAMESPACE/TOPIC/0@POSITION`: a change feed names its cursor after its first
+/// partition.
+pub fn is_feed_cursor(name: &str) -> bool {
+    name.rsplit_once("/0@")
+        .is_some_and(|(_, created)| created.parse::<u64>().is_ok())
 }
 
 fn checked(name: &str) -> Result<String, UpdateError> {

@@ -11,7 +11,8 @@ use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::ObjectId;
-use crate::error::OpenError;
+use crate::error::{DecideError, OpenError};
+use crate::full_disk::TABLE_ENTRY_BYTES;
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::replay::any_object::AnyObject;
 use crate::replay::state::ReplayState;
@@ -25,6 +26,9 @@ pub const INTERNAL_PREFIX: &str = "milonga/";
 const REMOVAL_AGE_MAX: Duration = Duration::from_secs(3);
 /// Its shortest pause between two syncs.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
+/// Parts are created on first use, when a refusal would stop their parent. So their owners limit
+/// them earlier, and the directory only at this multiple of its limit.
+const PARTS_FACTOR: u64 = 3;
 /// The stream of the directory. Each check for a removal needs it.
 static STREAM: LazyLock<StreamId> = LazyLock::new(|| StreamId::of_name(DirectoryState::KIND));
 
@@ -151,6 +155,13 @@ impl DirectoryState {
         self.removed().map(|it| (it.name.as_str(), &it.entry))
     }
 
+    /// The size that counts for R15 with one more object. Removed objects stay listed for a while.
+    /// They have an allowance of their own, so that a removal makes room at once.
+    fn bytes_with_another(&self) -> u64 {
+        let named = self.names.len() + 1;
+        named.max(named.midpoint(self.removed.len())) as u64 * TABLE_ENTRY_BYTES
+    }
+
     fn open(
         &mut self,
         since: Position,
@@ -248,7 +259,10 @@ impl Object for DirectoryState {
     }
 
     fn space(update: &DirectoryUpdate) -> SpaceClass {
-        if matches!(update, DirectoryUpdate::Remove(_)) {
+        if matches!(
+            update,
+            DirectoryUpdate::Remove(_) | DirectoryUpdate::Forget(_)
+        ) {
             SpaceClass::Reserve
         } else {
             SpaceClass::Essential
@@ -371,6 +385,16 @@ impl Objects {
         name: &str,
         parent: Option<StreamId>,
     ) -> Result<View<O>, OpenError> {
+        let listed = Box::pin(self.find_or_create(name, O::KIND, parent)).await?;
+        self.host_listed(name, listed)
+    }
+
+    async fn find_or_create(
+        &self,
+        name: &str,
+        kind: &str,
+        parent: Option<StreamId>,
+    ) -> Result<DirectoryEntry, OpenError> {
         if name.len() > NAME_BYTES_MAX {
             return Err(OpenError::TooLong {
                 asked: name.len(),
@@ -378,19 +402,27 @@ impl Objects {
             });
         }
         if let Some(listed) = self.listed(name).await? {
-            return self.host_listed(name, listed);
+            return Ok(listed);
         }
         if name.is_empty() {
             return Err(OpenError::EmptyName);
         }
-        let kind = O::KIND.to_owned();
+
+        // Snapshots need a lock of the cluster's own.
+        let directory = self.directory();
+        if !name.starts_with(INTERNAL_PREFIX) {
+            let factor = parent.map_or(1, |_| PARTS_FACTOR);
+            let checked = directory.check_table("objects", |all| all.bytes_with_another() / factor);
+            checked.await.map_err(DecideError::from)?;
+        }
+
+        let kind = kind.to_owned();
         let update = match (name.to_owned(), parent) {
             (name, None) => DirectoryUpdate::Open { name, kind },
             (name, Some(parent)) => DirectoryUpdate::OpenUnder { name, kind, parent },
         };
-        let (_, listed) = self.directory().update(&update).await?;
-        let listed = listed.ok_or_else(|| OpenError::NoParent(name.to_owned()))?;
-        self.host_listed(name, listed)
+        let (_, listed) = directory.update(&update).await?;
+        listed.ok_or_else(|| OpenError::NoParent(name.to_owned()))
     }
 
     /// Opens the object of type `O` with this name, if there is one.
@@ -497,6 +529,19 @@ impl Objects {
                 .update(&DirectoryUpdate::Remove(name))
                 .await?;
             Ok(removed)
+        })
+    }
+
+    /// Like [`Objects::remove`] for many objects, with less space and time than one call for each
+    /// would take. Returns the number of those that existed.
+    ///
+    /// # Errors
+    /// [`DecideError`]. Some may have been removed, and the call can be repeated.
+    pub fn remove_all(&self, names: Vec<String>) -> BoxFuture<'_, Result<usize, DecideError>> {
+        let updates: Vec<_> = names.into_iter().map(DirectoryUpdate::Remove).collect();
+        Box::pin(async move {
+            let removed = self.directory().delete_in_batches(&updates).await?;
+            Ok(removed.iter().flatten().count())
         })
     }
 }

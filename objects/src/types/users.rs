@@ -22,6 +22,7 @@ mod tests;
 use std::ops::Range;
 use std::sync::Arc;
 
+use milonga_host::BoxFuture;
 use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,7 @@ pub use self::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
 use self::sessions::SessionTable;
 pub use self::sessions::{LoginSession, TokenDigest};
 pub use self::streams::{StreamOwners, is_reserved_stream_name};
-use crate::{ImageError, ImageReader, ImageWriter, Object, Objects, View};
+use crate::{DecideError, ImageError, ImageReader, ImageWriter, Object, Objects, View};
 
 /// The users of a cluster.
 pub type Users = View<UsersState>;
@@ -41,6 +42,22 @@ impl Users {
     /// The users of this log. Sends nothing before the first read.
     pub fn of(objects: &Objects) -> Self {
         objects.host(UsersState::stream())
+    }
+
+    /// Changes users, roles or grants. Returns the position of the change, and its outcome.
+    ///
+    /// # Errors
+    /// [`DecideError`], also if the disks are too small for more users or grants.
+    pub fn change(
+        &self,
+        change: PolicyChange,
+    ) -> BoxFuture<'_, Result<(Position, Result<(), UsersError>), DecideError>> {
+        Box::pin(async move {
+            let bytes_after = |state: &UsersState| state.policy.bytes_after_growth(&change);
+            self.check_table("users, roles and grants", bytes_after)
+                .await?;
+            self.update(&UsersUpdate::Change(change)).await
+        })
     }
 }
 

@@ -278,7 +278,8 @@ impl Client {
             UpdateError::Removed
             | UpdateError::NotAppended(_)
             | UpdateError::TooLarge { .. }
-            | UpdateError::TooMany { .. } => Completion::Refused(None),
+            | UpdateError::TooMany { .. }
+            | UpdateError::TableFull { .. } => Completion::Refused(None),
             UpdateError::Unresolved(_) => Completion::Open,
             UpdateError::Unknown { saved, .. } => {
                 let resumed = self.replica.objects.log().resume(&saved).await;

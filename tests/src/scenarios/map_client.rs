@@ -225,7 +225,8 @@ impl MapClient {
             }
             error @ (UpdateError::Removed
             | UpdateError::TooLarge { .. }
-            | UpdateError::TooMany { .. }) => {
+            | UpdateError::TooMany { .. }
+            | UpdateError::TableFull { .. }) => {
                 self.shared.world.violation(error.to_string());
                 Completion::Open
             }

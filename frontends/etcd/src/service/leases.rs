@@ -11,7 +11,7 @@ use milonga_wire::Position;
 use super::access::Access;
 use super::members::Members;
 use super::quota::Quota;
-use super::replica::{Answer, LOST_AFTER, Replica};
+use super::replica::{Answer, LOST_AFTER, Replica, outcome};
 use super::streams::Messages;
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
@@ -114,6 +114,12 @@ impl Leases {
             return Err(EtcdError::TtlTooLarge);
         }
         self.quota.check().await?;
+        let view = self.replica.view();
+        let checked = view
+            .check_table("leases", Keyspace::lease_table_bytes)
+            .await;
+        checked.map_err(|error| outcome(error.into()))?;
+
         let random = &self.replica.host().random;
         let lease = match request.id {
             0 => (random.next() >> 1).max(1).cast_signed(),

@@ -267,10 +267,10 @@ pub(super) fn outcome(error: DecideError) -> EtcdError {
         DecideError::Update(UpdateError::Removed) => {
             EtcdError::Unavailable("etcdserver: the keyspace was removed".to_owned())
         }
-        DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
-            _,
-            Refusal::DiskFull,
-        ))) => EtcdError::NoSpace,
+        DecideError::Update(
+            UpdateError::NotAppended(Unavailable::Refused(_, Refusal::DiskFull))
+            | UpdateError::TableFull { .. },
+        ) => EtcdError::NoSpace,
         DecideError::Update(UpdateError::NotAppended(why)) => {
             EtcdError::Unavailable(format!("etcdserver: not written: {why}"))
         }

@@ -184,6 +184,7 @@ fn status_of_replay(error: &PlayError) -> StatusCode {
 fn status_of_update(error: &DecideError) -> StatusCode {
     match error {
         DecideError::Update(UpdateError::NotAppended(why)) => status_of(why),
+        DecideError::Update(UpdateError::TableFull { .. }) => StatusCode::INSUFFICIENT_STORAGE,
         DecideError::Update(UpdateError::Removed) => StatusCode::NOT_FOUND,
         DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
             StatusCode::BAD_REQUEST

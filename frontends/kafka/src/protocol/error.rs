@@ -221,10 +221,10 @@ impl From<DecideError> for KafkaError {
                 _,
                 Refusal::WrongRole { .. },
             ))) => Self::ClusterForbidden,
-            DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
-                _,
-                Refusal::DiskFull,
-            ))) => Self::DiskFull,
+            DecideError::Update(
+                UpdateError::NotAppended(Unavailable::Refused(_, Refusal::DiskFull))
+                | UpdateError::TableFull { .. },
+            ) => Self::DiskFull,
             DecideError::Update(UpdateError::Removed) => Self::NotWritten,
             DecideError::Update(UpdateError::NotAppended(why)) => {
                 tracing::debug!(%why, "a write was refused");

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use milonga_objects::Object;
 use milonga_objects::map::MapState;
 use milonga_objects::users::Operation;
+use milonga_objects::{Object, TABLE_ENTRY_BYTES, UpdateError};
 
 use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::topic_id::TopicKey;
@@ -163,7 +163,7 @@ impl Topics {
                 format!("the topic has {count} partitions, and can only get more")
             })
         })?;
-        self.check_total(&name, partitions)?;
+        self.check_total(&name, partitions).await?;
         if !validate_only {
             self.namespace
                 .change(&CatalogUpdate::AddPartitions { name, partitions })
@@ -286,7 +286,7 @@ impl Topics {
         check_count(partitions, PARTITIONS_MAX)?;
         self.namespace
             .read_stale(|catalog| check_collision(catalog, name))?;
-        self.check_total(name, partitions)?;
+        self.check_total(name, partitions).await?;
         let changes = settings
             .into_iter()
             .map(|(name, value)| (name, SettingChange::Set(value)));
@@ -312,17 +312,33 @@ impl Topics {
     /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
     /// exceed the limit together: in the catalogue, it would drop topics that were created without
     /// it.
-    fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
-        let is_over = |catalog: &Catalog| {
+    async fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
+        let grown_total = |catalog: &Catalog| {
             let total: i64 = catalog
                 .topics
                 .values()
-                .map(|it| i64::from(it.partitions))
+                .map(|topic| i64::from(topic.partitions))
                 .sum();
-            let added = partitions - catalog.topics.get(name).map_or(0, |it| it.partitions);
-            added > 0 && total + i64::from(added) > TOTAL_PARTITIONS_MAX
+            let added = partitions - catalog.topics.get(name).map_or(0, |topic| topic.partitions);
+            (added > 0).then_some(total + i64::from(added))
         };
-        if self.namespace.read_stale(is_over) {
+
+        // R15. Each topic and each partition becomes an object at its first use.
+        let object_bytes = |catalog: &Catalog| {
+            let objects = grown_total(catalog).map_or(0, |total| {
+                total.cast_unsigned() + catalog.topics.len() as u64
+            });
+            objects * TABLE_ENTRY_BYTES
+        };
+        let checked = self
+            .namespace
+            .catalog
+            .check_table("topics and partitions", object_bytes);
+        if let Err(full @ UpdateError::TableFull { .. }) = checked.await {
+            return Err(KafkaError::PolicyViolation.because(full.to_string()));
+        }
+
+        if self.namespace.read_stale(grown_total) > Some(TOTAL_PARTITIONS_MAX) {
             return Err(KafkaError::PolicyViolation.because(format!(
                 "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; \
                  delete some, or use a front end with another --name"

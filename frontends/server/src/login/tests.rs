@@ -3,6 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::join_all;
 use milonga_client::{Log, Options};
+use milonga_objects::users::UsersUpdate;
 use milonga_objects::users::{PasswordHash, ROOT, ResourceKind, ScramMechanism};
 use milonga_wire::{Caller, Role, StreamId};
 use miniature::{Cluster, Fault};

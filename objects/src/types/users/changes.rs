@@ -187,6 +187,37 @@ impl AccessPolicy {
         Ok(())
     }
 
+    /// The size that counts for R15 after `change`; 0 if that adds nothing. Each name has room for
+    /// a password, and each user for the role `root`, so that an admin can always be let back in.
+    pub(super) fn bytes_after_growth(&self, change: &PolicyChange) -> u64 {
+        let name_bytes = (NAME_BYTES_MAX + HASH_BYTES_MAX) as u64;
+        let added = match change {
+            PolicyChange::EnsureUser(name) if self.users.contains_key(name) => return 0,
+            PolicyChange::AddUser(..) | PolicyChange::EnsureUser(_) | PolicyChange::AddRole(_) => {
+                name_bytes
+            }
+            PolicyChange::AssignRole(_, role) if role != ROOT => role.len() as u64,
+            PolicyChange::ChangeGrants { granted, .. } if !granted.is_empty() => bytes_of(granted),
+            _ => return 0,
+        };
+
+        let names = (self.users.len() + self.roles.len()) as u64;
+        let assigned = self.users.values().flat_map(|user| &user.roles);
+        let assigned_bytes: u64 = assigned.map(|role| role.len() as u64).sum();
+        let bytes = names * name_bytes + assigned_bytes + self.grant_bytes + added;
+
+        // Denials and narrower grants take rights away, so they go on until twice the limit.
+        let changes_rights = matches!(
+            change,
+            PolicyChange::AssignRole(..) | PolicyChange::ChangeGrants { .. }
+        );
+        if changes_rights && change.space() == SpaceClass::Reserve {
+            bytes / 2
+        } else {
+            bytes
+        }
+    }
+
     fn add_user(
         &mut self,
         created: Position,

@@ -104,6 +104,11 @@ impl Keyspace {
         (contents + (versions_min + self.leases.len()) * ITEM_BYTES) as u64
     }
 
+    /// Estimated size of the leases in a snapshot.
+    pub(crate) fn lease_table_bytes(&self) -> u64 {
+        (self.leases.len() * ITEM_BYTES) as u64
+    }
+
     /// Writes the head and the leases. Returns the steps for the versions.
     pub(super) fn begin_image(
         &self,

@@ -786,3 +786,19 @@ async fn the_log_frees_all_that_topics_and_groups_do_not_keep() {
     assert_eq!(consumed(&next, "compacted").await, [0, 20]);
     assert_eq!(bounds(&next, "expired").await, (21, 21));
 }
+
+/// R15. A refusal at the first use of a partition would look like an outage.
+#[tokio::test(start_paused = true)]
+async fn a_small_disk_refuses_too_many_partitions_when_they_are_created() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    cluster.refuse_bulk_with("u-00", 8 << 20);
+    create_with(&front, "first", 3_000, FOREVER).await;
+
+    let refused = front
+        .topics()
+        .create("second", Some(3_000), BTreeMap::new())
+        .await;
+
+    assert_eq!(refused.unwrap_err().error, KafkaError::PolicyViolation);
+}
