@@ -5,9 +5,12 @@ use std::fmt::Display;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
+use futures_util::future::join_all;
 use milonga_kafka::{Topic, TopicRecord};
-use milonga_objects::{Map, Objects, Queue};
-use milonga_wire::StreamId;
+use milonga_objects::cursors::CursorCondition;
+use milonga_objects::users::{PolicyChange, Users};
+use milonga_objects::{Cursors, Map, Objects, Queue, Register, Set};
+use milonga_wire::{Position, StreamId};
 use serde_json::{Value, json};
 
 use crate::etcd::ask;
@@ -18,6 +21,9 @@ use crate::support::volume::Volume;
 
 const DISK_MEBIBYTES: u64 = 64;
 const VALUES_PER_MEBIBYTE: usize = 4;
+/// The prefix of the names of small things, and the number of those that are written at a time.
+const FLOOD: &str = "flood-";
+const WRITERS: usize = 64;
 
 struct SmallCluster {
     objects: Objects,
@@ -100,7 +106,7 @@ impl SmallCluster {
     /// The advice of the status for the stream whose name begins with `name`.
     async fn advice(&self, name: &str) -> String {
         let is_meant = |it: &&Value| {
-            it["code"] == "large-stream" && it["subject"].as_str().unwrap().starts_with(name)
+            it["code"] != "trim-blocked" && it["subject"].as_str().unwrap().starts_with(name)
         };
         let wait = Wait::new();
         loop {
@@ -128,7 +134,9 @@ impl SmallCluster {
             .advice(name)
             .await
             .replace("SIZE", "10MiB")
+            .replace("--age AGE", "--age 1s")
             .replace("AGE", "0s")
+            .replace("PREFIX", FLOOD)
             .split("; then ")
         {
             let command = step.split('`').nth(1).unwrap();
@@ -164,13 +172,29 @@ async fn fill<T, E: Display>(write: impl AsyncFn(usize) -> Result<T, E>) -> usiz
         let wait = Wait::new();
         while let Err(error) = write(number).await {
             let error = error.to_string();
-            if error.contains("is full") || error.contains("space exceeded") {
+            if ["is full", "space exceeded", "disk allows"]
+                .iter()
+                .any(|words| error.contains(words))
+            {
                 return number;
             }
             wait.again(&error).await;
         }
         number += 1;
     }
+}
+
+/// Like [`fill`] with many writers, which get long names.
+async fn flood<T, E: Display>(write: impl AsyncFn(String) -> Result<T, E>) {
+    let write = &write;
+    let writers = (0..WRITERS)
+        .map(|writer| fill(async move |number| write(flood_name(number * WRITERS + writer)).await));
+    let count: usize = join_all(writers).await.iter().sum();
+    assert!(count > 800, "{count}");
+}
+
+fn flood_name(number: usize) -> String {
+    format!("{FLOOD}{number:0200}")
 }
 
 /// Regression: the feed was refused like a producer, so the keyspace kept all later history.
@@ -416,6 +440,140 @@ async fn a_queue_is_freed() {
     for _ in cluster.advised_values("jobs").await..count {
         queue.pop().await.unwrap();
     }
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_set_is_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let set = Set::open(&cluster.objects, "seen").await.unwrap();
+    flood(async |name| set.add(name.repeat(16)).await).await;
+
+    cluster.run_advice("seen").await;
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn share_groups_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    cluster.kafka(1).create_topic();
+    cluster.fill_with_names(Connection::create_share_group);
+
+    cluster.run_advice("kafka").await;
+
+    cluster.await_writes().await;
+}
+
+/// Regression: the advice named three of them.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn many_small_objects_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    flood(async |name| {
+        let register = Register::open(&cluster.objects, &name).await?;
+        Ok::<_, Box<dyn std::error::Error>>(register.set(vec![1; 8 << 10]).await?)
+    })
+    .await;
+
+    cluster.run_advice("objects").await;
+
+    cluster.await_writes().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn many_small_streams_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let log = cluster.objects.log();
+    flood(async |name| {
+        log.append_to(vec![1; 4 << 10], &[StreamId::of_name(&name)])
+            .await
+    })
+    .await;
+
+    cluster.run_advice("streams").await;
+
+    cluster.await_writes().await;
+}
+
+/// R15.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn many_empty_objects_and_users_are_refused_before_they_fill_the_disks() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let users = Users::of(&cluster.objects);
+    flood(async |name| Register::open(&cluster.objects, &name).await).await;
+    flood(async |name| users.change(PolicyChange::EnsureUser(name)).await).await;
+
+    cluster.await_writes().await;
+
+    let run = |line: &[&str]| cluster.fleet.run(1, line);
+    run(&["kv", "put", "a", "1"]).refused(1, &["as many objects"]);
+    run(&["object", "remove", "--prefix", FLOOD]).done();
+    run(&["kv", "put", "a", "1"]).done();
+
+    run(&["user", "add", "ann", "--no-password"]).refused(1, &["as many users"]);
+    // The writers may have passed the limit together.
+    for number in 0..2 * WRITERS {
+        run(&["user", "remove", &flood_name(number)]).done();
+    }
+    run(&["user", "add", "ann", "--no-password"]).done();
+}
+
+/// R15.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn many_cursors_and_the_records_that_they_hold_are_freed() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let cursors = Cursors::of(&cluster.objects);
+    flood(async |name| {
+        cursors
+            .move_to(&name, Position::FIRST, CursorCondition::Always)
+            .await
+    })
+    .await;
+    cluster.await_writes().await;
+    fill(async |number| cluster.objects.log().append(value(number)).await).await;
+
+    cluster.run_advice("milonga/no-stream").await;
+
+    cluster.await_writes().await;
+}
+
+/// R15. The snapshot that frees the keys has the leases, too.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn many_leases_without_keys_leave_room_to_free_the_keys() {
+    let Some(cluster) = SmallCluster::start() else {
+        return;
+    };
+    let address = cluster.fleet.port(1, 2379);
+    let grant = || ask(&address, "/v3/lease/grant", &json!({"TTL": 86_400})).to_string();
+    std::thread::scope(|scope| {
+        for _ in 0..WRITERS {
+            scope.spawn(|| assert!((0..5_000).any(|_| grant().contains("space exceeded"))));
+        }
+    });
+    cluster.put(0, 0).unwrap();
+    let count = fill(async |number| cluster.put(number, 0)).await;
+
+    cluster.delete_keys(count - cluster.advised_values("etcd").await);
 
     cluster.await_writes().await;
 }

@@ -95,6 +95,24 @@ impl<S: Read + Write> Connection<S> {
         self.ask((22, 1), &[&string(id)[..], &timeout_ms].concat())[4..6] == [0, 0]
     }
 
+    /// Creates a share group at offset 0 of `t`. Returns false if that is refused.
+    pub(crate) fn create_share_group(&mut self, group: &str) -> bool {
+        let length = group.len() + 1;
+        let varint = [
+            length as u8 | 0x80,
+            (length >> 7) as u8 | 0x80,
+            (length >> 14) as u8,
+        ];
+        let request = [
+            &[0][..],
+            &varint,
+            group.as_bytes(),
+            b"\x02\x02t\x02",
+            &[0; 15],
+        ];
+        self.ask((91, 0), &request.concat())[5..7] == [0, 0]
+    }
+
     /// Deletes a group. Returns false if that is refused.
     pub(crate) fn delete_group(&mut self, group: &str) -> bool {
         let request = [ONE, &string(group)].concat();

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use milonga_objects::cursors::is_managed_cursor;
 use milonga_objects::retention::{
     BlockingCursor, DIVERGED_CURSOR, FullDisk, MEMORY, RangeOwner, StreamSummary,
 };
@@ -15,6 +16,8 @@ use crate::restore::RESTORE_CURSOR;
 
 /// Streams that the advice for a full disk names.
 const LARGEST_SHOWN: usize = 3;
+/// Bytes that count for a record besides its payload, so that empty records are named, too.
+const RECORD_BYTES: u64 = 16;
 /// The kind of the object with the transactional ids of a Kafka namespace.
 const TRANSACTIONS_KIND: &str = "kafka-transactions";
 /// A full unit that takes no new records limits no deletion.
@@ -74,15 +77,74 @@ fn way_to_unmark() -> String {
 }
 
 fn largest_streams(streams: &[StreamSummary], disk: FullDisk) -> Vec<ClusterIssue> {
-    let advice = |stream: StreamSummary| {
+    let advice = |stream: &StreamSummary| {
         let text = format!("has {}", mebibytes(stream.bytes));
-        let mut steps = ways_to_release(&stream);
-        steps.push(way_to_free(&stream, disk));
+        let mut steps = ways_to_release(stream);
+        steps.push(way_to_free(stream, disk));
         issue("large-stream", stream.label(), text, steps.join("; then "))
     };
-    let least = streams.first().map_or(0, |largest| largest.bytes / 100);
-    let units = deletable(streams).into_iter().filter(|it| it.bytes > least);
-    units.take(LARGEST_SHOWN).map(advice).collect()
+
+    let all = deletable(streams);
+    let total_bytes: u64 = all.iter().map(stored_bytes).sum();
+    let large = all.partition_point(|stream| stored_bytes(stream) > total_bytes / 100);
+    let (large, small) = all.split_at(large.min(LARGEST_SHOWN));
+    small_streams(small, total_bytes)
+        .into_iter()
+        .chain(large.iter().map(advice))
+        .collect()
+}
+
+/// Advice for each kind of `streams` that has a fifth of `total_bytes` together.
+fn small_streams(streams: &[StreamSummary], total_bytes: u64) -> Vec<ClusterIssue> {
+    let mut kinds: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for stream in streams.iter().filter(|stream| !stream.removed) {
+        kinds
+            .entry(way_to_free_many(stream))
+            .or_default()
+            .push(stream);
+    }
+
+    let mut advice = vec![];
+    for ((kind, fix), streams) in kinds {
+        let bytes = streams.iter().copied().map(stored_bytes).sum();
+        if bytes > total_bytes / 5 {
+            let largest = streams[0];
+            let text = format!(
+                "{} like {} have {} together",
+                streams.len(),
+                largest.label(),
+                mebibytes(bytes)
+            );
+            let mut steps = ways_to_release(largest);
+            steps.push(fix.to_owned());
+            advice.push(issue("many-streams", kind, text, steps.join("; then ")));
+        }
+    }
+    advice
+}
+
+/// The word for streams like this one, and the way to delete many of them.
+fn way_to_free_many(stream: &StreamSummary) -> (&'static str, &'static str) {
+    if stream.is_topic() {
+        (
+            "topics",
+            "delete topics with Kafka's tools, which take a pattern, or lower their retention",
+        )
+    } else if stream.kind.is_some() {
+        (
+            "objects",
+            "run `milonga object remove --prefix PREFIX`; `milonga stream list` has their names",
+        )
+    } else {
+        (
+            "streams",
+            "run `milonga log retention --age AGE`, which applies to all streams without a retention of their own, or delete some of those in `milonga stream list`",
+        )
+    }
+}
+
+fn stored_bytes(stream: &StreamSummary) -> u64 {
+    stream.bytes + stream.records * RECORD_BYTES
 }
 
 /// The streams that a user thinks of as one thing, largest first: a topic with its partitions, and
@@ -95,26 +157,38 @@ fn deletable(streams: &[StreamSummary]) -> Vec<StreamSummary> {
     for whole in wholes {
         if let Some(parent) = whole.parent.and_then(|it| all.get_mut(&it)) {
             parent.bytes = parent.bytes.saturating_sub(whole.bytes);
+            parent.records = parent.records.saturating_sub(whole.records);
         }
     }
     let mut all: Vec<_> = all.into_values().collect();
-    all.sort_by_key(|it| Reverse(it.bytes));
+    all.sort_by_key(|it| Reverse(stored_bytes(it)));
     all
 }
 
 /// The steps without which a deletion is refused, or frees nothing.
 fn ways_to_release(stream: &StreamSummary) -> Vec<String> {
+    let cursors = stream.held_by.iter().filter_map(|hold| match &hold.what {
+        RangeOwner::Cursor(name) => Some(name),
+        RangeOwner::Object(_) | RangeOwner::Pin(_) | RangeOwner::Stream(_) => None,
+    });
+    let (mut single, others): (Vec<_>, Vec<_>) = cursors.partition(|name| is_managed_cursor(name));
+
     let mut steps = vec![];
-    for hold in stream.held_by.iter().take(LARGEST_SHOWN) {
-        if matches!(&hold.what, RangeOwner::Cursor(cursor) if cursor == DIVERGED_CURSOR) {
-            steps.push(way_to_unmark());
-        } else if let RangeOwner::Cursor(cursor) = &hold.what {
-            let cursor = quoted(cursor);
-            steps.push(format!(
-                "let the cursor {cursor} catch up, or give up its consumer with `milonga cursor delete {cursor}`"
-            ));
-        }
+    if others.len() > LARGEST_SHOWN {
+        steps.push(format!(
+            "let {} cursors like {} catch up, or give up their consumers with `milonga cursor delete --prefix PREFIX`",
+            others.len(), quoted(others[0])
+        ));
+    } else {
+        single.extend(others);
     }
+    steps.extend(
+        single
+            .iter()
+            .take(2 * LARGEST_SHOWN)
+            .map(|name| way_to_pass(name)),
+    );
+
     let is_object = stream.kind.is_some() && stream.parent.is_none() && !stream.removed;
     if is_object && stream.retention.is_some() {
         let name = quoted(&stream.label());
@@ -123,6 +197,16 @@ fn ways_to_release(stream: &StreamSummary) -> Vec<String> {
         ));
     }
     steps
+}
+
+fn way_to_pass(cursor: &str) -> String {
+    if cursor == DIVERGED_CURSOR {
+        return way_to_unmark();
+    }
+    let cursor = quoted(cursor);
+    format!(
+        "let the cursor {cursor} catch up, or give up its consumer with `milonga cursor delete {cursor}`"
+    )
 }
 
 fn way_to_free(stream: &StreamSummary, disk: FullDisk) -> String {
@@ -149,8 +233,12 @@ fn way_to_free(stream: &StreamSummary, disk: FullDisk) -> String {
         Some("kafka") => format!(
             "delete groups with `milonga object expire {name} --unused-for AGE`, or with Kafka's tools, {enough}"
         ),
-        Some("cursors") => format!("delete cursors (`milonga cursor list`) {enough}"),
-        Some("directory") => format!("remove objects (`milonga object list`) {enough}"),
+        Some("cursors") => {
+            format!("delete cursors with `milonga cursor delete --prefix PREFIX`, {enough}")
+        }
+        Some("directory") => {
+            format!("remove objects with `milonga object remove --prefix PREFIX`, {enough}")
+        }
         _ if stream.stream.is_secret() => format!("delete users and roles {enough}"),
         Some("keeping") => "free another stream: the cluster trims this one itself".to_owned(),
         Some("map" | "queue" | "set") if can_shrink => {
@@ -217,7 +305,7 @@ mod tests {
             parent: None,
             parts: 1,
             removed: false,
-            records: 1,
+            records: mebibytes,
             bytes: mebibytes << 20,
             snapshot_bytes: 0,
             trimmed: Position::FIRST,
@@ -238,6 +326,20 @@ mod tests {
         let found = deletable(&[namespace, topic.clone()]);
 
         assert_eq!(found, [object("kafka", "kafka", 80), topic]);
+    }
+
+    /// Regression: the advice named three of them, whose removal was not enough.
+    #[test]
+    fn small_objects_are_named_together_if_they_fill_the_disk() {
+        for (large_mebibytes, expected) in [(100, &["objects", "etcd"][..]), (9_000, &["etcd"])] {
+            let mut streams = vec![object("etcd", "etcd", large_mebibytes)];
+            streams.extend((0..500).map(|number| object(&number.to_string(), "map", 1)));
+
+            let advice = largest_streams(&streams, CLOSED_DISK);
+
+            let subjects: Vec<_> = advice.iter().map(|issue| issue.subject.as_str()).collect();
+            assert_eq!(subjects, expected);
+        }
     }
 
     #[test]

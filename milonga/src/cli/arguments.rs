@@ -14,13 +14,6 @@ pub(super) fn parse_cursor_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// True for the form `NAMESPACE/TOPIC/0@POSITION`: a change feed names its cursor after its first
-/// partition.
-pub(super) fn is_feed_cursor(name: &str) -> bool {
-    name.rsplit_once("/0@")
-        .is_some_and(|(_, created)| created.parse::<u64>().is_ok())
-}
-
 /// A stream, given by its name or its id.
 #[derive(Clone, Debug)]
 pub(super) struct StreamArgument(pub(super) StreamId, String);

@@ -1,12 +1,15 @@
 //! `milonga cursor`: durable, named positions in the log.
 
 use clap::Subcommand;
+
 use milonga_client::Position;
 use milonga_frontend_server::entries::check_start;
-use milonga_objects::cursors::{Cursor, CursorCondition, CursorOutcome as MoveOutcome};
+use milonga_objects::cursors::{
+    Cursor, CursorCondition, CursorOutcome as MoveOutcome, is_feed_cursor, is_managed_cursor,
+};
 use milonga_objects::{Cursors, Objects, RetentionPolicy};
 
-use super::arguments::{StreamArgument, is_feed_cursor, parse_cursor_name, parse_position};
+use super::arguments::{StreamArgument, parse_cursor_name, parse_position};
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
@@ -50,7 +53,8 @@ pub(super) enum CursorCommand {
     },
     /// Removes a cursor, so that the records that it has not read can be trimmed.
     #[command(after_help = "Example:
-  milonga cursor delete billing")]
+  milonga cursor delete billing
+  milonga cursor delete --prefix worker-")]
     Delete {
         /// Name of the cursor.
         #[arg(value_parser = parse_cursor_name)]
@@ -59,6 +63,10 @@ pub(super) enum CursorCommand {
         /// json` prints.
         #[arg(long, value_name = "VERSION")]
         expect_version: Option<u64>,
+        /// Removes all cursors whose names begin with NAME, except those of change feeds, of
+        /// mirrors and of the cluster itself.
+        #[arg(long, conflicts_with = "expect_version")]
+        prefix: bool,
     },
 }
 
@@ -111,8 +119,12 @@ impl CursorCommand {
                 print_cursor(context, &cursors, &name, cursor, position.to_string())
             }
             Self::Delete {
+                name, prefix: true, ..
+            } => delete_by_prefix(context, &cursors, &name).await,
+            Self::Delete {
                 name,
                 expect_version,
+                ..
             } => {
                 let expect = condition(expect_version, false);
                 find(&name).await?;
@@ -123,6 +135,24 @@ impl CursorCommand {
             }
         }
     }
+}
+
+async fn delete_by_prefix(context: &CommandContext, cursors: &Cursors, prefix: &str) -> Outcome {
+    let names = cursors.all().await?.into_iter().map(|(name, _)| name);
+    let names: Vec<_> = names
+        .filter(|name| name.starts_with(prefix) && !is_managed_cursor(name))
+        .collect();
+    if names.is_empty() {
+        return Err(Failure::not_found(format!(
+            "no cursor of an application begins with `{prefix}`; see `milonga cursor list`"
+        )));
+    }
+
+    let deleted = names.len();
+    cursors.remove_all(names).await?;
+    context.output.one(&printed! { deleted }, || {
+        format!("deleted {deleted} cursors")
+    })
 }
 
 /// Moves a cursor into a stream, and warns if a trim came first.

@@ -1,8 +1,11 @@
 //! `milonga object`: named objects of any kind.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
+use futures_util::future::join_all;
 use milonga_client::Position;
 use milonga_frontend_server::registry;
 use milonga_objects::directory::DirectoryEntry;
@@ -16,6 +19,9 @@ use super::context::CommandContext;
 use crate::failure::{Failure, Outcome, describe_kind};
 use crate::output::{notice, printed};
 use crate::serve::front_ends::topics::namespace_admin;
+
+/// Objects that are checked at a time before their removal.
+const CONCURRENT_CHECKS: usize = 128;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ObjectCommand {
@@ -57,10 +63,16 @@ pub(super) enum ObjectCommand {
     ///
     /// A lock that is held, and a map whose changes feed a Kafka topic, are not removed.
     #[command(after_help = "Example:
-  milonga object remove old-orders")]
+  milonga object remove old-orders
+  milonga object remove --prefix session-")]
     Remove {
         /// Name of the object, as in `milonga object list`.
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         name: String,
+        /// Removes all objects whose names begin with NAME. Those in use stay, as do keyspaces,
+        /// namespaces, topics and the cluster's own objects.
+        #[arg(long, conflicts_with = "force")]
+        prefix: bool,
         /// Needed for a Kafka namespace or an etcd keyspace: all its topics or keys are deleted,
         /// and its front ends lose their clients.
         #[arg(long)]
@@ -117,18 +129,29 @@ impl ObjectCommand {
                     format!("deleted {expired} unused entries of {name}")
                 })
             }
-            Self::Remove { ref name, force } => {
+            Self::Remove {
+                name, prefix: true, ..
+            } => {
+                let removed = Box::pin(remove_by_prefix(&objects, &name)).await?;
+                context.output.one(&printed! { removed }, || {
+                    format!("removed {removed} objects")
+                })
+            }
+            Self::Remove {
+                ref name, force, ..
+            } => {
                 check_user_object(&objects, name).await?;
-                check_unused(&objects, name, force).await?;
+                if let Some(listed) = objects.look_up(name).await? {
+                    if !force {
+                        check_not_served(name, &listed.kind)?;
+                    }
+                    let checked = check_removals(&objects, &[(name.clone(), listed)]).await?;
+                    checked.into_iter().collect::<Outcome>()?;
+                }
+
                 let mut parts = namespace_admin::parts(&objects).await?;
                 parts.retain(|_, namespace| namespace == name);
                 let parts: Vec<_> = parts.into_keys().collect();
-                let policy = RetentionPolicy::of(&objects);
-                if let Err(error) = policy.decide_checks_of(name).await {
-                    notice(format_args!(
-                        "warning: transactions that checked `{name}` may be undecided ({error})"
-                    ));
-                }
                 let removed = objects.remove(name).await?;
                 namespace_admin::remove_parts(&objects, &parts).await?;
                 let Some(removed) = removed else {
@@ -216,14 +239,73 @@ fn check_not_served(name: &str, kind: &str) -> Outcome {
     }
 }
 
-/// Refuses a held lock, a map with a change feed, and without `force` what front ends serve.
-async fn check_unused(objects: &Objects, name: &str, force: bool) -> Outcome {
-    let Some(listed) = objects.look_up(name).await? else {
-        return Ok(());
-    };
-    if !force {
-        check_not_served(name, &listed.kind)?;
+/// Removes the objects of applications whose names begin with `prefix`, and returns their number.
+async fn remove_by_prefix(objects: &Objects, prefix: &str) -> Outcome<usize> {
+    let mut matching = objects.all().await?;
+    matching.retain(|(name, listed)| {
+        let is_managed = name.starts_with(INTERNAL_PREFIX)
+            || listed.parent.is_some()
+            || check_not_served(name, &listed.kind).is_err();
+        name.starts_with(prefix) && !is_managed
+    });
+    if matching.is_empty() {
+        return Err(Failure::not_found(format!(
+            "no object of an application begins with `{prefix}`; see `milonga object list`"
+        )));
     }
+
+    // Each batch is removed right after its checks, since a free lock may be taken.
+    let mut removed = 0;
+    for batch in matching.chunks(CONCURRENT_CHECKS) {
+        let mut unused = vec![];
+        for ((name, _), checked) in batch.iter().zip(check_removals(objects, batch).await?) {
+            match checked {
+                Ok(()) => unused.push(name.clone()),
+                Err(failure) => notice(format_args!("kept `{name}`: {failure}")),
+            }
+        }
+        removed += objects.remove_all(unused).await?;
+    }
+    Ok(removed)
+}
+
+/// Decides the transactions that depend on each object, and then checks that it is not in use.
+async fn check_removals(
+    objects: &Objects,
+    batch: &[(String, DirectoryEntry)],
+) -> Outcome<Vec<Outcome>> {
+    let policy = RetentionPolicy::of(objects);
+    let decided = join_all(batch.iter().map(|(name, _)| policy.decide_checks_of(name))).await;
+    for ((name, _), decided) in batch.iter().zip(decided) {
+        if let Err(error) = decided {
+            notice(format_args!(
+                "warning: transactions that checked `{name}` may be undecided ({error})"
+            ));
+        }
+    }
+
+    let mut feeds = BTreeMap::new();
+    if batch
+        .iter()
+        .any(|(_, listed)| listed.kind == MapState::KIND)
+    {
+        feeds = namespace_admin::feeds(objects).await?;
+    }
+    Ok(join_all(
+        batch
+            .iter()
+            .map(|(name, listed)| check_unused(objects, name, listed, &feeds)),
+    )
+    .await)
+}
+
+/// Refuses a held lock, and a map that is among the sources of `feeds`.
+async fn check_unused(
+    objects: &Objects,
+    name: &str,
+    listed: &DirectoryEntry,
+    feeds: &BTreeMap<String, String>,
+) -> Outcome {
     if listed.kind == LockState::KIND {
         let lock: Lock = objects.host(listed.stream);
         // A holder may have read what this client cannot read.
@@ -250,15 +332,15 @@ async fn check_unused(objects: &Objects, name: &str, force: bool) -> Outcome {
             )));
         }
     }
+
     if listed.kind == MapState::KIND
-        && let Some(topic) = namespace_admin::feeds_of(objects, &format!("map:{name}"))
-            .await?
-            .first()
+        && let Some(topic) = feeds.get(&format!("map:{name}"))
     {
         return Err(Failure::conflict(format!(
             "the Kafka topic `{topic}` has the changes of `{name}`, and would not learn that its keys were removed; nothing was changed; delete the topic first, or delete the keys instead"
         )));
     }
+
     Ok(())
 }
 

@@ -47,27 +47,21 @@ pub async fn parts(objects: &Objects) -> Result<BTreeMap<String, String>, PlayEr
     Ok(parts.collect())
 }
 
-/// The topics of all namespaces that are change feeds of `source`, such as `map:stock`. A
+/// The sources of change feeds in all namespaces, such as `map:stock`, each with one topic. A
 /// catalogue that has stopped runs no feeds, and is left out.
 ///
 /// # Errors
 /// [`PlayError`]: the log could not be read.
-pub async fn feeds_of(objects: &Objects, source: &str) -> Result<Vec<String>, PlayError> {
+pub async fn feeds(objects: &Objects) -> Result<BTreeMap<String, String>, PlayError> {
     register(objects);
     let all = objects.all().await?.into_iter();
-    let mut feeds = vec![];
+    let mut feeds = BTreeMap::new();
     for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
         let catalog: View<Catalog> = objects.host(listed.stream);
-        let is_fed = |topic: &TopicEntry| {
-            topic
-                .settings
-                .get(settings::CHANGES)
-                .is_some_and(|it| it == source)
+        let feed = |(name, topic): (&String, &TopicEntry)| {
+            Some((topic.settings.get(settings::CHANGES)?.clone(), name.clone()))
         };
-        let found = catalog.read(|it| {
-            let fed = it.topics.iter().filter(|(_, topic)| is_fed(topic));
-            fed.map(|(name, _)| name.clone()).collect::<Vec<_>>()
-        });
+        let found = catalog.read(|all| all.topics.iter().filter_map(feed).collect::<Vec<_>>());
         match found.await {
             Err(error @ PlayError::Unavailable(_)) => return Err(error),
             found => feeds.extend(found.unwrap_or_default()),

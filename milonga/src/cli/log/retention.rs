@@ -6,7 +6,7 @@ use indicatif::BinaryBytes;
 use milonga_admin::mirror::is_mirror_cursor;
 use milonga_client::agreed_time;
 use milonga_host::clock::millis;
-use milonga_objects::cursors::CursorsState;
+use milonga_objects::cursors::{CursorsState, is_feed_cursor};
 use milonga_objects::directory::DirectoryState;
 use milonga_objects::retention::{
     RangeOwner, RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate,
@@ -16,7 +16,6 @@ use milonga_objects::users::UsersState;
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
 
-use crate::cli::arguments::is_feed_cursor;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};

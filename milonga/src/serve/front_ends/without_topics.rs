@@ -51,7 +51,7 @@ pub(crate) mod namespace_admin {
         empty_or_refused(objects).await
     }
 
-    pub(crate) async fn feeds_of(objects: &Objects, _: &str) -> Outcome<Vec<String>> {
+    pub(crate) async fn feeds(objects: &Objects) -> Outcome<BTreeMap<String, String>> {
         empty_or_refused(objects).await
     }
 
