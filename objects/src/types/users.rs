@@ -37,6 +37,8 @@ use crate::{DecideError, ImageError, ImageReader, ImageWriter, Object, Objects, 
 
 /// The users of a cluster.
 pub type Users = View<UsersState>;
+/// The outcome of an update of the users. After an error, nothing has changed.
+pub type UsersOutcome = Result<(), UsersError>;
 
 impl Users {
     /// The users of this log. Sends nothing before the first read.
@@ -51,7 +53,7 @@ impl Users {
     pub fn change(
         &self,
         change: PolicyChange,
-    ) -> BoxFuture<'_, Result<(Position, Result<(), UsersError>), DecideError>> {
+    ) -> BoxFuture<'_, Result<(Position, UsersOutcome), DecideError>> {
         Box::pin(async move {
             let bytes_after = |state: &UsersState| state.policy.bytes_after_growth(&change);
             self.check_table("users, roles and grants", bytes_after)
@@ -130,7 +132,7 @@ impl Object for UsersState {
     /// Also the name of its stream. Applications are likely to have a stream `users`.
     const KIND: &'static str = milonga_wire::USERS_STREAM;
     type Update = UsersUpdate;
-    type Outcome = Result<(), UsersError>;
+    type Outcome = UsersOutcome;
 
     fn apply(&mut self, at: Position, update: UsersUpdate) -> Result<(), UsersError> {
         match update {
