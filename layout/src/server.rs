@@ -3,7 +3,8 @@
 //! Requests are served one at a time, under one lock: a change waits for the disk, and later
 //! requests wait with it, in a queue. The change runs on another thread, or callers would take a
 //! server with a slow disk for a silent one (QUIC-4). Only failure confirmations are answered
-//! later, outside the lock, by `probe.rs`.
+//! later, outside the lock, by `probe.rs`. Names of streams have a queue of their own, since any
+//! writer can send many, and confirmations must not wait for those.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -70,6 +71,8 @@ pub struct LayoutService {
     progress: Mutex<ProgressTable>,
     stream_names: Mutex<StreamNames>,
     name_quotas: Mutex<NameQuotas>,
+    /// Requests with names that wait for the next save, each with true if it had a new one.
+    unsaved_names: mpsc::Sender<(bool, Responder)>,
     disk: Arc<dyn Disk>,
     /// A log unit has advanced beyond the progress on disk.
     progressed: Notify,
@@ -111,6 +114,8 @@ enum PendingAnswer {
     /// Answer at once.
     Now(LayoutReply),
     AfterProbe(Suspect),
+    /// Add these names of streams, and answer once they are saved.
+    AfterSave(Vec<String>),
     /// The caretaker tells the grants of this user.
     ByCaretaker(ServerName, StreamAccess, Vec<StreamId>),
     /// Handle the request again after this time.
@@ -151,6 +156,7 @@ impl LayoutService {
             full_logged: None,
         };
         let (queue, requests) = mpsc::unbounded_channel();
+        let (unsaved_names, named) = mpsc::channel(QUEUED_MAX);
         let server = Arc::new_cyclic(|server| Self {
             cluster,
             name: config.name.clone(),
@@ -167,6 +173,7 @@ impl LayoutService {
             progress: Mutex::new(progress),
             stream_names: Mutex::new(found.stream_names),
             name_quotas: Mutex::default(),
+            unsaved_names,
             reports: Arc::new(ReportList::new(config.reports_max)),
             prober: Arc::new(SuspectProber::new(host, cluster, config)),
             metrics,
@@ -179,7 +186,29 @@ impl LayoutService {
         });
         host.tasks.spawn(Arc::clone(&server).run_queue(requests));
         host.tasks.spawn(Arc::clone(&server).run_progress_saves());
+        host.tasks.spawn(Arc::clone(&server).run_name_saves(named));
         Ok(server)
+    }
+
+    /// Saves the names of streams once for all requests that wait, and then answers those.
+    async fn run_name_saves(self: Arc<Self>, mut named: mpsc::Receiver<(bool, Responder)>) {
+        let mut waiting = vec![];
+        while named.recv_many(&mut waiting, QUEUED_MAX).await > 0 {
+            if waiting.iter().any(|(is_new, _)| *is_new) {
+                let server = Arc::clone(&self);
+                run_blocking(&self.clock, move || server.save_names()).await;
+            }
+            for (_, respond) in waiting.drain(..) {
+                respond.send(Ok(Reply::Layout(LayoutReply::Noted)));
+            }
+        }
+    }
+
+    fn save_names(&self) {
+        let names = self.stream_names.lock().clone();
+        if let Err(why) = save_stream_names(&*self.disk, &names) {
+            tracing::warn!(name = %self.name, %why, "cannot save the names of streams");
+        }
     }
 
     /// Saves the log units' progress, at once and then at intervals, since it changes with every
@@ -281,7 +310,7 @@ impl LayoutService {
             LayoutRequest::Progress { unit } => {
                 LayoutReply::Progress(self.progress.lock().of(unit))
             }
-            LayoutRequest::NameStreams { names } => self.name_streams(caller, names)?,
+            LayoutRequest::NameStreams { names } => return Ok(PendingAnswer::AfterSave(names)),
             LayoutRequest::StreamNames { after } => {
                 LayoutReply::StreamNames(self.stream_names.lock().page(&after))
             }
@@ -399,16 +428,17 @@ impl LayoutService {
         Ok(LayoutReply::Leased { term })
     }
 
-    /// Stores names of streams. New ones are rare, so they are saved at once.
-    fn name_streams(&self, caller: &Caller, names: Vec<String>) -> Result<LayoutReply, Refusal> {
+    fn name_streams(&self, caller: &Caller, names: Vec<String>, respond: Responder) {
+        let Ok(place) = self.unsaved_names.try_reserve() else {
+            return respond.send(Err(Refusal::busy("names that wait for the disk")));
+        };
+
         let mut known = self.stream_names.lock();
-        self.name_quotas.lock().charge(caller, &known, &names)?;
-        if known.add(names)?
-            && let Err(why) = save_stream_names(&*self.disk, &known)
-        {
-            tracing::warn!(name = %self.name, %why, "cannot save the names of streams");
+        let charged = self.name_quotas.lock().charge(caller, &known, &names);
+        match charged.and_then(|()| known.add(names)) {
+            Ok(is_new) => place.send((is_new, respond)),
+            Err(refusal) => respond.send(Err(refusal)),
         }
-        Ok(LayoutReply::Noted)
     }
 
     fn learn(&self, acceptor: &Acceptor, decided: DecidedLayout) -> Result<AcceptorStep, Refusal> {
@@ -567,6 +597,8 @@ impl LayoutService {
             LayoutRequest::Report(_)
             | LayoutRequest::Progress { .. }
             | LayoutRequest::Findings
+            | LayoutRequest::NameStreams { .. }
+            | LayoutRequest::StreamNames { .. }
             | LayoutRequest::Grants { .. } => DiskUse::None,
             LayoutRequest::Lease { .. } if is_first() => DiskUse::Write,
             _ if request.writes() => DiskUse::Write,
@@ -609,6 +641,9 @@ impl LayoutService {
                         streams,
                         respond,
                     });
+                }
+                Ok(PendingAnswer::AfterSave(names)) => {
+                    return self.name_streams(caller, names, respond);
                 }
                 Ok(PendingAnswer::After(wait, request)) => {
                     let server = Weak::clone(&self.server);

@@ -314,6 +314,26 @@ async fn the_progress_of_a_unit_is_saved_and_returned() {
     );
 }
 
+/// Regression: appends to many new streams made the cluster unavailable.
+#[tokio::test(start_paused = true)]
+async fn names_of_streams_that_wait_for_the_disk_delay_no_confirmation() {
+    let disk = Handle::new();
+    let server = start(Arc::clone(&disk), 1);
+    initialise(&server).await;
+    ask(&server, 0, LayoutRequest::Confirm).await.unwrap();
+    let send = |request| sent_by(Role::Control, &server, 0, Request::Layout(request));
+    let stall = disk.0.stall();
+
+    let names = vec!["orders".to_owned()];
+    let mut named = send(LayoutRequest::NameStreams { names });
+    tokio::task::yield_now().await;
+
+    assert!(matches!(send(LayoutRequest::Confirm).try_recv(), Ok(Ok(_))));
+    assert!(named.try_recv().is_err());
+    drop(stall);
+    assert!(named.await.unwrap().is_ok());
+}
+
 #[tokio::test(start_paused = true)]
 async fn names_of_streams_survive_a_crash() {
     let disk = Handle::new();
