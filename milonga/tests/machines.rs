@@ -5,7 +5,9 @@ use std::net::UdpSocket;
 use rustix::process::Signal;
 
 use crate::support::fleet::Fleet;
+use crate::support::load::Wait;
 use crate::support::run;
+use crate::verify::flip_before;
 
 #[test]
 fn one_machine_keeps_its_records_through_a_crash_and_a_new_address() {
@@ -283,5 +285,28 @@ fn a_front_end_that_has_ended_is_started_again() {
         assert!((0..2_000).any(|_| fleet.run(1, &["stream", "show", name]).code == 0));
         std::net::TcpStream::connect(address).unwrap();
     }
+    assert_eq!(fleet.stop(1, Signal::TERM), Some(0));
+}
+
+/// Regression: the machine ended, and with it the servers that a repair needs.
+#[tokio::test]
+async fn a_front_end_that_cannot_read_its_state_waits_while_the_servers_run() {
+    let mut fleet = Fleet::new();
+    let kafka = format!("--kafka={}", fleet.port(1, 9092));
+    fleet.start(1, &["--new-cluster"]);
+    fleet
+        .run(1, &["kv", "put", "--map=damaged-name", "a", "1"])
+        .done();
+    fleet.stop(1, Signal::TERM);
+    flip_before(&fleet.dir(1).join("unit-1"), "damaged-name", 0);
+
+    fleet.spawn(1, 1, &[&kafka]);
+
+    let log = || std::fs::read_to_string(fleet.path("1.log")).unwrap();
+    Wait::until("a failed start", || {
+        log().contains("or a repair") || log().contains("has ended")
+    })
+    .await;
+    assert!(!log().contains("has ended"), "{}", log());
     assert_eq!(fleet.stop(1, Signal::TERM), Some(0));
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::{Dev, Ran, SMALL, run};
@@ -30,13 +30,13 @@ fn dir_of(dev: &Dev, name: &str) -> PathBuf {
 
 /// Flips one bit of the record that begins with `text`, in the files of a unit.
 pub(crate) fn flip(dev: &Dev, unit: &str, text: &str) {
-    flip_before(dev, unit, text, 0);
+    flip_before(&dir_of(dev, unit), text, 0);
 }
 
 /// Like [`flip`], `back` bytes before `text`: in the record's head.
-fn flip_before(dev: &Dev, unit: &str, text: &str, back: usize) {
+pub(crate) fn flip_before(unit: &Path, text: &str, back: usize) {
     use std::os::unix::fs::FileExt;
-    for entry in fs::read_dir(dir_of(dev, unit)).unwrap() {
+    for entry in fs::read_dir(unit).unwrap() {
         let path = entry.unwrap().path();
         let bytes = fs::read(&path).unwrap();
         let found = bytes
@@ -49,7 +49,7 @@ fn flip_before(dev: &Dev, unit: &str, text: &str, back: usize) {
             return;
         }
     }
-    panic!("{unit} does not hold `{text}`");
+    panic!("{} does not hold `{text}`", unit.display());
 }
 
 /// Directories of the log units and layout servers.
@@ -120,7 +120,7 @@ fn a_record_whose_head_is_damaged_on_all_units_is_reported_as_lost() {
     let mut dev = filled();
     assert_eq!(dev.interrupt(), 0);
     for unit in ["unit-1", "unit-2"] {
-        flip_before(&dev, unit, "line 150 ", 8);
+        flip_before(&dir_of(&dev, unit), "line 150 ", 8);
     }
     dev.start_again();
 

@@ -22,10 +22,10 @@ pub enum PlayError {
     /// The object was removed with all its content. Opening its name again gives another object.
     #[error("the object was removed; open its name again to get a new one")]
     Removed,
-    /// All log units that answered have lost the record at this position. Replay continues once a
-    /// unit that still holds it is back, or an administrator declares it lost.
+    /// Log units lack the record at this position. Replay continues once it is recovered from a
+    /// unit that still holds it, or an administrator declares it lost.
     #[error(
-        "position {0} is lost on all log units that answered; restart the others, or try `milonga cluster repair`; if no copy is left, see `milonga cluster declare-lost`"
+        "position {0} is lost on log units, and was not recovered; restart those that are down, free those that are full, or try `milonga cluster repair`; only if no copy is left, see `milonga cluster declare-lost`"
     )]
     Lost(Position),
     /// The record at this position is also in a stream that this client may not read, as after a

@@ -25,7 +25,7 @@ use crate::serve::front_ends::kafka::KafkaOptions;
 
 /// Pause before a front end tries again to read its state from the log.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Pause before a front end tries again to start on a full disk.
+/// Pause before a front end tries again to start on a full disk, or on a damaged log.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
 /// Pause before a front end that has ended starts again. It doubles with each failed start.
 const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -326,9 +326,12 @@ impl FrontendPlan {
                     tracing::info!(%failure, "the front end for {} waits for the log", self.name());
                     log.host().clock.sleep(RETRY_PAUSE).await;
                 }
-                // The machine's servers must run, or no space could be freed.
-                Err(failure) if !state.lock().is_serving() && failure.is_disk_full => {
-                    tracing::warn!(%failure, "the front end for {} waits for space", self.name());
+                // The machine's servers must run, or nothing could be freed or repaired.
+                Err(failure)
+                    if !state.lock().is_serving()
+                        && (failure.is_disk_full || failure.code == FailureKind::Damage) =>
+                {
+                    tracing::warn!(%failure, "the front end for {} waits for space or a repair", self.name());
                     let mut stop = stop.clone();
                     let _ = log
                         .host()
