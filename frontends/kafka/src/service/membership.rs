@@ -244,7 +244,10 @@ impl Membership {
                 .namespace
                 .change(&CatalogUpdate::Leave { broker, renewed })
                 .await;
-            tracing::info!(broker, ?ended, "a front end timed out");
+            match ended {
+                Ok(_) => tracing::info!(broker, "a front end timed out"),
+                Err(error) => tracing::debug!(broker, ?error, "a silent front end stays listed"),
+            }
         }
     }
 
