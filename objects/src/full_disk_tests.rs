@@ -151,3 +151,24 @@ async fn a_large_deletion_must_free_much_even_in_an_unused_reserve() {
     assert_eq!(FullDisk::required_gain(&log, 100).await, 0);
     assert!(FullDisk::required_gain(&log, 64 << 10).await > 1 << 20);
 }
+
+/// Regression: thousands of streams times thousands of cursors left the status no time for advice.
+#[tokio::test(start_paused = true)]
+async fn a_stream_lists_few_of_the_cursors_that_keep_all_streams() {
+    let cluster = small_cluster();
+    let objects = process(&cluster);
+    let (to, expect) = (Position::FIRST, CursorCondition::Always);
+    add_entries(&Cursors::of(&objects), 100, |name| CursorUpdate::Move {
+        name,
+        to,
+        expect,
+    })
+    .await;
+
+    let streams = crate::RetentionPolicy::of(&objects)
+        .streams()
+        .await
+        .unwrap();
+
+    assert_eq!(streams[0].held_by.len(), 16);
+}

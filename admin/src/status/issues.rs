@@ -832,7 +832,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             ))
         }
         ServerState::Full => {
-            let fix = "trim or delete one of the largest streams or topics (`milonga stream list`, `milonga stream delete NAME`), add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
+            let fix = "trim or delete one of the largest streams or topics (`milonga stream list`, `milonga stream delete NAME`), stop other programs that fill the disk, add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
             Some(issue(
                 "disk-full",
                 name,

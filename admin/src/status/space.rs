@@ -86,7 +86,7 @@ fn largest_streams(streams: &[StreamSummary], disk: FullDisk) -> Vec<ClusterIssu
 
     let all = deletable(streams);
     let total_bytes: u64 = all.iter().map(stored_bytes).sum();
-    let large = all.partition_point(|stream| stored_bytes(stream) > total_bytes / 100);
+    let large = all.partition_point(|stream| stored_bytes(stream) > total_bytes / 20);
     let (large, small) = all.split_at(large.min(LARGEST_SHOWN));
     small_streams(small, total_bytes)
         .into_iter()
@@ -176,7 +176,7 @@ fn ways_to_release(stream: &StreamSummary) -> Vec<String> {
     let mut steps = vec![];
     if others.len() > LARGEST_SHOWN {
         steps.push(format!(
-            "let {} cursors like {} catch up, or give up their consumers with `milonga cursor delete --prefix PREFIX`",
+            "let {} or more cursors like {} catch up, or give up their consumers with `milonga cursor delete --prefix PREFIX`",
             others.len(), quoted(others[0])
         ));
     } else {

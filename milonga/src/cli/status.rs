@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_admin::status::{ClusterHealth, ClusterStatus, ServerRow};
+use milonga_admin::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
+use milonga_client::Log;
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow, total_lag};
 use milonga_objects::Objects;
 use serde::Serialize;
@@ -19,6 +20,8 @@ use crate::output::{counted, json, line, or_dash, table};
 const DEADLINE: Duration = Duration::from_secs(3);
 /// Deadline for the list of front ends, and for the retention.
 const FRONT_ENDS_DEADLINE: Duration = Duration::from_secs(1);
+/// Time for the advice about a full disk. It is the way out, and many streams make it slow.
+const FULL_DISK_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
@@ -45,10 +48,10 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
                 let (rows, space) = tokio::join!(
                     biased;
                     clock.within(DEADLINE, listed.read()),
-                    clock.within(DEADLINE, status.space_advice(&objects))
+                    space_advice(&status, &log)
                 );
                 front_ends = rows.unwrap_or_default();
-                status.advice.extend(space.unwrap_or_default());
+                status.advice.extend(space);
 
                 let obstacles = find_obstacles(&log, &front_ends).await?;
                 status.advice.extend(status.upgrade_advice(&obstacles));
@@ -58,6 +61,21 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
         }
         log.host().clock.sleep(RETRY_INTERVAL).await;
     }
+}
+
+async fn space_advice(status: &ClusterStatus, log: &Log) -> Vec<ClusterIssue> {
+    let (read_time, total_time) = if status.issues.iter().any(|issue| issue.code == "disk-full") {
+        (log.options().deadline, FULL_DISK_DEADLINE)
+    } else {
+        (FRONT_ENDS_DEADLINE, DEADLINE)
+    };
+
+    let objects = Objects::new(&log.with_deadline(read_time));
+    let advice = log
+        .host()
+        .clock
+        .within(total_time, status.space_advice(&objects));
+    advice.await.unwrap_or_default()
 }
 
 fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {

@@ -79,15 +79,20 @@ impl StreamHolds {
         Self(holds)
     }
 
-    /// The holds of all streams, and those of each of `streams`.
-    pub(super) fn of(&self, streams: &[StreamId]) -> Vec<&[RequiredRange]> {
-        let keys = streams.iter().copied().map(Some).chain([None]);
-        keys.filter_map(|key| Some(self.0.get(&key)?.as_slice()))
-            .collect()
+    /// The holds of each of `streams`, and the lowest `common_max` of those that keep all streams.
+    pub(super) fn of(&self, streams: &[StreamId], common_max: usize) -> Vec<&[RequiredRange]> {
+        let own = streams
+            .iter()
+            .filter_map(|stream| self.0.get(&Some(*stream)));
+        let common = self
+            .0
+            .get(&None)
+            .map(|all| &all[..all.len().min(common_max)]);
+        own.map(Vec::as_slice).chain(common).collect()
     }
 
     pub(super) fn lowest(&self, streams: &[StreamId]) -> Option<&RequiredRange> {
-        let firsts = self.of(streams).into_iter().filter_map(<[_]>::first);
+        let firsts = self.of(streams, 1).into_iter().filter_map(<[_]>::first);
         firsts.min_by_key(|hold| hold.from)
     }
 

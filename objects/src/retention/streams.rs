@@ -23,6 +23,8 @@ use crate::{DecideError, Object, PlayError};
 pub const NO_STREAM_NAME: &str = "milonga/no-stream";
 /// The cost of cursors is measured in this number of the largest streams.
 const MEASURED_MAX: usize = 64;
+/// Holds of all streams that each summary lists. Every stream would repeat thousands of them.
+const COMMON_HOLDS_LISTED: usize = 16;
 /// A cursor is reported if it keeps this fraction of a stream, and so many bytes or records in all.
 const BLOCKED_FRACTION: u64 = 5;
 const BLOCKED_BYTES: u64 = 1 << 20;
@@ -53,7 +55,8 @@ pub struct StreamSummary {
     pub trimmed: Position,
     /// The retention that was set for it, or for an ancestor.
     pub retention: Option<Retention>,
-    /// The cursors and pins that keep some of its records, lowest first.
+    /// The cursors and pins that keep some of its records, lowest first. Of those that keep all
+    /// streams, only the lowest 16 are listed.
     pub held_by: Vec<RequiredRange>,
 }
 
@@ -381,7 +384,7 @@ fn summarise(
             .iter()
             .filter_map(|it| Some(survey.kept(*it)?.end))
             .max();
-        let mut holds = survey.holds.of(&lineage).concat();
+        let mut holds = survey.holds.of(&lineage, COMMON_HOLDS_LISTED).concat();
         holds.retain(|hold| Some(hold.from) < end);
         let is_removed = all[&stream].removed;
         for (depth, ancestor) in lineage.iter().enumerate() {
