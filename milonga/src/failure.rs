@@ -252,9 +252,9 @@ impl From<ChangeError> for Failure {
 }
 
 #[cfg(feature = "kafka")]
-impl From<milonga_kafka::namespace_admin::ExpireError> for Failure {
-    fn from(error: milonga_kafka::namespace_admin::ExpireError) -> Self {
-        use milonga_kafka::namespace_admin::ExpireError;
+impl From<milonga_store::topics::namespace_admin::ExpireError> for Failure {
+    fn from(error: milonga_store::topics::namespace_admin::ExpireError) -> Self {
+        use milonga_store::topics::namespace_admin::ExpireError;
 
         match error {
             ExpireError::NotFound(_) => Self::not_found(error),

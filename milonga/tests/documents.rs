@@ -195,7 +195,7 @@ fn the_rust_of_the_pages_is_that_of_the_examples() {
     for (page, sources) in [
         ("README.md", &["objects/examples/hello.rs"][..]),
         ("docs/guide.md", &["objects/examples/shop.rs"]),
-        ("docs/kafka.md", &["frontends/kafka/examples/outbox.rs"]),
+        ("docs/kafka.md", &["store/examples/outbox.rs"]),
         ("docs/objects.md", &cinema),
     ] {
         let text = unindented(page);

@@ -6,10 +6,10 @@ use std::fmt::Display;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use futures_util::future::join_all;
-use milonga_kafka::{Topic, TopicRecord};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::users::{PolicyChange, Users};
 use milonga_objects::{Cursors, Map, Objects, Queue, Register, Set};
+use milonga_store::{Topic, TopicRecord};
 use milonga_wire::{Position, StreamId};
 use serde_json::{Value, json};
 

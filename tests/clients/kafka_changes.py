@@ -1,4 +1,4 @@
-"""Change feeds: of keys that etcd's clients write, and of a stock, by `frontends/kafka/examples/outbox.rs`."""
+"""Change feeds: of keys that etcd's clients write, and of a stock, by `store/examples/outbox.rs`."""
 
 import base64
 import json
@@ -13,7 +13,7 @@ SERVERS = {"bootstrap.servers": f"{os.environ['KAFKA_1']},{os.environ['KAFKA_2']
 CLUSTER = os.path.join(os.environ["WORK"], "cluster", "milonga.toml")
 ADMIN = AdminClient(SERVERS)
 SOURCE = os.path.join(os.path.dirname(__file__), "..", "..", "Cargo.toml")
-EXAMPLE = ["cargo", "run", "--manifest-path", SOURCE, "-p", "milonga-kafka", "--example", "outbox", "--"]
+EXAMPLE = ["cargo", "run", "--manifest-path", SOURCE, "-p", "milonga-store", "--example", "outbox", "--"]
 
 
 def create(topic, **config):

@@ -200,7 +200,7 @@ rust_program() {
 
 outbox_example() {
     python_packages confluent-kafka==2.16.2 || return
-    cargo build --manifest-path "$here/../../Cargo.toml" -p milonga-kafka --example outbox
+    cargo build --manifest-path "$here/../../Cargo.toml" -p milonga-store --example outbox
 }
 
 skip() { # message

@@ -51,6 +51,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-host",
             "milonga-kafka",
             "milonga-objects",
+            "milonga-store",
             "milonga-wire",
         ],
     ),
@@ -78,6 +79,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "miniature",
             "milonga-client",
             "milonga-host",
+            "milonga-wire",
+        ],
+    ),
+    (
+        "store",
+        &[
+            "miniature",
+            "milonga-client",
+            "milonga-host",
+            "milonga-objects",
             "milonga-wire",
         ],
     ),
@@ -112,6 +123,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
+            "milonga-store",
             "milonga-wire",
         ],
     ),
@@ -125,6 +137,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
+            "milonga-store",
             "milonga-wire",
         ],
     ),
@@ -147,6 +160,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-logunit",
             "milonga-objects",
             "milonga-sequencer",
+            "milonga-store",
             "milonga-wire",
         ],
     ),
@@ -586,6 +600,8 @@ fn things_have_one_name(file: &File) -> Vec<String> {
     // Kafka's protocol has its own words.
     let is_foreign = file.lies_in(&[
         "frontends/kafka/src/",
+        "store/src/topics/",
+        "store/src/topics.rs",
         "admin/explorer/src/api/kafka.rs",
         "admin/explorer/src/kafka/",
     ]);
@@ -1043,6 +1059,7 @@ fn libraries_have_the_same_features_whatever_is_selected() {
         "milonga-layout",
         "milonga-logunit",
         "milonga-sequencer",
+        "milonga-store",
         "histories",
         "tests",
     ] {
@@ -1066,14 +1083,7 @@ fn the_front_ends_are_built_only_with_their_features() {
     let selected = ["--package", "milonga", "--edges", "normal,build"];
     let with = cargo_tree(&selected);
     let without = cargo_tree(&[&selected[..], &["--no-default-features"]].concat());
-    for name in [
-        "milonga-etcd",
-        "milonga-http",
-        "milonga-kafka",
-        "prost",
-        "ruzstd",
-        "tonic",
-    ] {
+    for name in ["milonga-etcd", "milonga-http", "milonga-kafka", "tonic"] {
         let is_in = |tree: &str| tree.lines().any(|it| it.split(' ').next() == Some(name));
         assert!(is_in(&with) && !is_in(&without), "{name}");
     }

@@ -136,7 +136,7 @@ impl CopyCache {
         #[cfg(feature = "etcd")]
         milonga_etcd::Frontend::register(&objects);
         #[cfg(feature = "kafka")]
-        milonga_kafka::namespace_admin::register(&objects);
+        milonga_store::topics::namespace_admin::register(&objects);
         Self {
             objects,
             table: Arc::default(),

@@ -16,9 +16,9 @@ pub(crate) const MAP: &str = "map";
 static INSPECTORS: LazyLock<Vec<Inspector>> = LazyLock::new(|| {
     let all = builtin_inspectors().into_iter();
     #[cfg(feature = "etcd")]
-    let all = all.chain([milonga_etcd::browse::inspector()]);
+    let all = all.chain([milonga_store::keys::keyspace::browse::inspector()]);
     #[cfg(feature = "kafka")]
-    let all = all.chain(milonga_kafka::browse::inspectors());
+    let all = all.chain(milonga_store::topics::browse::inspectors());
     all.collect()
 });
 

@@ -6,7 +6,8 @@
 //! A [`Frontend`] stores nothing itself. All front ends replay one object that holds the keys with
 //! their revisions, history and leases; any number of them serve the same keys, each linearizable.
 //!
-//! `protocol/` has the messages, `state/` decides, and `service/` connects both to the log.
+//! `protocol/` has the messages, `state/` decides, and `service/` connects both to the log. The
+//! keyspace itself is in [`milonga_store::keys`].
 
 mod listener;
 mod protocol;
@@ -15,12 +16,9 @@ mod state;
 
 pub use listener::{EtcdServer, KeyspaceRemoved};
 pub use protocol::bolt::BoltError;
-pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};
 pub use service::config::{FrontendInfo, FrontendLimits};
 pub use service::frontend::Frontend;
-pub use service::restored;
 pub use service::routes::EtcdRoutes;
-pub use state::keyspace::browse;
 pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// The version of etcd whose API this is. Kubernetes trusts progress responses from 3.5.13 on, and

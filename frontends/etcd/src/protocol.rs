@@ -8,21 +8,16 @@
 pub(crate) mod bolt;
 pub(crate) mod error;
 pub(crate) mod json;
-mod json_fields;
-mod json_oneofs;
+mod json_watch;
 pub(crate) mod large_range;
-pub(crate) mod limits;
 mod messages;
 pub(crate) mod protobuf;
 
+pub(crate) use milonga_store::keys::messages::*;
+
 pub(crate) use self::messages::alarm_request::AlarmAction;
-pub(crate) use self::messages::compare::{CompareResult, CompareTarget, Operand};
-pub(crate) use self::messages::event::EventType;
 pub(crate) use self::messages::health_check_response::ServingStatus;
 pub(crate) use self::messages::permission::PermissionType;
-pub(crate) use self::messages::range_request::{SortOrder, SortTarget};
-pub(crate) use self::messages::request_op::Request as Operation;
-pub(crate) use self::messages::response_op::Response as OperationResult;
 pub(crate) use self::messages::watch_create_request::FilterType;
 pub(crate) use self::messages::watch_request::Request as WatchCommand;
 pub(crate) use self::messages::*;

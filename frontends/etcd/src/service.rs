@@ -13,7 +13,8 @@
 
 mod access;
 mod auth;
-pub(crate) mod change_feed;
+#[cfg(test)]
+mod change_feed_tests;
 mod compaction;
 #[cfg(test)]
 mod compatibility_tests;
@@ -30,7 +31,6 @@ mod quota;
 mod range_stream;
 mod replica;
 mod request_stream;
-pub mod restored;
 pub(crate) mod routes;
 mod screening;
 mod snapshots;

@@ -1,7 +1,5 @@
 //! A front end on its port: it serves Kafka's clients, is listed in the cluster, and drains.
 
-use std::str::FromStr;
-
 use milonga_client::Log;
 use milonga_frontend_server::listener::{ClientListener, serve_while_trusted};
 use milonga_frontend_server::registry::{FrontEndRow, keep_listed, largest_lags};
@@ -22,11 +20,6 @@ pub struct KafkaServer {
     "the topics or their transactions were removed, or lost by a forced trim; the next start serves new ones"
 )]
 pub struct NamespaceRemoved;
-
-/// A text that is not a [`BrokerAddress`].
-#[derive(Debug, thiserror::Error)]
-#[error("`{0}` is invalid; expected HOST:PORT")]
-pub struct InvalidAddress(String);
 
 impl KafkaServer {
     /// Joins the front ends of a namespace, and creates the namespace if there is none. The others
@@ -94,21 +87,6 @@ async fn serve(mut listener: ClientListener, frontend: Frontend, ended: Cancella
             let serving = frontend.serve(client.stream, &host);
             serve_while_trusted(client.distrusted, client.address, serving).await;
         }));
-    }
-}
-
-/// Reads `HOST:PORT`. An IPv6 address has brackets.
-impl FromStr for BrokerAddress {
-    type Err = InvalidAddress;
-
-    fn from_str(address: &str) -> Result<Self, InvalidAddress> {
-        let (host, port) = address
-            .rsplit_once(':')
-            .and_then(|(host, port)| Some((host, port.parse().ok()?)))
-            .filter(|(host, port)| !host.is_empty() && *port > 0)
-            .ok_or_else(|| InvalidAddress(address.to_owned()))?;
-        let host = host.trim_matches(['[', ']']).to_owned();
-        Ok(Self { host, port })
     }
 }
 

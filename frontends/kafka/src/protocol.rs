@@ -11,13 +11,8 @@
 //!   `OffsetCommit` 1;
 //! - it ends at Kafka 4.1, without `OffsetCommit` 10, `TxnOffsetCommit` 6 or `ShareFetch` 2.
 
-pub(crate) mod batch;
-pub(crate) mod codec;
-pub(crate) mod compression;
-pub(crate) mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-pub(crate) mod leader_epoch;
 pub(crate) mod messages;
 pub(crate) mod request;
 pub(crate) mod sasl;

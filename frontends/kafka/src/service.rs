@@ -14,11 +14,9 @@
 //! LogFollower               keeps the copies current, and knows of outages
 //! Namespace                 the copies of the catalogue and of the transaction table
 //! ```
-//! `outbox.rs` and `namespace_admin.rs` are for programs that run no front end.
 
 mod access;
 mod broker_settings;
-pub(crate) mod change_sources;
 mod cleaner;
 mod compactor;
 pub(crate) mod connection;
@@ -32,10 +30,7 @@ mod log_follower;
 pub(crate) mod membership;
 mod metrics;
 mod namespace;
-pub mod namespace_admin;
 pub(crate) mod options;
-pub(crate) mod outbox;
-mod partition_handle;
 mod partitions;
 mod requests;
 mod response_budget;

@@ -47,7 +47,9 @@ impl ChangeList {
     pub(super) fn add(&mut self, write: &WriteFacts<'_>, effect: &Effect) {
         self.is_notable |= !effect.is_housekeeping && !write.object.has_reserved_name();
         #[cfg(feature = "kafka")]
-        if let (milonga_kafka::browse::PRODUCE, Some(batch)) = (effect.action, &effect.value) {
+        if let (milonga_store::topics::browse::PRODUCE, Some(batch)) =
+            (effect.action, &effect.value)
+        {
             let effect = Effect::whole(effect.action);
             if self.add_records(write, &effect, batch).is_none() {
                 let effect = effect.with_detail(format!(
@@ -72,7 +74,7 @@ impl ChangeList {
 
     #[cfg(feature = "kafka")]
     fn add_records(&mut self, write: &WriteFacts<'_>, effect: &Effect, batch: &[u8]) -> Option<()> {
-        use milonga_kafka::browse::UnpackedBatch;
+        use milonga_store::topics::browse::UnpackedBatch;
 
         use crate::api::kafka::TransactionState;
 

@@ -18,7 +18,7 @@ pub(crate) struct ObjectOutcome {
     pub(crate) is_repeated: bool,
     /// Those batches of a partition that its index still has.
     #[cfg(feature = "kafka")]
-    pub(crate) batches: milonga_kafka::browse::BatchList,
+    pub(crate) batches: milonga_store::topics::browse::BatchList,
     /// The first records of each transaction that it commits, by the number of that write.
     pub(crate) committed: BTreeMap<usize, Vec<RecordRow>>,
 }
@@ -68,7 +68,9 @@ pub(crate) fn outcome_of(verdict: &Verdict) -> (Outcome, Option<&str>) {
     match verdict {
         Verdict::Applied => (Outcome::Applied, None),
         #[cfg(feature = "etcd")]
-        Verdict::Rejected(reason) if reason == milonga_etcd::browse::NO_KEY_CHANGED => {
+        Verdict::Rejected(reason)
+            if reason == milonga_store::keys::keyspace::browse::NO_KEY_CHANGED =>
+        {
             (Outcome::Unchanged, Some(reason))
         }
         Verdict::Rejected(reason) => (Outcome::Rejected, Some(reason)),

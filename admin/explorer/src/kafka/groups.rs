@@ -1,6 +1,6 @@
 //! Groups with their members, offsets and lag.
 
-use milonga_kafka::browse::{CatalogReader, MemberInfo, OffsetInfo, share_progress};
+use milonga_store::topics::browse::{CatalogReader, MemberInfo, OffsetInfo, share_progress};
 
 use super::topics::OpenNamespace;
 use crate::api::error::{Answer, ExploreError};

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use memchr::memmem::Finder;
-use milonga_kafka::browse::{
-    BatchRef, PartitionReader, RecordRef, TopicInfo, UnpackedBatch, read_batches,
-};
 use milonga_objects::PlayError;
 use milonga_objects::users::Operation::Read;
+use milonga_store::topics::browse::{
+    BatchRef, PartitionReader, RecordRef, TopicInfo, UnpackedBatch, read_batches,
+};
 use serde::{Deserialize, Serialize};
 
 use super::rows::BatchFacts;

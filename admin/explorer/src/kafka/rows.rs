@@ -1,6 +1,6 @@
 //! Records as pages show them. Pure.
 
-use milonga_kafka::browse::{BatchRef, BatchState, RecordRef, UnpackedBatch};
+use milonga_store::topics::browse::{BatchRef, BatchState, RecordRef, UnpackedBatch};
 use milonga_wire::Position;
 
 use crate::api::kafka::{RecordHeader, RecordRow, TransactionState};

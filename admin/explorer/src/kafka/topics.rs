@@ -1,10 +1,10 @@
 //! Topics and their partitions.
 
-use milonga_kafka::browse::{
-    CatalogReader, PartitionInfo, PartitionReader, TopicInfo, read_catalog,
-};
 use milonga_objects::users::Operation::{Describe, DescribeConfigs};
 use milonga_objects::users::{Operation, ResourceKind};
+use milonga_store::topics::browse::{
+    CatalogReader, PartitionInfo, PartitionReader, TopicInfo, read_catalog,
+};
 
 use crate::api::error::{Answer, ExploreError};
 use crate::api::kafka::{PartitionRow, Setting, TopicPage, TopicQuery, TopicRow, TopicsQuery};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_etcd::browse::{self, KeyspaceReader, LeaseInfo, VersionInfo};
 use milonga_objects::map::MapValue;
+use milonga_store::keys::keyspace::browse::{self, KeyspaceReader, LeaseInfo, VersionInfo};
 use milonga_wire::{Position, Span};
 
 use super::keyspace::OpenKeyspace;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use milonga_client::control;
 use milonga_frontend_server::login::{Principal, Rights};
-use milonga_kafka::{Topic, TopicRecord};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::users::Operation::{Describe, Read};
 use milonga_objects::users::ResourceKind::{Group, Key, Object, Stream};
 use milonga_objects::users::{Effect, Grant, ResourceKind};
 use milonga_objects::{Cursors, Lock, Map};
+use milonga_store::{Topic, TopicRecord};
 use milonga_wire::{Position, Role, StreamId};
 use serde_json::json;
 

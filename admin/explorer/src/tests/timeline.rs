@@ -1,10 +1,10 @@
 //! The timeline and its outcomes (EXPLORE-3).
 
 use bytes::Bytes;
-use milonga_kafka::{Topic, TopicRecord};
 use milonga_objects::map::{ExpectedValue, MapUpdate};
 use milonga_objects::users::{Operation, ResourceKind};
 use milonga_objects::{IdempotencyKey, Map, PlayError, RetentionPolicy};
+use milonga_store::{Topic, TopicRecord};
 use milonga_wire::{Position, Span, StreamId};
 use serde_json::json;
 

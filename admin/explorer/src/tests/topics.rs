@@ -194,7 +194,7 @@ async fn old_records_keep_their_offsets_in_the_timeline() {
         .await;
     let found = list!(world, records, {"topic": "t", "search": "#249"});
     let below = Position(found[10].position);
-    milonga_kafka::namespace_admin::delete_records_below(&world.objects, below)
+    milonga_store::topics::namespace_admin::delete_records_below(&world.objects, below)
         .await
         .unwrap();
     RetentionTask::new(&world.objects)

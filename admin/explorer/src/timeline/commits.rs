@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use milonga_kafka::browse::{
-    BatchList, PartitionReader, UnpackedBatch, committing_producer, read_batches,
-};
 use milonga_objects::users::Operation::Read;
 use milonga_objects::users::ResourceKind;
+use milonga_store::topics::browse::{
+    BatchList, PartitionReader, UnpackedBatch, committing_producer, read_batches,
+};
 use milonga_wire::StreamId;
 
 use super::replay::ScannedEntry;

@@ -176,8 +176,8 @@ impl Inquiry {
         wanted: &WantedPositions,
         outcomes: &mut ObjectOutcomes,
     ) -> Answer<()> {
-        use milonga_kafka::browse::{BatchRef, PartitionReader};
         use milonga_objects::inspect::Observation;
+        use milonga_store::topics::browse::{BatchRef, PartitionReader};
 
         let copy = self.open_present(object).await?;
         let positions = wanted.keys().copied().collect();

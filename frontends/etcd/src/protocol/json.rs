@@ -1,11 +1,12 @@
 //! Requests in JSON, as lenient as etcd's gateway: camelCase, `null` and unknown fields are
 //! accepted. Pure.
 
+use milonga_store::keys::error::EtcdError;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tonic::Status;
 
-use super::error::EtcdError;
+use crate::protocol::error::GrpcError;
 
 /// Values that a body may have for each condition or operation: twice those of the largest one.
 const VALUES_PER_ITEM: usize = 32;
@@ -15,7 +16,7 @@ const VALUES_PER_ITEM: usize = 32;
 pub(crate) fn decode<M: DeserializeOwned>(body: &[u8], items_max: usize) -> Result<Vec<M>, Status> {
     let values_max = items_max.saturating_mul(VALUES_PER_ITEM);
     if body.len() > values_max && count_values(body) > values_max {
-        return Err(EtcdError::RequestTooLarge.into());
+        return Err(EtcdError::RequestTooLarge.into_status());
     }
     serde_json::Deserializer::from_slice(body)
         .into_iter::<Value>()

@@ -6,11 +6,12 @@
 use std::any::TypeId;
 
 use bytes::Bytes;
+use milonga_store::keys::error::EtcdError;
 use prost::Message;
 use tonic::Status;
 
 use super::TxnRequest;
-use super::error::EtcdError;
+use crate::protocol::error::GrpcError;
 
 /// Numbers of the fields of `TxnRequest`, and of the nested transaction in `RequestOp`.
 const COMPARE: usize = 1;
@@ -34,7 +35,7 @@ pub(crate) fn decode<M: Message + Default + 'static>(
             Status::internal("the transaction is malformed, or nested too deeply")
         })?;
         if items > items_max {
-            return Err(EtcdError::TooManyOperations.into());
+            return Err(EtcdError::TooManyOperations.into_status());
         }
     }
     M::decode(message).map_err(|why| Status::internal(why.to_string()))

@@ -16,12 +16,13 @@ use milonga_frontend_server::login::{
     CertifiedName, Client, LoginError, Logins, Peer, Principal, Rights, TokenCache,
 };
 use milonga_objects::users::Operation::{Read, Write};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{KeyspaceUpdate, LeaseUpdate, UpdateEffect};
 use tonic::Status;
 
 use super::replica::{Answer, Replica, outcome, unavailable};
 use super::streams::{Messages, fail_after};
-use crate::protocol::error::EtcdError;
-use crate::state::keyspace::{KeyspaceUpdate, LeaseUpdate, UpdateEffect};
+use crate::protocol::error::GrpcError;
 use crate::state::rules::{ALL_KEYS, Requirement};
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -120,7 +121,7 @@ impl Access {
         serve: impl FnOnce(Self) -> Messages<P> + Send + 'static,
     ) -> Messages<P> {
         let guarded = async move {
-            let admission = self.admit(&needed).await?;
+            let admission = self.admit(&needed).await.map_err(GrpcError::into_status)?;
             let revoked = admission.clone().until_revoked(needed.clone());
             let checked = stream::try_unfold(
                 (serve(self), admission, needed),
@@ -128,7 +129,10 @@ impl Access {
                     let Some(answer) = answers.try_next().await? else {
                         return Ok::<_, Status>(None);
                     };
-                    admission.confirm(&needed).await?;
+                    admission
+                        .confirm(&needed)
+                        .await
+                        .map_err(GrpcError::into_status)?;
                     Ok(Some((answer, (answers, admission, needed))))
                 },
             );

@@ -7,11 +7,12 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use milonga_frontend_server::login::passwords::{hash_password, parse_bcrypt};
 use milonga_frontend_server::login::{Logins, ManageError, Rights};
 use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, ROOT, UsersError};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::Keyspace;
 use tokio::sync::oneshot;
 
 use super::access::{Access, anonymous, check_privacy, login_error};
 use super::replica::{Answer, Replica, outcome, unavailable};
-use crate::protocol::error::EtcdError;
 use crate::protocol::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, EmptyRequest, HeaderResponse,
     NameRequest, Permission, PermissionType, ResponseHeader, RoleGetResponse,
@@ -19,7 +20,6 @@ use crate::protocol::{
     UserAddRequest, UserChangePasswordRequest, UserGrantRoleRequest, UserListResponse,
     UserRevokeRoleRequest,
 };
-use crate::state::keyspace::Keyspace;
 use crate::state::permissions::{OPEN_END, all_grants, grants_of, permissions_of};
 use crate::state::rules::Requirement;
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use milonga_host::Host;
 use milonga_objects::retention::FullDisk;
+use milonga_store::feeds::keys::release_history;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate};
 
 use super::access::Access;
-use super::change_feed::release_history;
 use super::quota::Quota;
 use super::replica::{Answer, PAUSE, Replica};
-use crate::protocol::error::EtcdError;
 use crate::protocol::{CompactionRequest, HeaderResponse};
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
 
 /// Automatic compactions within the time for which history is kept, as in etcd.
 const COMPACTIONS_PER_AGE: u32 = 10;

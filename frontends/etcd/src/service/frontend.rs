@@ -10,6 +10,8 @@ use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_host::{Host, Moment};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError};
+use milonga_store::keys::keyspace::Keyspace;
+use milonga_store::keys::limits::DecodeLimits;
 use tokio_util::sync::CancellationToken;
 
 use super::auth::Auth;
@@ -28,8 +30,6 @@ use super::routes::{EtcdRoutes, Methods};
 use super::screening::CallContext;
 use super::snapshots::Snapshots;
 use super::watch::serve_watches;
-use crate::protocol::limits::DecodeLimits;
-use crate::state::keyspace::Keyspace;
 use crate::state::rules;
 use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 

@@ -9,13 +9,13 @@ use axum::routing::{get, options};
 use futures_util::future::join_all;
 use milonga_client::SpaceClass;
 use milonga_client::control::{AppendObstacle, check_appendable};
+use milonga_store::keys::error::EtcdError;
 use serde_json::json;
 
 use super::access::Access;
 use super::quota::Quota;
 use super::replica::{Answer, LOST_AFTER, Replica};
 use super::routes::not_offered;
-use crate::protocol::error::EtcdError;
 use crate::protocol::{EmptyRequest, HealthCheckResponse, ServingStatus};
 
 /// The requests that must work for a health check to pass.

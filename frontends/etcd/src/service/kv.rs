@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use milonga_store::keys::check;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{
+    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
+};
+
 use super::access::Access;
 use super::quota::Quota;
 use super::replica::{Answer, Replica};
-use crate::protocol::error::EtcdError;
 use crate::protocol::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, Operation, OperationResult, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-};
-use crate::state::check;
-use crate::state::keyspace::{
-    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
 };
 
 /// Serves ranges, puts, deletions and transactions.

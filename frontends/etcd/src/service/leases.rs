@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures_util::stream::{StreamExt, iter};
 use milonga_host::sync::Mutex;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, Lease, LeaseUpdate, UpdateEffect};
 use milonga_wire::Position;
 
 use super::access::Access;
@@ -13,12 +15,11 @@ use super::members::Members;
 use super::quota::Quota;
 use super::replica::{Answer, LOST_AFTER, Replica, outcome};
 use super::streams::Messages;
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 use crate::protocol::{
     EmptyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,
     LeaseResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, LeaseUpdate, UpdateEffect};
 use crate::state::lease_clocks::LeaseClocks;
 use crate::state::rules::{Requirement, may_read};
 
@@ -159,7 +160,12 @@ impl Leases {
             let renewed = requests.map(move |request| {
                 let access = access.clone();
                 let leases = Arc::clone(&self);
-                async move { Ok(leases.keep_lease(access, request?).await?) }
+                async move {
+                    leases
+                        .keep_lease(access, request?)
+                        .await
+                        .map_err(GrpcError::into_status)
+                }
             });
             renewed.buffered(UPDATES_MAX).boxed()
         })

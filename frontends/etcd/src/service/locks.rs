@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{KeyRange, Keyspace};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -13,14 +15,13 @@ use super::kv::{Keys, revision_of};
 use super::leases::Leases;
 use super::replica::{Answer, Replica};
 use super::streams::{Messages, answer_from};
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 use crate::protocol::{
     CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, HeaderResponse,
     KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest,
     LockResponse, Operand, Operation, OperationResult, ProclaimRequest, PutRequest, RangeRequest,
     RequestOp, ResignRequest, TxnRequest, UnlockRequest,
 };
-use crate::state::keyspace::{KeyRange, Keyspace};
 use crate::state::rules::{Requirement, queue_entry, queued_key};
 
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
@@ -220,7 +221,7 @@ impl Locks {
             };
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
-            replica.read(|_| ()).await?;
+            replica.read(|_| ()).await.map_err(GrpcError::into_status)?;
             let subscription = replica.subscribe();
             let mut shown = None::<KeyValue>;
             while !out.is_closed() {

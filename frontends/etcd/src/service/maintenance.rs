@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::Keyspace;
+
 use super::access::Access;
 use super::health::Health;
 use super::quota::Quota;
 use super::replica::{Answer, Replica};
-use crate::protocol::error::EtcdError;
 use crate::protocol::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, EmptyRequest,
     HashKvRequest, HashKvResponse, HeaderResponse, StatusResponse,
 };
-use crate::state::keyspace::Keyspace;
 use crate::{API_VERSION, STORAGE_VERSION};
 
 /// Serves etcd's `Maintenance`, except snapshots.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
+
 use super::access::Access;
 use super::config::FrontendInfo;
 use super::replica::{Answer, Replica};
-use crate::protocol::error::EtcdError;
 use crate::protocol::{Member, MemberListRequest, MemberListResponse};
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
 
 /// Seconds after which a front end that has died is no longer in the list of members.
 pub(super) const MEMBER_TTL: i64 = 30;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{CompactedBytes, Keyspace};
 
 use super::replica::Replica;
-use crate::protocol::error::EtcdError;
-use crate::state::keyspace::{CompactedBytes, Keyspace};
 
 /// The size of the keyspace, and its limit.
 pub(super) struct Quota {
@@ -88,6 +88,7 @@ mod tests {
     use std::time::Duration;
 
     use milonga_objects::Map;
+    use milonga_store::keys::keyspace::KeyspaceUpdate;
     use miniature::Cluster;
 
     use super::*;
@@ -100,7 +101,6 @@ mod tests {
     use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
     use crate::service::testing::frontend;
-    use crate::state::keyspace::KeyspaceUpdate;
 
     async fn limited(cluster: &Cluster, limits: FrontendLimits) -> Frontend {
         let plain = frontend(cluster).await;

@@ -6,15 +6,16 @@
 use std::sync::Arc;
 
 use futures_util::stream::{StreamExt, TryStreamExt, once, try_unfold};
+use milonga_store::keys::check;
+use milonga_store::keys::keyspace::{Keyspace, RangeCursor, RangeProgress};
 use tonic::Status;
 
 use super::access::Access;
 use super::kv::Keys;
-use super::replica::Replica;
+use super::replica::{Answer, Replica};
 use super::streams::Messages;
+use crate::protocol::error::GrpcError;
 use crate::protocol::{RangeRequest, RangeResponse, RangeStreamResponse};
-use crate::state::check;
-use crate::state::keyspace::{Keyspace, RangeCursor, RangeProgress};
 
 impl Keys {
     /// Serves one call of `RangeStream`.
@@ -26,20 +27,27 @@ impl Keys {
         let answers = async move {
             let missing = || Status::internal("the request has no message");
             let request = requests.next().await.ok_or_else(missing)??;
-            check::range_stream(&request)?;
-            let begin = |keyspace: &Keyspace| RangeCursor::begin(keyspace, &request);
-            let cursor = if request.serializable {
-                self.read_serializable(begin).await?
-            } else {
-                self.replica.read(begin).await??
-            };
+            let cursor = self
+                .begin_range(&request)
+                .await
+                .map_err(GrpcError::into_status)?;
             let next = move |cursor| next_message(Arc::clone(&self.replica), cursor);
-            Ok::<_, Status>(try_unfold(Some(cursor), next))
+            Ok::<_, Status>(try_unfold(Some(cursor), next).map_err(GrpcError::into_status))
         };
         let wrap = |part| RangeStreamResponse {
             range_response: Some(part),
         };
         once(answers).try_flatten().map_ok(wrap).boxed()
+    }
+
+    async fn begin_range(&self, request: &RangeRequest) -> Answer<RangeCursor> {
+        check::range_stream(request)?;
+        let begin = |keyspace: &Keyspace| RangeCursor::begin(keyspace, request);
+        if request.serializable {
+            self.read_serializable(begin).await
+        } else {
+            self.replica.read(begin).await?
+        }
     }
 }
 
@@ -47,7 +55,7 @@ impl Keys {
 async fn next_message(
     replica: Arc<Replica>,
     cursor: Option<RangeCursor>,
-) -> Result<Option<(RangeResponse, Option<RangeCursor>)>, Status> {
+) -> Answer<Option<(RangeResponse, Option<RangeCursor>)>> {
     let Some(mut cursor) = cursor else {
         return Ok(None);
     };

@@ -10,14 +10,14 @@ use milonga_client::{Log, Unavailable};
 use milonga_host::Host;
 use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, UpdateError, View};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
 use milonga_wire::Refusal;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::config::FrontendInfo;
 use super::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
-use crate::protocol::error::EtcdError;
 use crate::protocol::{HeaderResponse, ResponseHeader};
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
 
 /// Shortest pause between two syncs that keep the copy within [`FrontendInfo::stale_max`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);

@@ -8,13 +8,13 @@ use bytes::{Buf, Bytes};
 use futures_util::stream::{StreamExt, try_unfold};
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory, SMALL_BYTES};
 use milonga_host::Tasks;
+use milonga_store::keys::limits::DecodeLimits;
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::streams::Messages;
 use super::unary::{PREFIX_BYTES, decode_message, status_of};
-use crate::protocol::limits::DecodeLimits;
 
 /// The messages in `body`, up to the first error. Pauses between messages have no timeout.
 pub(super) fn read_messages<M: Message + Default + 'static>(

@@ -19,6 +19,8 @@ use metrics::Histogram;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
 use milonga_frontend_server::roles::check_client;
 use milonga_host::{BoxFuture, Clock, Moment};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::limits::DecodeLimits;
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -36,10 +38,9 @@ use super::request_stream::read_messages;
 use super::screening::{CallContext, IncomingCall, StrangerRule};
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
-use crate::protocol::limits::DecodeLimits;
 use crate::state::rules::{Requirement, Rule};
 use crate::{API_VERSION, STORAGE_VERSION};
 
@@ -141,7 +142,7 @@ impl<S> UnaryMethod<S> {
             });
             self.durations
                 .record(open, begun, answer)
-                .map_err(Status::from)
+                .map_err(GrpcError::into_status)
         };
         let mut screened = match incoming.screen(&self.context, self.strangers).await {
             Ok(screened) => screened,
@@ -210,7 +211,9 @@ impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
     ) -> Result<Messages<P>, Status> {
         let (access, needs_log) = (incoming.access.clone(), incoming.needs_log);
         let screened = incoming.screen(&self.context, self.strangers).await;
-        let screened = screened.inspect_err(|it| self.counters.start().end(it.code()))?;
+        let screened = screened
+            .inspect_err(|it| self.counters.start().end(it.code()))
+            .map_err(GrpcError::into_status)?;
         let requests = read(screened.body, screened.limits).await?;
         let replica = &self.context.replica;
         let mut answers = until_handed_over(replica.clone(), (self.call)(access, requests));
@@ -487,7 +490,7 @@ async fn read_json<M: ApiRequest>(
 ) -> Result<(Vec<M>, MemoryShare), Status> {
     let body = memory.read(body, 2 * limits.message_bytes_max).await;
     let (body, share) = body.map_err(|why| match why {
-        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
+        BodyError::Busy => EtcdError::TooManyLargeRequests.into_status(),
         BodyError::TooLarge(_) | BodyError::Incomplete => Status::invalid_argument(why.to_string()),
     })?;
     Ok((json::decode(&body, limits.items_max)?, share))
@@ -777,7 +780,7 @@ mod tests {
         assert_eq!(
             front
                 .replica
-                .read(crate::state::keyspace::Keyspace::revision)
+                .read(milonga_store::keys::keyspace::Keyspace::revision)
                 .await,
             Ok(4)
         );

@@ -14,14 +14,14 @@ use milonga_frontend_server::login::Logins;
 use milonga_frontend_server::request_memory::{BodyError, RequestMemory, SMALL_BYTES};
 use milonga_frontend_server::strangers::StrangerCalls;
 use milonga_host::{Clock, Moment};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::limits::DecodeLimits;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use super::access::{Access, Admission};
 use super::replica::{Answer, Replica};
 use super::streams::{Messages, fail_after};
-use crate::protocol::error::EtcdError;
-use crate::protocol::limits::DecodeLimits;
 use crate::state::rules::Requirement;
 
 const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);

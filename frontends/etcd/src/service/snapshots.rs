@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use milonga_frontend_server::login::Rights;
 use milonga_objects::users::{Users, UsersUpdate};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{ImportStep, Keyspace, KeyspaceCopy, KeyspaceUpdate};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::access::Access;
 use super::replica::{Answer, Replica, unavailable};
 use super::streams::{Messages, answer_from};
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 use crate::protocol::{EmptyRequest, SnapshotResponse};
-use crate::state::keyspace::{ImportStep, Keyspace, KeyspaceCopy, KeyspaceUpdate};
 use crate::state::rules::Requirement;
 use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys, blobs};
 use crate::state::stored_users::{StoredUsers, UsersConflict};
@@ -56,12 +57,19 @@ impl Snapshots {
         let host = self.replica.host().clone();
         answer_from(&host, BLOBS_AHEAD, |to| async move {
             let permit = self.permits.try_acquire();
-            let _permit = permit.or(Err(EtcdError::TooManyLargeRequests))?;
+            let _permit = permit
+                .or(Err(EtcdError::TooManyLargeRequests))
+                .map_err(GrpcError::into_status)?;
             let begin = |keyspace: &Keyspace| {
                 keyspace.check_revision(0)?;
                 Ok::<_, EtcdError>(KeyspaceCopy::begin(keyspace, COPIED_AT_ONCE))
             };
-            let mut copy = self.replica.read(begin).await??;
+            let mut copy = self
+                .replica
+                .read(begin)
+                .await
+                .map_err(GrpcError::into_status)?
+                .map_err(GrpcError::into_status)?;
             while !self
                 .replica
                 .view()
@@ -69,7 +77,10 @@ impl Snapshots {
             {
                 tokio::task::yield_now().await;
             }
-            let users = self.export_users(&access).await?;
+            let users = self
+                .export_users(&access)
+                .await
+                .map_err(GrpcError::into_status)?;
             let header = self.replica.header(copy.revision());
             let clock = &self.replica.host().clock;
             let (reply, prepared) = oneshot::channel();
@@ -77,11 +88,15 @@ impl Snapshots {
                 drop(reply.send(blobs(copy.finish(), users)));
             })
             .await;
-            for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
+            for blob in prepared
+                .await
+                .or(Err(EtcdError::TimedOut))
+                .map_err(GrpcError::into_status)?
+            {
                 let header = Some(header);
                 let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
                 if !matches!(clock.within(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {
-                    return Err(EtcdError::TimedOut.into());
+                    return Err(EtcdError::TimedOut.into_status());
                 }
             }
             Ok(())
@@ -193,6 +208,7 @@ fn not_empty(has: i64, wanted: i64) -> ImportError {
 mod tests {
     use bytes::Bytes;
     use futures_util::stream::{StreamExt, empty, iter};
+    use milonga_store::keys::keyspace::{KeyVersion, StoredKeyspace};
     use miniature::Cluster;
     use tonic::Code;
 
@@ -201,7 +217,6 @@ mod tests {
     use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
     use crate::service::watch::serve_watches;
-    use crate::state::keyspace::{KeyVersion, StoredKeyspace};
     use crate::state::snapshot_file::PAIR_BYTES_MAX;
     use crate::state::snapshot_file::tests::{content, copied, filled};
 

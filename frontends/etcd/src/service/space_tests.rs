@@ -8,6 +8,9 @@ use futures_util::stream::{iter, pending};
 use milonga_client::{Log, Options};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Map, Objects};
+use milonga_store::feeds::keys::KeyChanges;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::KeyspaceUpdate;
 use milonga_wire::{Position, Role, Span, StreamTrim};
 use miniature::{Cluster, Fault, Gate, once};
 
@@ -16,13 +19,11 @@ use super::kv::revision_of;
 use super::replica::Answer;
 use super::testing::{frontend, put_key};
 use super::watch::serve_watches;
-use crate::protocol::error::EtcdError;
+use crate::Frontend;
 use crate::protocol::{
     CompactionRequest, DeleteRangeRequest, PutRequest, WatchCommand, WatchRequest,
 };
-use crate::state::keyspace::KeyspaceUpdate;
 use crate::state::watchers::tests::watch;
-use crate::{Frontend, KeyChanges};
 
 const UNIT: &str = "u-00";
 

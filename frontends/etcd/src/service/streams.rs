@@ -5,12 +5,13 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::stream::{BoxStream, StreamExt, poll_fn, unfold};
 use milonga_host::Host;
+use milonga_store::keys::error::EtcdError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::replica::{PAUSE, Replica};
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 
 /// Messages to or from a client.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, Status>>;
@@ -81,7 +82,7 @@ pub(super) fn fail_after<P: Send + 'static>(
         if let Some(answer) = answers.next().await {
             return Some((answer, Some(answers)));
         }
-        Some((Err(answers.take_result()?.into()), None))
+        Some((Err(answers.take_result()?.into_status()), None))
     });
     guarded.boxed()
 }

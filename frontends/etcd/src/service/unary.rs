@@ -16,12 +16,13 @@ use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::limits::DecodeLimits;
 use prost::Message;
 use tonic::Status;
 
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 use crate::protocol::large_range::LargeRange;
-use crate::protocol::limits::DecodeLimits;
 use crate::protocol::protobuf;
 
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -79,7 +80,7 @@ pub(super) fn status_of(why: BodyError) -> Status {
         BodyError::TooLarge(_) => {
             Status::resource_exhausted("grpc: received message larger than max")
         }
-        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
+        BodyError::Busy => EtcdError::TooManyLargeRequests.into_status(),
         BodyError::Incomplete => Status::cancelled(why.to_string()),
     }
 }

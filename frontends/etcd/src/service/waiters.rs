@@ -10,9 +10,8 @@ use std::sync::{Arc, Weak};
 
 use milonga_host::sync::Mutex;
 use milonga_objects::View;
+use milonga_store::keys::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 use tokio::sync::Notify;
-
-use crate::state::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 
 /// One wait for a change.
 pub(super) struct KeyWaiter {
@@ -109,6 +108,7 @@ pub(super) async fn wake_waiters(view: View<Keyspace>, waiters: Arc<Mutex<KeyWai
 mod tests {
     use std::time::Duration;
 
+    use milonga_store::keys::keyspace::KeyRange;
     use miniature::Cluster;
 
     use super::*;
@@ -117,7 +117,6 @@ mod tests {
     use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
     use crate::service::testing::frontend;
-    use crate::state::keyspace::KeyRange;
 
     async fn put(front: &Frontend, key: &'static str) -> i64 {
         let put = PutRequest {

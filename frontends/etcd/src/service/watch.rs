@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::StreamExt;
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::Keyspace;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::access::{Access, Admission};
 use super::replica::Replica;
 use super::streams::{Messages, answer_from};
-use crate::protocol::error::EtcdError;
+use crate::protocol::error::GrpcError;
 use crate::protocol::{WatchCommand, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::state::keyspace::Keyspace;
 use crate::state::rules::{self, Requirement};
 use crate::state::watchers::{NO_WATCHER, Watchers, refusal};
 
@@ -102,7 +103,13 @@ impl WatchSession {
                     .distribute(&[], unchanged)
                     .for_each(drop);
             }
-            if has_new_policy && self.admission.refresh().await? {
+            if has_new_policy
+                && self
+                    .admission
+                    .refresh()
+                    .await
+                    .map_err(GrpcError::into_status)?
+            {
                 self.end_forbidden().await?;
             }
             if let Some(request) = request {
@@ -132,7 +139,12 @@ impl WatchSession {
                     keyspace.check_revision(0)?;
                     Ok::<_, EtcdError>((keyspace.revision(), keyspace.readable_from()))
                 };
-                let (revision, compacted) = self.replica.read(read).await??;
+                let (revision, compacted) = self
+                    .replica
+                    .read(read)
+                    .await
+                    .map_err(GrpcError::into_status)?
+                    .map_err(GrpcError::into_status)?;
                 // The catch-up and the read may have met a revocation.
                 if !self.admit(&request).await? {
                     return Ok(());
@@ -160,7 +172,11 @@ impl WatchSession {
             }
             Some(WatchCommand::Progress(_)) => {
                 if self.admission.rights().is_none() {
-                    self.admission = self.access.admit(&Requirement::Login).await?;
+                    self.admission = self
+                        .access
+                        .admit(&Requirement::Login)
+                        .await
+                        .map_err(GrpcError::into_status)?;
                 }
                 let revision = self.revision();
                 self.progress_wanted.get_or_insert((revision, revision)).1 = revision;
@@ -188,14 +204,16 @@ impl WatchSession {
                 self.send(refusal(&error.cancel_reason()), revision).await?;
                 Ok(false)
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error.into_status()),
         }
     }
 
     /// Cancels the watchers whose keys the client may no longer read (AUTH-21). If none would be
     /// left, the stream fails instead: clients take more notice of that.
     async fn end_forbidden(&mut self) -> Result<(), Status> {
-        self.admission.check(&Requirement::Login)?;
+        self.admission
+            .check(&Requirement::Login)
+            .map_err(GrpcError::into_status)?;
         let mut forbidden = vec![];
         for (id, request) in self.watchers.requests() {
             if self.admission.check(&rules::watch(request)).is_err() {
@@ -203,7 +221,7 @@ impl WatchSession {
             }
         }
         if !forbidden.is_empty() && forbidden.len() == self.watchers.requests().len() {
-            return Err(EtcdError::PermissionDenied.into());
+            return Err(EtcdError::PermissionDenied.into_status());
         }
         for id in forbidden {
             let next = self.watchers.next_revision(id);
@@ -242,7 +260,12 @@ impl WatchSession {
         for ended in ended {
             self.send(ended, revision).await?;
         }
-        if self.admission.refresh().await? {
+        if self
+            .admission
+            .refresh()
+            .await
+            .map_err(GrpcError::into_status)?
+        {
             self.end_forbidden().await?;
         }
         let mut watchers = std::mem::take(&mut self.watchers);

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use milonga_host::Moment;
+use milonga_store::keys::keyspace::{Keyspace, Lease};
 use milonga_wire::Position;
-
-use super::keyspace::{Keyspace, Lease};
 
 /// Time between two checks of the leases that does not count for any of them.
 const STANDSTILL: Duration = Duration::from_secs(10);
@@ -93,9 +92,9 @@ fn seconds(ttl: i64) -> Duration {
 #[cfg(test)]
 mod tests {
     use milonga_host::Clock;
+    use milonga_store::keys::keyspace::KeyspaceUpdate;
 
     use super::*;
-    use crate::state::keyspace::KeyspaceUpdate;
 
     /// A long lease ends although some writes fail: only the time without one does not count.
     #[tokio::test(start_paused = true)]

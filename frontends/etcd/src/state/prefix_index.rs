@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
-
-use crate::state::keyspace::{KeyRange, shared_prefix_len};
+use milonga_store::keys::keyspace::{KeyRange, shared_prefix_len};
 
 /// Ids of watchers, by the prefix of their range.
 #[derive(Clone, Debug, Default)]

@@ -8,16 +8,18 @@ use std::num::NonZeroI64;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use milonga_store::keys::keyspace::{
+    ImportStep, KeyContent, KeyVersion, LeaseGrant, StoredKeyspace,
+};
+use milonga_store::keys::limits::REQUEST_BYTES_MAX;
+use milonga_store::keys::revision_jump::revision_after_restore;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
 
 use crate::STORAGE_VERSION;
 use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs};
-use crate::protocol::limits::REQUEST_BYTES_MAX;
 use crate::protocol::{KeyValue, LeaseRecord, SnapshotResponse};
-use crate::state::keyspace::{ImportStep, KeyContent, KeyVersion, LeaseGrant, StoredKeyspace};
-use crate::state::revision_jump::revision_after_restore;
 use crate::state::stored_users::StoredUsers;
 
 /// Bytes of a file in one message, about.
@@ -89,7 +91,7 @@ impl EtcdSnapshot {
     /// [`ImportError::Snapshot`] or [`ImportError::TooLarge`].
     pub fn read(file: &Bytes) -> Result<Self, ImportError> {
         let has_checksum = check_hash(file)?;
-        let stored = StoredKeyspace::read(file)?;
+        let stored = read_database(file)?;
         if !has_checksum && !file.len().is_multiple_of(SECTOR) {
             return Err(CUT_SHORT.into());
         }
@@ -100,11 +102,11 @@ impl EtcdSnapshot {
         };
         let warnings = [
             (!has_checksum).then(|| NO_CHECKSUM.to_owned()),
-            stored.warn_of_large_value(),
+            warn_of_large_value(&stored),
         ];
         Ok(Self {
             keys,
-            steps: stored.steps()?,
+            steps: import_steps(stored)?,
             users: StoredUsers::read(file)?,
             jumps_to: None,
             warnings: warnings.into_iter().flatten().collect(),
@@ -144,137 +146,138 @@ impl EtcdSnapshot {
 
 const NO_CHECKSUM: &str = "the file has no checksum; a copy of etcd's database lacks its last writes unless etcd was shut down first; prefer `etcdctl snapshot save`";
 
-impl StoredKeyspace {
-    /// The buckets of a database of etcd.
-    fn pages(self, users: StoredUsers) -> (u64, impl Iterator<Item = Vec<u8>> + Send) {
-        let stored = Arc::new(self);
-        let bucket = |pairs: fn(Arc<StoredKeyspace>) -> Pairs| {
-            let stored = stored.clone();
-            Box::new(move || pairs(stored.clone())) as BucketSource
-        };
-        let [auth, roles, users] = users.into_buckets().map(|pairs| {
-            Box::new(move || Box::new(pairs.clone().into_iter()) as Pairs) as BucketSource
+/// The buckets of a database of etcd.
+fn database_pages(
+    stored: StoredKeyspace,
+    users: StoredUsers,
+) -> (u64, impl Iterator<Item = Vec<u8>> + Send) {
+    let stored = Arc::new(stored);
+    let bucket = |pairs: fn(Arc<StoredKeyspace>) -> Pairs| {
+        let stored = stored.clone();
+        Box::new(move || pairs(stored.clone())) as BucketSource
+    };
+    let [auth, roles, users] = users.into_buckets().map(|pairs| {
+        Box::new(move || Box::new(pairs.clone().into_iter()) as Pairs) as BucketSource
+    });
+    let none = |_| Box::new(std::iter::empty()) as Pairs;
+    bolt::file(vec![
+        ("alarm", bucket(none)),
+        ("auth", auth),
+        ("authRoles", roles),
+        ("authUsers", users),
+        ("cluster", bucket(none)),
+        ("key", bucket(keys)),
+        ("lease", bucket(leases)),
+        ("members", bucket(none)),
+        ("members_removed", bucket(none)),
+        ("meta", bucket(meta)),
+    ])
+}
+
+/// Reads a database of etcd.
+fn read_database(file: &[u8]) -> Result<StoredKeyspace, BoltError> {
+    let reader = BoltReader::open(file)?;
+    let mut stored = StoredKeyspace {
+        revision: 1,
+        ..StoredKeyspace::default()
+    };
+    reader.visit("meta", &mut |key, value| {
+        if COMPACTED.contains(&key) {
+            stored.compacted = stored.compacted.max(Some(revision(value)?));
+        }
+        Ok(())
+    })?;
+    reader.visit("lease", &mut |_, value| {
+        let lease = LeaseRecord::decode(value).or(Err(UNREADABLE))?;
+        if lease.id == 0 || lease.ttl < 1 {
+            return Err(UNREADABLE);
+        }
+        stored.leases.push(LeaseGrant {
+            id: lease.id,
+            ttl: lease.ttl,
         });
-        let none = |_| Box::new(std::iter::empty()) as Pairs;
-        bolt::file(vec![
-            ("alarm", bucket(none)),
-            ("auth", auth),
-            ("authRoles", roles),
-            ("authUsers", users),
-            ("cluster", bucket(none)),
-            ("key", bucket(keys)),
-            ("lease", bucket(leases)),
-            ("members", bucket(none)),
-            ("members_removed", bucket(none)),
-            ("meta", bucket(meta)),
-        ])
-    }
-
-    /// Reads a database of etcd.
-    fn read(file: &[u8]) -> Result<Self, BoltError> {
-        let reader = BoltReader::open(file)?;
-        let mut stored = Self {
-            revision: 1,
-            ..Self::default()
+        Ok(())
+    })?;
+    reader.visit("key", &mut |key, value| {
+        let before = stored.versions.last();
+        let revision = revision(key)?;
+        if before.is_some_and(|(_, before)| before.revision > revision) {
+            return Err(UNREADABLE);
+        }
+        let kv = KeyValue::decode(value).or(Err(UNREADABLE))?;
+        // Behind the revision and the number of the change, which may end in the same byte.
+        let is_deleted = key.get(REVISION_BYTES) == Some(&DELETED);
+        let version = KeyVersion {
+            revision,
+            content: (!is_deleted).then_some(KeyContent {
+                created: kv.create_revision,
+                version: kv.version,
+                lease: NonZeroI64::new(kv.lease),
+                value: kv.value,
+            }),
         };
-        reader.visit("meta", &mut |key, value| {
-            if COMPACTED.contains(&key) {
-                stored.compacted = stored.compacted.max(Some(revision(value)?));
-            }
-            Ok(())
-        })?;
-        reader.visit("lease", &mut |_, value| {
-            let lease = LeaseRecord::decode(value).or(Err(UNREADABLE))?;
-            if lease.id == 0 || lease.ttl < 1 {
-                return Err(UNREADABLE);
-            }
-            stored.leases.push(LeaseGrant {
-                id: lease.id,
-                ttl: lease.ttl,
-            });
-            Ok(())
-        })?;
-        reader.visit("key", &mut |key, value| {
-            let before = stored.versions.last();
-            let revision = revision(key)?;
-            if before.is_some_and(|(_, before)| before.revision > revision) {
-                return Err(UNREADABLE);
-            }
-            let kv = KeyValue::decode(value).or(Err(UNREADABLE))?;
-            // Behind the revision and the number of the change, which may end in the same byte.
-            let is_deleted = key.get(REVISION_BYTES) == Some(&DELETED);
-            let version = KeyVersion {
-                revision,
-                content: (!is_deleted).then_some(KeyContent {
-                    created: kv.create_revision,
-                    version: kv.version,
-                    lease: NonZeroI64::new(kv.lease),
-                    value: kv.value,
-                }),
-            };
-            stored.versions.push((kv.key, version));
-            Ok(())
-        })?;
-        keep_last_changes(&mut stored.versions);
-        stored.detach_missing_leases();
-        let last = stored.versions.last().map_or(1, |(_, last)| last.revision);
-        stored.revision = last.max(stored.compacted.unwrap_or(last)).max(1);
-        Ok(stored)
-    }
+        stored.versions.push((kv.key, version));
+        Ok(())
+    })?;
+    keep_last_changes(&mut stored.versions);
+    detach_missing_leases(&mut stored);
+    let last = stored.versions.last().map_or(1, |(_, last)| last.revision);
+    stored.revision = last.max(stored.compacted.unwrap_or(last)).max(1);
+    Ok(stored)
+}
 
-    /// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client
-    /// granted that id again, only replicas that start from a later snapshot would attach them.
-    fn detach_missing_leases(&mut self) {
-        let leases: BTreeSet<_> = self.leases.iter().map(|lease| lease.id).collect();
-        let mut seen = BTreeSet::new();
-        for (key, version) in self.versions.iter_mut().rev() {
-            if seen.insert(&*key)
-                && let Some(content) = &mut version.content
-            {
-                content.lease = content.lease.filter(|id| leases.contains(&id.get()));
-            }
+/// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client
+/// granted that id again, only replicas that start from a later snapshot would attach them.
+fn detach_missing_leases(stored: &mut StoredKeyspace) {
+    let leases: BTreeSet<_> = stored.leases.iter().map(|lease| lease.id).collect();
+    let mut seen = BTreeSet::new();
+    for (key, version) in stored.versions.iter_mut().rev() {
+        if seen.insert(&*key)
+            && let Some(content) = &mut version.content
+        {
+            content.lease = content.lease.filter(|id| leases.contains(&id.get()));
         }
     }
+}
 
-    /// An etcd with `--max-request-bytes` may hold values that can be imported, but not put.
-    fn warn_of_large_value(&self) -> Option<String> {
-        let (key, _) = self
-            .versions
-            .iter()
-            .rfind(|(key, version)| key.len() + version.value_len() > REQUEST_BYTES_MAX)?;
-        let key = key.escape_ascii();
-        Some(format!(
-            "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size will be refused"
-        ))
-    }
+/// An etcd with `--max-request-bytes` may hold values that can be imported, but not put.
+fn warn_of_large_value(stored: &StoredKeyspace) -> Option<String> {
+    let (key, _) = stored
+        .versions
+        .iter()
+        .rfind(|(key, version)| key.len() + version.value_len() > REQUEST_BYTES_MAX)?;
+    let key = key.escape_ascii();
+    Some(format!(
+        "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size will be refused"
+    ))
+}
 
-    /// The steps of an import, each small enough for an update.
-    fn steps(self) -> Result<Vec<ImportStep>, ImportError> {
-        let mut steps = vec![ImportStep::Begin];
-        let leases = self.leases.chunks(RECORD_BYTES / 16);
-        steps.extend(leases.map(|part| ImportStep::Leases(part.to_vec())));
-        let mut part = vec![];
-        let mut bytes = 0;
-        for (key, version) in self.versions {
-            let size = key.len() + version.value_len();
-            if size > PAIR_BYTES_MAX {
-                let key = key.escape_ascii().to_string();
-                return Err(ImportError::TooLarge { key, bytes: size });
-            }
-            if bytes + size > RECORD_BYTES && !part.is_empty() {
-                steps.push(ImportStep::Versions(std::mem::take(&mut part)));
-                bytes = 0;
-            }
-            bytes += size + size_of::<KeyVersion>();
-            part.push((key, version));
+/// The steps of an import, each small enough for an update.
+fn import_steps(stored: StoredKeyspace) -> Result<Vec<ImportStep>, ImportError> {
+    let mut steps = vec![ImportStep::Begin];
+    let leases = stored.leases.chunks(RECORD_BYTES / 16);
+    steps.extend(leases.map(|part| ImportStep::Leases(part.to_vec())));
+    let mut part = vec![];
+    let mut bytes = 0;
+    for (key, version) in stored.versions {
+        let size = key.len() + version.value_len();
+        if size > PAIR_BYTES_MAX {
+            let key = key.escape_ascii().to_string();
+            return Err(ImportError::TooLarge { key, bytes: size });
         }
-        steps.push(ImportStep::Versions(part));
-        steps.push(ImportStep::End {
-            revision: self.revision,
-            compacted: self.compacted,
-        });
-        Ok(steps)
+        if bytes + size > RECORD_BYTES && !part.is_empty() {
+            steps.push(ImportStep::Versions(std::mem::take(&mut part)));
+            bytes = 0;
+        }
+        bytes += size + size_of::<KeyVersion>();
+        part.push((key, version));
     }
+    steps.push(ImportStep::Versions(part));
+    steps.push(ImportStep::End {
+        revision: stored.revision,
+        compacted: stored.compacted,
+    });
+    Ok(steps)
 }
 
 /// Keeps the last change of each key in each revision. etcd accepts transactions that change a key
@@ -364,7 +367,7 @@ pub(crate) fn blobs(
     stored: StoredKeyspace,
     users: StoredUsers,
 ) -> impl Iterator<Item = SnapshotResponse> + Send {
-    let (bytes, mut pages) = stored.pages(users);
+    let (bytes, mut pages) = database_pages(stored, users);
     let mut left = bytes + SHA256_OUTPUT_LEN as u64;
     let mut hash = Some(Context::new(&SHA256));
     from_fn(move || {
@@ -406,12 +409,12 @@ pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use milonga_objects::Object;
+    use milonga_store::keys::error::EtcdError;
+    use milonga_store::keys::keyspace::{Keyspace, KeyspaceCopy, KeyspaceUpdate};
     use milonga_wire::Position;
 
     use super::*;
-    use crate::protocol::error::EtcdError;
     use crate::protocol::{Operation, PutRequest, RequestOp, TxnRequest};
-    use crate::state::keyspace::{Keyspace, KeyspaceCopy, KeyspaceUpdate};
 
     fn put(key: usize, lease: i64) -> RequestOp {
         let put = PutRequest {
@@ -571,7 +574,7 @@ pub(crate) mod tests {
             .flat_map(|blob| blob.blob)
             .collect();
 
-        let read = StoredKeyspace::read(&file).unwrap();
+        let read = read_database(&file).unwrap();
 
         let leases: Vec<_> = read
             .versions
@@ -594,10 +597,10 @@ pub(crate) mod tests {
         assert_eq!(blobs.last().unwrap().remaining_bytes, 0);
         let file: Bytes = blobs.iter().flat_map(|blob| blob.blob.clone()).collect();
         check_hash(&file).unwrap();
-        assert_eq!(StoredKeyspace::read(&file).unwrap(), stored);
+        assert_eq!(read_database(&file).unwrap(), stored);
 
         let mut keyspace = Keyspace::default();
-        let steps = stored.clone().steps().unwrap();
+        let steps = import_steps(stored.clone()).unwrap();
         // The first import is given up before its end.
         for (id, count) in [(1, steps.len() - 1), (2, steps.len())] {
             for step in steps.iter().take(count).cloned() {

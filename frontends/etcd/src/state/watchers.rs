@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 use prost::Message;
 
 use super::prefix_index::PrefixIndex;
-use crate::protocol::error::EtcdError;
 use crate::protocol::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
-use crate::state::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 
 /// Bytes of events after which a response ends, with a whole revision.
 pub(crate) const RESPONSE_BYTES: usize = 1 << 20;
@@ -360,13 +360,13 @@ impl Watcher {
 pub(crate) mod tests {
     use bytes::Bytes;
     use milonga_objects::Object;
+    use milonga_store::keys::keyspace::KeyspaceUpdate;
     use milonga_wire::Position;
 
     use super::*;
     use crate::protocol::{
         DeleteRangeRequest, KeyValue, Operation, PutRequest, RequestOp, TxnRequest,
     };
-    use crate::state::keyspace::KeyspaceUpdate;
 
     fn put(key: &'static str, revision: i64) -> Event {
         let kv = |mod_revision| KeyValue {

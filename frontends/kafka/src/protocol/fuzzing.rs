@@ -4,10 +4,10 @@
 //! input causes a panic or takes more memory than its decoder declares (KAFKA-1).
 
 use bytes::Bytes;
+use milonga_store::topics::batch::{self, BatchHeader, BatchLimits, BatchRules};
+use milonga_store::topics::compression;
+use milonga_store::topics::consumer_protocol::ConsumerSubscription;
 
-use crate::protocol::batch::{self, BatchHeader, BatchLimits, BatchRules};
-use crate::protocol::compression;
-use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::protocol::request::RequestFrame;
 
 /// Memory for each byte of input. An element of a few bytes becomes a struct, in a growing vector.
@@ -129,10 +129,10 @@ fn read_compressed(input: &[u8]) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use milonga_host::Random;
+    use milonga_store::topics::batch::testing::compress_in_all_ways;
+    use milonga_store::topics::batch::{HEADER_BYTES, TopicRecord, UNCHECKED_BYTES};
 
     use super::*;
-    use crate::protocol::batch::{HEADER_BYTES, TopicRecord, UNCHECKED_BYTES};
-    use crate::protocol::compression::tests::compress_in_all_ways;
     use crate::protocol::request::tests::exchanges;
 
     /// Changes, inserts or removes a few bytes.

@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use milonga_store::topics::codec::{EncodedParts, Malformed, Reader, Writer};
 
-use crate::protocol::codec::{EncodedParts, Malformed, Reader, Writer};
 use crate::protocol::messages::{
     cluster, consumer_groups, groups, offsets, placement, producers, records, security, settings,
     share_groups, topics, transactions,

@@ -19,11 +19,8 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-
-use crate::protocol::codec::{Malformed, Reader, Writer};
-
-/// Bytes of a topic's name in a request, as in Kafka. Each partition gets a copy of the name.
-const TOPIC_BYTES_MAX: usize = 249;
+use milonga_store::topics::codec::{Malformed, Reader, Writer};
+use milonga_store::topics::names::{TopicPartitions, read_topic_name};
 
 /// A message, or the value of one of its fields.
 pub(crate) trait Field: Sized + Debug + PartialEq {
@@ -58,9 +55,9 @@ macro_rules! messages {
         #[allow(unused_mut, unused_variables, reason = "not all have fields, or tagged ones")]
         impl $crate::protocol::schema::Field for $name {
             fn read(
-                from: &mut $crate::protocol::codec::Reader,
+                from: &mut milonga_store::topics::codec::Reader,
                 version: i16,
-            ) -> Result<Self, $crate::protocol::codec::Malformed> {
+            ) -> Result<Self, milonga_store::topics::codec::Malformed> {
                 let mut message = Self::default();
                 $(if messages!(@is_inline version $(, $versions $(, $tag)?)?) {
                     message.$field = <$type>::read(from, version)?;
@@ -74,13 +71,13 @@ macro_rules! messages {
                 Ok(message)
             }
 
-            fn write(&self, to: &mut $crate::protocol::codec::Writer, version: i16) {
+            fn write(&self, to: &mut milonga_store::topics::codec::Writer, version: i16) {
                 $(if messages!(@is_inline version $(, $versions $(, $tag)?)?) {
                     self.$field.write(to, version);
                 })*
                 let mut tagged = Vec::new();
                 $($($(if matches!(version, $versions) && self.$field != Self::default().$field {
-                    let mut value = $crate::protocol::codec::Writer::new(true);
+                    let mut value = milonga_store::topics::codec::Writer::new(true);
                     self.$field.write(&mut value, version);
                     tagged.push(($tag, value.finish()));
                 })?)?)*
@@ -131,22 +128,9 @@ impl Field for Implied {
     fn write(&self, _: &mut Writer, _: i16) {}
 }
 
-/// A topic with an entry for each of some partitions. Most messages about partitions list them so.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct TopicPartitions<P> {
-    pub(crate) name: String,
-    pub(crate) partitions: Vec<P>,
-}
-
-/// Entries for partitions, by topic.
-pub(crate) type ByTopic<P> = Vec<TopicPartitions<P>>;
-
 impl<P: Field> Field for TopicPartitions<P> {
     fn read(from: &mut Reader, version: i16) -> Result<Self, Malformed> {
-        let name = from.string()?;
-        if name.len() > TOPIC_BYTES_MAX {
-            return Err(Malformed("the name of a topic has more than 249 bytes"));
-        }
+        let name = read_topic_name(from)?;
         let partitions = Vec::read(from, version)?;
         from.end()?;
         Ok(Self { name, partitions })
@@ -256,6 +240,8 @@ impl<T: Field> Field for Option<Vec<T>> {
 
 #[cfg(test)]
 mod tests {
+    use milonga_store::topics::names::ByTopic;
+
     use super::*;
 
     const FLEXIBLE_SINCE: i16 = 2;

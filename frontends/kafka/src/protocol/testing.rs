@@ -1,10 +1,12 @@
 //! The structure of each request as data, from which tests generate requests. Pure.
 
 use bytes::Bytes;
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::names::TopicPartitions;
 
 use crate::protocol::messages::cluster::PartitionCursor;
-use crate::protocol::schema::{Implied, TopicPartitions};
-use crate::protocol::topic_id::{KeyedPartitions, TopicId};
+use crate::protocol::schema::Implied;
+use crate::protocol::topic_id::KeyedPartitions;
 
 /// The encoding of a field in one version. Tagged fields are left out.
 #[derive(Clone, Debug)]

@@ -1,16 +1,12 @@
-//! Topic ids, and the fields in which newer requests name a topic by its id. Pure.
+//! The fields in which newer requests name a topic by its id. Pure.
 //!
 //! Source: KIP-516.
 
-use serde::{Deserialize, Serialize};
+use milonga_store::topics::codec::{Malformed, Reader, Writer};
+use milonga_store::topics::names::TopicPartitions;
+use milonga_store::topics::names::{TopicId, TopicKey};
 
-use crate::protocol::codec::{Malformed, Reader, Writer};
-use crate::protocol::schema::{Field, TopicPartitions};
-
-/// The id of a topic. A later topic of the same name has another one. The default, all zeros,
-/// stands for no id in messages.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub(crate) struct TopicId(pub(crate) i64, pub(crate) i64);
+use crate::protocol::schema::Field;
 
 impl Field for TopicId {
     fn read(from: &mut Reader, _: i16) -> Result<Self, Malformed> {
@@ -20,19 +16,6 @@ impl Field for TopicId {
     fn write(&self, to: &mut Writer, _: i16) {
         to.i64(self.0);
         to.i64(self.1);
-    }
-}
-
-/// A topic as a client has named it. The response must name it in the same way.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum TopicKey {
-    Name(String),
-    Id(TopicId),
-}
-
-impl From<String> for TopicKey {
-    fn from(name: String) -> Self {
-        Self::Name(name)
     }
 }
 

@@ -6,8 +6,8 @@ use milonga_objects::users::Operation::{
     Read, Write,
 };
 use milonga_objects::users::{Operation, Resource, ResourceKind};
+use milonga_store::topics::error::KafkaError;
 
-use crate::protocol::error::KafkaError;
 use crate::state::acls::operation_code;
 
 /// The outcome of a check of permissions.

@@ -5,16 +5,17 @@
 
 use std::fmt::Display;
 
-use crate::protocol::messages::settings::{
+use milonga_store::topics::catalog::METADATA_BYTES_MAX;
+use milonga_store::topics::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
+use milonga_store::topics::setting_codes::{
     SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT,
 };
+use milonga_store::topics::shown_settings::{ShownSetting, show_defaults};
+
 use crate::service::cleaner::UNUSED_MS;
 use crate::service::options::IDLE_TIMEOUT;
 use crate::service::services::Services;
 use crate::service::transactions::TIMEOUT_MS_MAX;
-use crate::state::catalog::METADATA_BYTES_MAX;
-use crate::state::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
-use crate::state::shown_settings::{ShownSetting, show_defaults};
 
 /// The settings of this front end, in the order of their names.
 pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {

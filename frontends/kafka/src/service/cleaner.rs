@@ -7,22 +7,23 @@ use futures_util::{StreamExt, stream};
 use milonga_client::agreed_time;
 use milonga_objects::directory::{DirectoryEntry, Folder};
 use milonga_objects::{Object, PlayError};
+use milonga_store::topics::catalog::{CatalogUpdate, PartitionName, folder_of, object_of};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
+use milonga_store::topics::partition::PartitionUpdate;
+use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::settings::{self, TopicSettings};
+use milonga_store::topics::time_marks::TimeMark;
+use milonga_store::topics::transaction_table::TransactionUpdate;
 use milonga_wire::Position;
 
-use crate::protocol::error::KafkaError;
 use crate::service::compactor::{Compactor, CopyRound, PlannedCopies, give_up_lost};
 use crate::service::feeds::Feeds;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
-use crate::service::partition_handle::PartitionHandle;
-use crate::service::partitions::{CONCURRENT_PARTITIONS_MAX, Partitions};
+use crate::service::partitions::Partitions;
 use crate::service::shares::Shares;
 use crate::service::transactions::Transactions;
-use crate::state::catalog::{CatalogUpdate, PartitionName, folder_of, object_of};
-use crate::state::partition::PartitionUpdate;
-use crate::state::settings::{self, TopicSettings};
-use crate::state::time_marks::TimeMark;
-use crate::state::transaction_table::TransactionUpdate;
 
 /// Time after which groups without members, and transactional ids, are forgotten: seven days.
 pub(crate) const UNUSED_MS: u64 = 7 * 24 * 60 * 60 * 1_000;

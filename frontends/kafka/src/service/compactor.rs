@@ -12,17 +12,18 @@ use milonga_client::control::{ProbedServer, probe_all};
 use milonga_client::{EntryKind, Log};
 use milonga_host::sync::Mutex;
 use milonga_objects::{Object, PlayError};
+use milonga_store::topics::batch::{self, BatchHeader};
+use milonga_store::topics::compaction::{CompactedBatch, Compaction};
+use milonga_store::topics::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::index::PageRef;
+use milonga_store::topics::lost_page::PageBuilder;
+use milonga_store::topics::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
+use milonga_store::topics::partition::{
+    CompactionRules, DueCompaction, Partition, PartitionUpdate,
+};
+use milonga_store::topics::partition_handle::{BATCHES_MAX, PartitionHandle};
 use milonga_wire::{Position, ServerKind, Span};
-
-use crate::protocol::batch::{self, BatchHeader};
-use crate::protocol::error::KafkaError;
-use crate::service::partition_handle::{BATCHES_MAX, PartitionHandle};
-use crate::state::compaction::{CompactedBatch, Compaction};
-use crate::state::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
-use crate::state::index::PageRef;
-use crate::state::lost_page::PageBuilder;
-use crate::state::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use crate::state::partition::{CompactionRules, DueCompaction, Partition, PartitionUpdate};
 
 /// Bytes of the batches that are read in one step.
 const STEP_BYTES_MAX: u64 = 6 << 20;

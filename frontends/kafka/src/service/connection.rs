@@ -13,11 +13,11 @@ use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::Clock;
 use milonga_host::clock::DeadlineElapsed;
 use milonga_objects::PlayError;
+use milonga_store::topics::codec::Malformed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Decoder, FramedRead};
 
 use self::login::ConnectionLogin;
-use crate::protocol::codec::Malformed;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;

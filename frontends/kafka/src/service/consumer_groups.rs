@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_store::topics::catalog::{Catalog, CatalogUpdate, SavedGeneration};
+use milonga_store::topics::consumer_group::deadlines::MemberDeadlines;
+use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
+use milonga_store::topics::consumer_group::patterns::{PatternMatches, compile_pattern};
+use milonga_store::topics::consumer_group::{AWAY, ConsumerGroup, GroupChange, JOINING, LEAVING};
+use milonga_store::topics::error::KafkaError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
-use crate::state::catalog::{Catalog, CatalogUpdate, SavedGeneration};
-use crate::state::consumer_group::deadlines::MemberDeadlines;
-use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
-use crate::state::consumer_group::patterns::{PatternMatches, compile_pattern};
-use crate::state::consumer_group::{AWAY, ConsumerGroup, GroupChange, JOINING, LEAVING};
 
 /// Time after which patterns are matched against all topics again.
 const MATCHES_KEPT: Duration = Duration::from_secs(5);

@@ -19,20 +19,20 @@ use milonga_host::sync::Mutex;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::FullDisk;
 use milonga_objects::{Cursors, Objects, UpdateError, Writes};
+use milonga_store::feeds::maps::{ChangeStream, OpenSource};
+use milonga_store::topics::batch::{TopicRecord, of_records};
+use milonga_store::topics::catalog::{TopicEntry, object_of};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::partition::{ChangeId, Partition, PartitionUpdate};
+use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::partitioner::partition_of;
+use milonga_store::topics::settings::CHANGES;
 use milonga_wire::{Position, Refusal};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::protocol::batch::{TopicRecord, of_records};
-use crate::protocol::error::KafkaError;
-use crate::service::change_sources::{ChangeStream, OpenSource};
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
-use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::Partitions;
-use crate::state::catalog::{TopicEntry, object_of};
-use crate::state::partition::{ChangeId, Partition, PartitionUpdate};
-use crate::state::partitioner::partition_of;
-use crate::state::settings::CHANGES;
 
 /// Pause after a failure, and longest wait for the source of a new topic.
 const PAUSE: Duration = Duration::from_secs(2);

@@ -9,6 +9,9 @@ use milonga_host::BoxFuture;
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::users::UsersState;
+use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::share::partition::SharePartition;
+use milonga_store::topics::transaction_table::TransactionTable;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::service::connection::{ConnectionError, serve_requests};
@@ -16,9 +19,6 @@ use crate::service::membership::StartError;
 use crate::service::metrics;
 use crate::service::options::FrontendOptions;
 use crate::service::services::Services;
-use crate::state::catalog::Catalog;
-use crate::state::share::partition::SharePartition;
-use crate::state::transaction_table::TransactionTable;
 
 /// Serves Kafka's protocol. Clones share everything. Any number of front ends serve the same
 /// topics.

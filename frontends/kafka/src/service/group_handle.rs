@@ -4,11 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Moment};
+use milonga_store::topics::catalog::SavedGeneration;
+use milonga_store::topics::classic_group::ClassicGroup;
 use milonga_wire::Position;
 use tokio::sync::watch;
-
-use crate::state::catalog::SavedGeneration;
-use crate::state::classic_group::ClassicGroup;
 
 /// A group that this front end coordinates.
 pub(crate) struct GroupHandle {

@@ -11,21 +11,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::sync::Mutex;
 use milonga_objects::users::Operation;
+use milonga_store::topics::catalog::{
+    BrokerAddress, Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
+};
+use milonga_store::topics::classic_group::{Admission, ClassicGroup, JoinAnswer};
+use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
+use milonga_store::topics::consumer_group::{ConsumerGroup, ConsumerMember};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::group_state::GroupState;
 
-use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
 use crate::service::consumer_groups::{ConsumerGroups, work_of};
 use crate::service::group_handle::GroupHandle;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::share_groups::ShareGroups;
-use crate::state::catalog::{
-    BrokerAddress, Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
-};
-use crate::state::classic_group::{Admission, ClassicGroup, JoinAnswer};
-use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
-use crate::state::consumer_group::{ConsumerGroup, ConsumerMember};
-use crate::state::group_state::GroupState;
 
 /// Longest polling interval for a group that clients wait for.
 const POLL: Duration = Duration::from_secs(10);

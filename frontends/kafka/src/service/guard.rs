@@ -8,16 +8,16 @@ use std::cell::Cell;
 use milonga_frontend_server::login::Rights;
 use milonga_objects::users::Operation::{self, AlterConfigs, Read, Write};
 use milonga_objects::users::{Resource, ResourceKind};
+use milonga_store::feeds::may_read_source;
+use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::settings::CHANGES;
 use milonga_wire::Position;
 
-use crate::protocol::batch::BatchHeader;
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::settings::{RESOURCE_GROUP, RESOURCE_TOPIC};
-use crate::protocol::topic_id::TopicKey;
 use crate::service::access::{Access, Permission};
 use crate::service::namespace::Namespace;
-use crate::state::copied_records::may_read_source;
-use crate::state::settings::CHANGES;
 
 /// Checks permissions by this front end's copies, and notes if newer copies could matter.
 pub(crate) struct AccessGuard<'a> {

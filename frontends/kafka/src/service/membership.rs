@@ -8,14 +8,16 @@ use std::time::Duration;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::{OpenError, View};
+use milonga_store::topics::catalog::{
+    BrokerAddress, Catalog, CatalogOutcome, CatalogUpdate, name_of,
+};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::partitioner::murmur2;
 use milonga_wire::Position;
 use tokio_util::sync::CancellationToken;
 
-use crate::protocol::error::KafkaError;
 use crate::service::log_follower::LogFollower;
 use crate::service::namespace::Namespace;
-use crate::state::catalog::{BrokerAddress, Catalog, CatalogOutcome, CatalogUpdate, name_of};
-use crate::state::partitioner::murmur2;
 
 /// Heartbeat interval of a front end.
 const HEARTBEAT: Duration = Duration::from_secs(3);

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use milonga_store::topics::partition::Partition;
+
 use crate::protocol::request::ApiKey;
 use crate::service::services::Services;
-use crate::state::partition::Partition;
 
 /// A group, and topic and number of a partition that it reads.
 type GroupPartition = (String, String, i32);

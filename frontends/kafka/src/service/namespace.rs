@@ -2,17 +2,13 @@
 
 use milonga_client::Log;
 use milonga_host::Clock;
-use milonga_objects::directory::Folder;
-use milonga_objects::{Object, Objects, OpenError, PlayError, View};
+use milonga_objects::{Objects, OpenError, PlayError, View};
+use milonga_store::topics::catalog::{Catalog, CatalogOutcome, CatalogUpdate, TopicEntry};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::transaction_table::TransactionTable;
 use milonga_wire::Position;
 
-use crate::protocol::error::KafkaError;
-use crate::state::catalog::{
-    Catalog, CatalogOutcome, CatalogUpdate, TopicEntry, folder_of, object_of,
-};
-use crate::state::partition::Partition;
 use crate::state::replicas::ReplicaCounts;
-use crate::state::transaction_table::TransactionTable;
 
 /// This front end's copies of the two objects that every namespace has.
 pub(crate) struct Namespace {
@@ -131,33 +127,4 @@ impl Namespace {
             tracing::debug!(%error, "the transactions cannot be followed");
         }
     }
-}
-
-/// Opens a partition of the topic that was `created` at a position.
-pub(crate) async fn open_partition(
-    catalog: &View<Catalog>,
-    namespace: &str,
-    topic: &str,
-    number: i32,
-    created: Position,
-) -> Result<View<Partition>, OpenError> {
-    let name = object_of(namespace, topic, number, created);
-    open_in_topic(catalog, namespace, (topic, created), &name).await
-}
-
-/// Opens an object as a part of a topic's folder. That is a part of the catalogue, so one removal
-/// takes all that lies below.
-pub(crate) async fn open_in_topic<O: Object>(
-    catalog: &View<Catalog>,
-    namespace: &str,
-    (topic, created): (&str, Position),
-    name: &str,
-) -> Result<View<O>, OpenError> {
-    let objects = catalog.objects();
-    let folder = folder_of(namespace, topic, created);
-    let parent = objects
-        .open_under::<Folder>(catalog.stream(), &folder)
-        .await?
-        .stream();
-    objects.open_under(parent, name).await
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_frontend_server::login::LoginOptions;
+use milonga_store::feeds::maps::OpenSource;
+use milonga_store::topics::catalog::BrokerAddress;
 
-use crate::service::change_sources::OpenSource;
 use crate::service::token_issuer::TokenIssuer;
-use crate::state::catalog::BrokerAddress;
 
 /// Time after which a connection without requests ends, as in Kafka.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

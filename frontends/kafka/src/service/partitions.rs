@@ -11,20 +11,20 @@ use futures_util::{StreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
 use milonga_objects::{OpenError, View};
+use milonga_store::topics::cache::SharedCache;
+use milonga_store::topics::catalog::{Catalog, PartitionName};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
+use milonga_store::topics::open::open_partition;
+use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
+use milonga_store::topics::producers::SendOrder;
 use milonga_wire::{Position, SpaceClass, StreamId};
 use tokio::sync::oneshot;
 
-use crate::protocol::error::KafkaError;
 use crate::service::membership::Membership;
-use crate::service::namespace::{Namespace, open_partition};
-use crate::service::partition_handle::{AppendResult, PartitionHandle};
-use crate::state::cache::SharedCache;
-use crate::state::catalog::{Catalog, PartitionName};
-use crate::state::partition::{Partition, PartitionUpdate};
-use crate::state::producers::SendOrder;
+use crate::service::namespace::Namespace;
 
-/// Partitions that are opened, or cleaned up, at the same time.
-pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
 /// Number of neighbouring partitions that a write opens together.
 const BLOCK_PARTITIONS: i32 = 100;
 /// Number of open partitions from which it does so.

@@ -32,9 +32,9 @@ mod versions;
 
 use std::sync::OnceLock;
 
+use milonga_store::topics::codec::Malformed;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::protocol::codec::Malformed;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;

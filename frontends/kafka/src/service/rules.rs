@@ -15,9 +15,11 @@ mod offsets;
 mod topics;
 mod transactions;
 
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+
 use crate::protocol::request::Request;
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::access::Permission;
 use crate::service::guard::AccessGuard;
 

@@ -8,15 +8,15 @@ use milonga_frontend_server::login::{Logins, ServedData};
 use milonga_host::pause_while_quiet;
 use milonga_host::sync::Mutex;
 use milonga_objects::{Objects, OpenError};
+use milonga_store::feeds::maps::open_map;
+use milonga_store::topics::namespace_admin;
 
-use crate::service::change_sources::open_map;
 use crate::service::cleaner::Cleaner;
 use crate::service::feeds::Feeds;
 use crate::service::groups::Groups;
 use crate::service::log_follower::{LogFollower, QUIET_PAUSE};
 use crate::service::membership::{Membership, StartError};
 use crate::service::namespace::Namespace;
-use crate::service::namespace_admin;
 use crate::service::options::{ChargeClient, FrontendOptions, SaslOptions};
 use crate::service::partitions::Partitions;
 use crate::service::response_budget::ResponseBudget;

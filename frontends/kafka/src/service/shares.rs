@@ -11,17 +11,19 @@ use futures_util::{StreamExt, stream};
 use milonga_host::sync::Mutex;
 use milonga_objects::directory::{DirectoryEntry, Folder};
 use milonga_objects::{Object, View};
+use milonga_store::topics::catalog::{ShareName, name_of, topic_id};
+use milonga_store::topics::consumer_group::PartitionId;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
+use milonga_store::topics::open::open_in_topic;
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::share::partition::SharePartition;
 
 use self::handle::ShareHandle;
-use crate::protocol::error::KafkaError;
-use crate::protocol::topic_id::TopicKey;
 use crate::service::membership::Membership;
-use crate::service::namespace::{Namespace, open_in_topic};
-use crate::service::partitions::{CONCURRENT_PARTITIONS_MAX, Partitions};
-use crate::state::catalog::{ShareName, name_of, topic_id};
-use crate::state::consumer_group::PartitionId;
-use crate::state::partition::Partition;
-use crate::state::share::partition::SharePartition;
+use crate::service::namespace::Namespace;
+use crate::service::partitions::Partitions;
 use crate::state::share::sessions::{OPENING, SessionStep, ShareClient, ShareSessions};
 
 /// The lowest offset that a group has not finished, and the number of such offsets.

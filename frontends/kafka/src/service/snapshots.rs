@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::snapshot_plan::{SnapshotBalance, choose, stored_bytes};
 
-use crate::protocol::error::KafkaError;
 use crate::service::namespace::Namespace;
-use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::Partitions;
-use crate::state::partition::Partition;
-use crate::state::snapshot_plan::{SnapshotBalance, choose, stored_bytes};
 
 /// Interval at which all snapshots are written that are worth their size.
 const INTERVAL: Duration = Duration::from_secs(5);

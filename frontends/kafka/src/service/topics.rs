@@ -6,18 +6,20 @@ use std::sync::Arc;
 use milonga_objects::map::MapState;
 use milonga_objects::users::Operation;
 use milonga_objects::{Object, TABLE_ENTRY_BYTES, UpdateError};
-
-use crate::protocol::error::{AdminError, KafkaError};
-use crate::protocol::topic_id::TopicKey;
-use crate::service::access::Access;
-use crate::service::change_sources;
-use crate::service::feeds::Feeds;
-use crate::service::namespace::Namespace;
-use crate::state::catalog::{
+use milonga_store::feeds::maps;
+use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, TopicEntry,
     folder_of,
 };
-use crate::state::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::settings::{
+    CHANGES, SettingChange, TopicSettings, apply_changes, refuse,
+};
+
+use crate::service::access::Access;
+use crate::service::feeds::Feeds;
+use crate::service::namespace::Namespace;
 use crate::state::topic_rules::{check_collision, check_new_name};
 
 /// The fate of the settings that a change does not name.
@@ -281,7 +283,7 @@ impl Topics {
         check_new_name(name)?;
         let partitions = partitions.unwrap_or(self.default_partitions.into());
         if settings.contains_key(CHANGES) {
-            check_count(partitions, change_sources::PARTITIONS_MAX)?;
+            check_count(partitions, maps::PARTITIONS_MAX)?;
         }
         check_count(partitions, PARTITIONS_MAX)?;
         self.namespace

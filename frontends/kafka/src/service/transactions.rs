@@ -17,18 +17,21 @@ use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use milonga_wire::{Position, StreamId};
 
 pub(crate) use self::epochs::QueuedBegins;
-use crate::protocol::error::KafkaError;
+use milonga_store::topics::catalog::{
+    CatalogUpdate, CommittedOffset, PartitionName, check_metadata,
+};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::transaction_table::{
+    PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
+};
+
 use crate::service::access::Access;
 use crate::service::groups::{Groups, MemberName};
 use crate::service::log_follower::LogFollower;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
-use crate::state::catalog::{CatalogUpdate, CommittedOffset, PartitionName, check_metadata};
-use crate::state::partition::{Partition, PartitionUpdate};
-use crate::state::transaction_table::{
-    PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
-};
 
 /// Markers that fit into the record of a decision, beside the transactions and the catalogue.
 const MARKERS_WITH_DECISION: usize = STREAMS_PER_ENTRY_MAX - 2;
@@ -48,38 +51,6 @@ pub(crate) struct RequestArrival {
     period: Option<u64>,
     /// The transactions had been replayed up to here.
     played: Position,
-}
-
-impl From<TransactError<Self>> for KafkaError {
-    fn from(error: TransactError<Self>) -> Self {
-        match error {
-            TransactError::Body(error) => error,
-            TransactError::Play(error) => error.into(),
-            TransactError::Update(error) => DecideError::from(error).into(),
-            TransactError::Conflict(_) => Self::NotWritten,
-            TransactError::Undecided { .. } => Self::TimedOut,
-        }
-    }
-}
-
-impl PendingMarkers {
-    /// The update for each partition.
-    fn marker(&self) -> PartitionUpdate {
-        PartitionUpdate::End {
-            producer: self.producer.id,
-            epoch: self.producer.epoch,
-            transaction: self.transaction,
-            committed: self.committed,
-        }
-    }
-
-    /// The update for the entry `id`, once all markers are written.
-    fn finish(&self, id: &str) -> TransactionUpdate {
-        TransactionUpdate::Finish {
-            id: id.to_owned(),
-            transaction: self.transaction,
-        }
-    }
 }
 
 /// Begins, extends and ends the transactions of producers, and aborts those that take too long.

@@ -10,12 +10,12 @@ use core::net::IpAddr;
 use std::collections::BTreeMap;
 
 use milonga_frontend_server::login::Rights;
-use milonga_objects::users::Operation::{self, All, Read, Write};
-use milonga_objects::users::{AccessPolicy, NamePattern, Resource, ResourceKind};
-
-use crate::protocol::error::{AdminError, KafkaError};
-use crate::state::group_settings::{GivenSettings, check_changes};
-use crate::state::setting_values::SettingChange;
+use milonga_objects::users::Operation::{Read, Write};
+use milonga_objects::users::{AccessPolicy, Resource, ResourceKind};
+use milonga_store::feeds::may_read_source;
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::group_settings::{GivenSettings, check_changes};
+use milonga_store::topics::setting_values::SettingChange;
 
 const LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 const TOPIC_AUTHOR: &str = "author.of.topic";
@@ -28,25 +28,6 @@ const AUTHORS: [(&str, &str); 2] = [
         "author.of.copies",
     ),
 ];
-
-/// Decides about a value of `milonga.changes` (AUTH-14). Sources of other kinds are for admins.
-pub(crate) fn may_read_source(
-    source: &str,
-    allows: impl Fn(Operation, Resource<'_>) -> bool,
-) -> bool {
-    match source.split_once(':') {
-        Some(("map", name)) => allows(Read, Resource::named(ResourceKind::Object, name)),
-        Some(("etcd", prefix)) => {
-            let keys = NamePattern::Prefix(prefix.into());
-            let (start, end) = keys.bounds();
-            allows(
-                Read,
-                Resource::Range(ResourceKind::Key, start, end.as_deref()),
-            )
-        }
-        Some(_) | None => allows(All, Resource::CLUSTER),
-    }
-}
 
 /// Like [`check_changes`], and notes `user` as the author of settings for dead letters.
 pub(crate) fn check_changes_by(

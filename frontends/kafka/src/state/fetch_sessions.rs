@@ -15,12 +15,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use milonga_host::Moment;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
 
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::records::{
     EpochEnd, FetchPartition, FetchRequest, FetchTopics, FetchedPartition,
 };
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 
 /// Sessions of a front end, as in Kafka, and their partitions together.
 const SESSIONS_MAX: usize = 1_000;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::batch::BatchHeader;
-use crate::state::catalog::{PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name};
-use crate::state::producers::SendOrder;
+use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::catalog::{PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name};
+use milonga_store::topics::producers::SendOrder;
 
 /// Epoch and sequence number of the last batch that each producer sent to each partition over one
 /// connection.
@@ -41,8 +41,9 @@ fn is_at_most(sequence: i32, other: i32) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use milonga_store::topics::batch::testing::batch;
+
     use super::*;
-    use crate::protocol::batch::tests::batch;
 
     /// KAFKA-10.
     #[test]

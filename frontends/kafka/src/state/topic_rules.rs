@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::error::{AdminError, KafkaError};
+use milonga_store::topics::catalog::{Catalog, TOPIC_BYTES_MAX, check_topic_name};
+use milonga_store::topics::error::{AdminError, KafkaError};
+
 use crate::protocol::messages::topics::NewTopic;
-use crate::state::catalog::{Catalog, TOPIC_BYTES_MAX, check_topic_name};
 use crate::state::replicas::ReplicaCounts;
 
 const RESERVED_NAMES: [&str; 4] = [

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::transaction_table::ProducerTransaction;
 use regex_lite::{Regex, RegexBuilder};
 
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::producers::ListTransactionsRequest;
-use crate::state::transaction_table::ProducerTransaction;
 
 /// The states that clients know. No entry is ever in one of the last two.
 const STATES: [&str; 8] = [

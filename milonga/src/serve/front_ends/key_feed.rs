@@ -1,10 +1,11 @@
 //! Feeds Kafka's topics with the changes of etcd's keys. The two crates do not know each other.
 
 use futures_util::stream::{StreamExt, try_unfold};
-use milonga_etcd::{EtcdChange, KeyChanges};
 use milonga_host::BoxFuture;
-use milonga_kafka::{ChangeStream, TopicRecord};
 use milonga_objects::Objects;
+use milonga_store::TopicRecord;
+use milonga_store::feeds::keys::{EtcdChange, KeyChanges};
+use milonga_store::feeds::maps::ChangeStream;
 
 use super::etcd::KEYSPACE;
 

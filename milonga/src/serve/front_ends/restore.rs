@@ -152,7 +152,7 @@ pub(crate) async fn skip_lost_revisions(
     log: &Log,
     unless_served_since: Option<Position>,
 ) -> Outcome {
-    use milonga_etcd::restored;
+    use milonga_store::keys::restored;
 
     for name in restored::keyspaces(&Objects::new(log)).await? {
         // Objects of its own, so that one keyspace is in memory at a time.

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use milonga_client::Unavailable;
-pub(crate) use milonga_kafka::namespace_admin;
-use milonga_kafka::{SendError, Topic, TopicRecord};
 use milonga_objects::{Objects, PlayError, Transaction};
+pub(crate) use milonga_store::topics::namespace_admin;
+use milonga_store::{SendError, Topic, TopicRecord};
 
 use crate::failure::{Failure, Outcome};
 

@@ -1,5 +1,5 @@
-//! Writes `src/protocol/messages.rs` of the etcd front end from `proto/etcd.proto`. With `--check`,
-//! it writes nothing, and fails unless that file is current.
+//! Writes etcd's messages from `proto/etcd.proto`: the stored ones for the store, and all others
+//! for the front end. With `--check`, it writes nothing, and fails unless both files are current.
 //!
 //! prost generates the types. This program adds the serde attributes for etcd's JSON gateway.
 
@@ -15,13 +15,17 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 
 const HEADER: &str = "\
-//! The messages of etcd's API. Generated from `proto/etcd.proto`, which says how to change them.
+//! Generated from `frontends/etcd/proto/etcd.proto`, which says how to change these messages.
 
 #![allow(dead_code, unreachable_pub, clippy::pedantic, reason = \"generated\")]
 
-use super::json_fields as json;
-
 ";
+const STORE_FILE: &str = "../../../store/src/keys/messages/generated.rs";
+const STORE_IMPORTS: &str = "use super::json_fields as json;\n\n";
+const FRONT_END_FILE: &str = "../src/protocol/messages.rs";
+const FRONT_END_IMPORTS: &str = "use milonga_store::keys::messages::{json_fields as json, *};\n\n";
+/// The store gets these messages, and all that they contain.
+const STORED: [&str; 3] = ["TxnRequest", "TxnResponse", "Event"];
 
 /// The directions in which a message travels as JSON. Code for the other would only slow the build.
 #[derive(Clone, Copy)]
@@ -34,15 +38,41 @@ fn main() -> Result<(), Box<dyn Error>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let schema = protox::compile(["etcd.proto"], [&folder])?.file.remove(0);
     let module = Module::from_protobuf_package_name(schema.package());
-    let generated = configure(&schema).generate(vec![(module.clone(), schema)])?;
+    let generated = configure(&schema).generate(vec![(module.clone(), schema.clone())])?;
     // prost begins with a comment of its own.
     let (_, code) = generated[&module].split_once('\n').ok_or("no code")?;
-    let code = format_code(&format!("{HEADER}{code}"))?;
-    let target = folder.join("../src/protocol/messages.rs");
+
+    let stored = STORED.iter().flat_map(|name| reachable_from(&schema, name));
+    let stored: BTreeSet<_> = stored.map(str::to_snake_case).collect();
+    let (store, front_end): (Vec<_>, Vec<_>) = split_items(code)
+        .into_iter()
+        .partition(|item| stored.contains(&item_name(item).to_snake_case()));
+
+    write_or_check(&folder.join(STORE_FILE), STORE_IMPORTS, &store)?;
+    write_or_check(&folder.join(FRONT_END_FILE), FRONT_END_IMPORTS, &front_end)
+}
+
+/// The outermost items of prost's code, each with its comments and attributes.
+fn split_items(code: &str) -> Vec<String> {
+    let lines: Vec<_> = code.split_inclusive('\n').collect();
+    let is_last = |line: &&str| line.starts_with(['}', 'p']) && line.ends_with("}\n");
+    lines.split_inclusive(is_last).map(<[_]>::concat).collect()
+}
+
+/// The name of a struct, an enum or a module. Empty for other items.
+fn item_name(item: &str) -> &str {
+    let declaration = item.lines().find(|line| line.starts_with("pub "));
+    declaration
+        .and_then(|line| line.split(' ').nth(2))
+        .unwrap_or_default()
+}
+
+fn write_or_check(target: &Path, imports: &str, items: &[String]) -> Result<(), Box<dyn Error>> {
+    let code = format_code(&format!("{HEADER}{imports}{}", items.concat()))?;
     match std::env::args().nth(1).as_deref() {
         None => Ok(std::fs::write(target, code)?),
         Some("--check") if std::fs::read(target)? == code => Ok(()),
-        Some("--check") => Err("messages.rs is not current; run this without --check".into()),
+        Some("--check") => Err("the messages are not current; run this without --check".into()),
         Some(_) => Err("the only option is --check".into()),
     }
 }
@@ -64,7 +94,7 @@ fn configure(schema: &FileDescriptorProto) -> Config {
             message.name()
         );
         let json = JsonUse {
-            // `json_oneofs.rs` reads the others.
+            // `json_oneofs.rs` and `json_watch.rs` read the others.
             is_read: is_request && message.oneof_decl.is_empty(),
             is_written: responses.contains(message.name()),
         };

@@ -1,9 +1,10 @@
 //! Messages with which clients find versions, front ends and topics. Pure.
 
+use milonga_store::topics::codec::{Malformed, Reader, Writer};
+use milonga_store::topics::names::TopicId;
+
 use super::OPERATIONS_OMITTED;
-use crate::protocol::codec::{Malformed, Reader, Writer};
 use crate::protocol::schema::{Field, Implied, messages};
-use crate::protocol::topic_id::TopicId;
 
 /// The endpoint type of brokers. The other one is that of Kafka's controllers.
 pub(crate) const ENDPOINT_BROKERS: i8 = 1;

@@ -1,9 +1,10 @@
 //! Messages of the `consumer` group protocol. Pure.
 
+use milonga_store::topics::codec::{Malformed, Reader, Writer};
+use milonga_store::topics::names::TopicId;
+
 use super::OPERATIONS_OMITTED;
-use crate::protocol::codec::{Malformed, Reader, Writer};
 use crate::protocol::schema::{Field, Implied, messages};
-use crate::protocol::topic_id::TopicId;
 
 messages! {
     /// A field that is null, or -1, has not changed since the member's last heartbeat.

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 
 use super::OPERATIONS_OMITTED;
-use crate::protocol::codec::{Malformed, Reader, Writer};
-use crate::protocol::schema::{ByTopic, Field, Implied, messages};
+use crate::protocol::schema::{Implied, messages};
 
 messages! {
     struct JoinGroupRequest {
@@ -204,62 +203,5 @@ messages! {
         error_code: i16,
         #[versions(3..)]
         error_message: Option<String>,
-    }
-
-    struct ConsumerSubscription {
-        version: i16,
-        topics: Vec<String>,
-    }
-
-    /// All of a consumer's metadata, of which [`ConsumerSubscription`] is the beginning.
-    struct ConsumerMetadata {
-        version: i16,
-        topics: Vec<String>,
-        user_data: Bytes,
-        /// The partitions that a cooperative consumer keeps during the rebalance.
-        #[versions(1..)]
-        owned: ByTopic<i32>,
-        #[versions(2..)]
-        generation: i32 = -1,
-        #[versions(3..)]
-        rack: Option<String>,
-    }
-
-    /// The assignment of a consumer, which is alike in all versions.
-    struct ConsumerAssignment {
-        version: i16,
-        partitions: ByTopic<i32>,
-        user_data: Bytes,
-    }
-}
-
-impl ConsumerSubscription {
-    /// Reads the fields with which every version of a consumer's metadata begins.
-    pub(crate) fn parse(metadata: Bytes) -> Result<Self, Malformed> {
-        Self::read(&mut Reader::new(metadata), 0)
-    }
-}
-
-impl ConsumerMetadata {
-    /// Reads the known fields: later versions only add some at the end.
-    pub(crate) fn parse(metadata: Bytes) -> Result<Self, Malformed> {
-        let version = Reader::new(metadata.clone()).i16()?;
-        Self::read(&mut Reader::new(metadata), version)
-    }
-}
-
-impl ConsumerAssignment {
-    /// A member that its leader has left out has no bytes, and no partitions.
-    pub(crate) fn parse(assignment: Bytes) -> Result<Self, Malformed> {
-        if assignment.is_empty() {
-            return Ok(Self::default());
-        }
-        Self::read(&mut Reader::new(assignment), 0)
-    }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut to = Writer::default();
-        self.write(&mut to, self.version);
-        to.finish()
     }
 }

@@ -1,6 +1,8 @@
 //! Messages that commit and read the offsets of consumer groups. Pure.
 
-use crate::protocol::schema::{ByTopic, Implied, messages};
+use milonga_store::topics::names::ByTopic;
+
+use crate::protocol::schema::{Implied, messages};
 use crate::protocol::topic_id::KeyedPartitions;
 
 /// Entries for partitions, by the name of their topic or, from version 10, by its id.

@@ -1,6 +1,8 @@
 //! Messages about the disks, leaders and replicas of partitions. Pure.
 
-use crate::protocol::schema::{ByTopic, messages};
+use milonga_store::topics::names::ByTopic;
+
+use crate::protocol::schema::messages;
 
 messages! {
     struct DescribeLogDirsRequest {

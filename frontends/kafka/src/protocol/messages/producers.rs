@@ -1,6 +1,8 @@
 //! Messages with which tools inspect producers and their transactions. Pure.
 
-use crate::protocol::schema::{ByTopic, messages};
+use milonga_store::topics::names::ByTopic;
+
+use crate::protocol::schema::messages;
 
 messages! {
     struct DescribeProducersRequest {

@@ -3,8 +3,9 @@
 //! Tagged fields that only brokers send to each other are skipped.
 
 use bytes::Bytes;
+use milonga_store::topics::names::ByTopic;
 
-use crate::protocol::schema::{ByTopic, ByteParts, Implied, messages};
+use crate::protocol::schema::{ByteParts, Implied, messages};
 use crate::protocol::topic_id::KeyedPartitions;
 
 /// The value of `acks` that asks for all replicas.

@@ -8,19 +8,6 @@ pub(crate) const RESOURCE_BROKER: i8 = 4;
 pub(crate) const RESOURCE_BROKER_LOGGER: i8 = 8;
 pub(crate) const RESOURCE_CLIENT_METRICS: i8 = 16;
 pub(crate) const RESOURCE_GROUP: i8 = 32;
-/// Sources of a setting's value.
-pub(crate) const SOURCE_TOPIC: i8 = 1;
-pub(crate) const SOURCE_STATIC_BROKER: i8 = 4;
-pub(crate) const SOURCE_DEFAULT: i8 = 5;
-pub(crate) const SOURCE_GROUP: i8 = 8;
-/// Types of a setting's value.
-pub(crate) const TYPE_BOOLEAN: i8 = 1;
-pub(crate) const TYPE_STRING: i8 = 2;
-pub(crate) const TYPE_INT: i8 = 3;
-pub(crate) const TYPE_SHORT: i8 = 4;
-pub(crate) const TYPE_LONG: i8 = 5;
-pub(crate) const TYPE_DOUBLE: i8 = 6;
-pub(crate) const TYPE_LIST: i8 = 7;
 /// Operations of a [`ConfigChange`].
 pub(crate) const OPERATION_SET: i8 = 0;
 pub(crate) const OPERATION_DELETE: i8 = 1;

@@ -1,9 +1,11 @@
 //! Messages of share groups. Pure.
 
+use milonga_store::topics::names::ByTopic;
+use milonga_store::topics::names::TopicId;
+
 use super::OPERATIONS_OMITTED;
 use super::consumer_groups::{DescribedAssignment, PartitionsById};
-use crate::protocol::schema::{ByTopic, ByteParts, messages};
-use crate::protocol::topic_id::TopicId;
+use crate::protocol::schema::{ByteParts, messages};
 
 /// The `share_acquire_mode` in which `max_records` is exact.
 pub(crate) const RECORD_LIMIT: i8 = 1;

@@ -1,8 +1,9 @@
 //! Messages that create, enlarge and delete topics. Pure.
 
+use milonga_store::topics::names::TopicId;
+
 use crate::protocol::messages::settings::ConfigValue;
 use crate::protocol::schema::messages;
-use crate::protocol::topic_id::TopicId;
 
 messages! {
     struct CreateTopicsRequest {

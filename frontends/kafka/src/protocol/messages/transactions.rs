@@ -1,7 +1,9 @@
 //! Messages of idempotent producers, and of their transactions. Pure.
 
+use milonga_store::topics::names::ByTopic;
+
 use crate::protocol::messages::offsets::PartitionResult;
-use crate::protocol::schema::{ByTopic, Implied, messages};
+use crate::protocol::schema::{Implied, messages};
 use crate::protocol::topic_id::KeyedPartitions;
 
 messages! {

@@ -2,12 +2,12 @@
 //! group is classic or empty.
 
 use bytes::Bytes;
+use milonga_store::topics::catalog::SavedMember;
+use milonga_store::topics::classic_group::JoinAnswer;
+use milonga_store::topics::error::KafkaError;
 
 use super::ConsumerGroups;
-use crate::protocol::error::KafkaError;
 use crate::service::groups::MemberName;
-use crate::state::catalog::SavedMember;
-use crate::state::classic_group::JoinAnswer;
 
 impl ConsumerGroups {
     /// Lets a client join. One without an id gets one that begins with `fresh`.

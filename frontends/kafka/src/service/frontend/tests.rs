@@ -12,21 +12,29 @@ use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::sync::Mutex;
 use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
+use milonga_store::feeds::maps::open_map;
+use milonga_store::topics::batch::testing::{batch, transactional, values};
+use milonga_store::topics::batch::{BatchHeader, TopicRecord, of_records};
+use milonga_store::topics::catalog::{BrokerAddress, CatalogUpdate};
+use milonga_store::topics::catalog::{CommittedOffset, SavedMember, name_of, object_of};
+use milonga_store::topics::codec::Malformed;
+use milonga_store::topics::codec::{Reader, Writer};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::group_state::GroupState;
+use milonga_store::topics::namespace_admin;
+use milonga_store::topics::outbox::Topic;
+use milonga_store::topics::page::{AbortedTransaction, BatchEntry, IndexPage};
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::producers::SendOrder;
 use milonga_wire::{Caller, Position, Role, Span};
 use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use self::client::{ask, call, exchange};
 use super::*;
-use crate::protocol::batch::tests::{batch, transactional, values};
-use crate::protocol::batch::{BatchHeader, TopicRecord, of_records};
-use crate::protocol::codec::Malformed;
-use crate::protocol::codec::{Reader, Writer};
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::DeleteGroupsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame};
 use crate::service::access::Access;
-use crate::service::change_sources::open_map;
 use crate::service::cleaner::Cleaner;
 use crate::service::groups::Groups;
 use crate::service::groups::MemberName;
@@ -34,20 +42,12 @@ use crate::service::log_follower::QUIET_PAUSE;
 use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
-use crate::service::namespace_admin;
 use crate::service::options::{ChargeClient, SaslOptions};
-use crate::service::outbox::Topic;
 use crate::service::partitions::Partitions;
 use crate::service::requests::{self, context::RequestContext};
 use crate::service::response_budget::RESPONSE_BUDGET_BYTES;
 use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
-use crate::state::catalog::{BrokerAddress, CatalogUpdate};
-use crate::state::catalog::{CommittedOffset, SavedMember, name_of, object_of};
-use crate::state::group_state::GroupState;
-use crate::state::page::{AbortedTransaction, BatchEntry, IndexPage};
-use crate::state::partition::Partition;
-use crate::state::producers::SendOrder;
 
 mod admin;
 mod client;
@@ -108,7 +108,11 @@ impl Frontend {
 /// by field, and so do not depend on the declarations of the messages.
 type RawTopics<T> = Vec<(String, Vec<(i32, T)>)>;
 
-impl Writer {
+trait WriteRawTopics {
+    fn topics<T>(&mut self, topics: &RawTopics<T>, value: impl Fn(&mut Self, &T));
+}
+
+impl WriteRawTopics for Writer {
     fn topics<T>(&mut self, topics: &RawTopics<T>, value: impl Fn(&mut Self, &T)) {
         self.array(topics, |to, (topic, partitions)| {
             to.string(topic);
@@ -122,7 +126,14 @@ impl Writer {
     }
 }
 
-impl Reader {
+trait ReadRawTopics {
+    fn topics<T>(
+        &mut self,
+        value: impl Fn(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<RawTopics<T>, Malformed>;
+}
+
+impl ReadRawTopics for Reader {
     fn topics<T>(
         &mut self,
         value: impl Fn(&mut Self) -> Result<T, Malformed>,
@@ -1376,7 +1387,7 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     };
     let front = Frontend::open(&connect(&cluster), options).await.unwrap();
     let settings = [(
-        crate::state::settings::CHANGES.to_owned(),
+        milonga_store::topics::settings::CHANGES.to_owned(),
         "map:m".to_owned(),
     )];
     let created = front.topics().create("feed", None, settings.into()).await;
@@ -1389,7 +1400,7 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
 async fn a_change_feed_of_an_internal_object_is_refused() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
     let source = format!("map:{}", milonga_objects::retention::SNAPSHOT_LOCK);
-    let settings = [(crate::state::settings::CHANGES.to_owned(), source)];
+    let settings = [(milonga_store::topics::settings::CHANGES.to_owned(), source)];
     let created = front.topics().create("feed", None, settings.into()).await;
     assert_eq!(created.unwrap_err().error, KafkaError::InvalidConfig);
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use milonga_objects::users::Operation;
+use milonga_store::topics::catalog::{
+    Catalog, CatalogUpdate, CommittedOffset, PartitionName, check_metadata,
+};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::group_state::GroupState;
 use milonga_wire::Position;
 
 use super::{Groups, MemberName};
-use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
-use crate::state::catalog::{
-    Catalog, CatalogUpdate, CommittedOffset, PartitionName, check_metadata,
-};
-use crate::state::group_state::GroupState;
 
 impl Groups {
     /// Deletes offsets of a group. Returns the topics whose offsets stay, since members subscribe

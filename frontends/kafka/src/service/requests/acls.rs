@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_objects::users::{Grant, Grantee, PolicyChange};
+use milonga_store::topics::error::{AdminError, KafkaError};
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::security::{
     AclPattern, CreateAclsRequest, CreateAclsResponse, CreatedAcl, DeleteAclsRequest,
     DeleteAclsResponse, DeletedAcl, DeletedAcls, DescribeAclsRequest, DescribeAclsResponse,

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
-
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::protocol::topic_id::TopicId;
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
 
 /// Answers that [`answer_together`] awaits at a time.
 const CONCURRENT_ANSWERS_MAX: usize = 16;

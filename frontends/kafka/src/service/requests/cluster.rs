@@ -1,6 +1,7 @@
 //! The request with which clients find coordinators.
 
-use crate::protocol::error::KafkaError;
+use milonga_store::topics::error::KafkaError;
+
 use crate::protocol::messages::cluster::{
     FindCoordinatorRequest, FindCoordinatorResponse, FoundCoordinator,
 };

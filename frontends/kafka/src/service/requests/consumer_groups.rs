@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::error::{AdminError, KafkaError};
+use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::consumer_group::assignors::Assignor;
+use milonga_store::topics::consumer_group::heartbeat::Heartbeat;
+use milonga_store::topics::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::names::{TopicId, TopicKey};
+
 use crate::protocol::messages::consumer_groups::{
     AssignedTopic, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribedAssignment,
     DescribedConsumer, DescribedConsumerGroup, HeartbeatAssignment, PartitionsById,
 };
-use crate::protocol::topic_id::{TopicId, TopicKey};
 use crate::service::requests::by_topic::by_topic_id;
 use crate::service::requests::context::RequestContext;
-use crate::state::catalog::Catalog;
-use crate::state::consumer_group::assignors::Assignor;
-use crate::state::consumer_group::heartbeat::Heartbeat;
-use crate::state::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
 
 /// Bytes of the id of a group, a member, an instance or a rack: what a string in a response holds.
 const ID_BYTES_MAX: usize = 32_767;

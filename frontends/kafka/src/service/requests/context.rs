@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use milonga_frontend_server::login::Client;
+use milonga_store::topics::error::KafkaError;
 
-use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
 use crate::service::guard::AccessGuard;
 use crate::service::services::Services;

@@ -9,18 +9,22 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use milonga_objects::users::Operation;
+use milonga_store::topics::batch;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::index::{LoadedPages, Lookup};
+use milonga_store::topics::leader_epoch::{LEADER_EPOCH, check_leader_epoch};
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::page::{BatchEntry, IndexPage};
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::partition_handle::PartitionHandle;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::protocol::batch;
-use crate::protocol::error::KafkaError;
-use crate::protocol::leader_epoch::{LEADER_EPOCH, check_leader_epoch};
 use crate::protocol::messages::records::{
     EpochEnd, FetchPartition, FetchRequest, FetchResponse, FetchTopics, FetchedAbort,
     FetchedPartition, READ_COMMITTED,
 };
-use crate::protocol::schema::{ByTopic, ByteParts, TopicPartitions};
+use crate::protocol::schema::ByteParts;
 use crate::service::guard::AccessGuard;
-use crate::service::partition_handle::PartitionHandle;
 use crate::service::requests::by_topic::{answer_together, entries_in};
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::topic_keys::{
@@ -28,9 +32,6 @@ use crate::service::requests::topic_keys::{
 };
 use crate::service::services::Services;
 use crate::service::user_quotas::limit_fetch;
-use crate::state::index::{LoadedPages, Lookup};
-use crate::state::page::{BatchEntry, IndexPage};
-use crate::state::partition::Partition;
 
 /// Longest time that a fetch waits for records.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);

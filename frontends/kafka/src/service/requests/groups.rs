@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use milonga_store::topics::catalog::{SavedGeneration, SavedMember};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::group_state::GroupState;
 
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, DescribedMember, HeartbeatRequest, HeartbeatResponse,
@@ -14,8 +16,6 @@ use crate::protocol::messages::groups::{
 };
 use crate::service::groups::{GroupSummary, MemberName};
 use crate::service::requests::context::RequestContext;
-use crate::state::catalog::{SavedGeneration, SavedMember};
-use crate::state::group_state::GroupState;
 
 pub(super) async fn join(
     context: RequestContext<'_>,

@@ -3,18 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::protocol::error::KafkaError;
-use crate::protocol::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
+use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
+use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::partition_handle::search::TimedOffset;
+
 use crate::protocol::messages::records::{
     EpochEndPartition, EpochEndsRequest, EpochEndsResponse, FoundEpochEnd, ListOffsetsPartition,
     ListOffsetsRequest, ListOffsetsResponse, ListedOffset, OffsetQuery, READ_COMMITTED,
 };
-use crate::service::partition_handle::PartitionHandle;
-use crate::service::partition_handle::search::TimedOffset;
 use crate::service::requests::by_topic::{answer_each, entries_in};
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::catalog::PartitionName;
 
 pub(super) async fn list_offsets(
     context: RequestContext<'_>,

@@ -2,20 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::error::KafkaError;
-use crate::protocol::leader_epoch::LEADER_EPOCH;
+use milonga_store::topics::catalog::{BrokerAddress, Catalog, TopicEntry, name_of};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::leader_epoch::LEADER_EPOCH;
+use milonga_store::topics::names::{TopicId, TopicKey};
+
 use crate::protocol::messages::cluster::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse, DescribedBroker, DescribedPartition, DescribedTopic,
     ENDPOINT_BROKERS, MetadataBroker, MetadataPartition, MetadataRequest, MetadataRequestTopic,
     MetadataResponse, MetadataTopic, PartitionCursor,
 };
-use crate::protocol::topic_id::{TopicId, TopicKey};
 use crate::service::access::Access;
 use crate::service::membership::Membership;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::catalog::{BrokerAddress, Catalog, TopicEntry, name_of};
 use crate::state::replicas::ReplicaCounts;
 use crate::state::topic_rules::missing_topic;
 

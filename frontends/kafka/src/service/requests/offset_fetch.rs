@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::error::KafkaError;
-use crate::protocol::leader_epoch::usable_leader_epoch;
+use milonga_store::topics::catalog::{Catalog, PartitionName};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::leader_epoch::usable_leader_epoch;
+use milonga_store::topics::names::TopicKey;
+
 use crate::protocol::messages::offsets::{
     ByTopicKey, FetchedGroup, FetchedOffset, OffsetFetchGroup, OffsetFetchRequest,
     OffsetFetchResponse,
 };
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::catalog::{Catalog, PartitionName};
 
 pub(super) async fn fetch(
     context: RequestContext<'_>,

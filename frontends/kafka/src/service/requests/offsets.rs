@@ -1,18 +1,19 @@
 //! Requests that commit and delete the offsets of consumer groups.
 
+use milonga_store::topics::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
 use milonga_wire::Position;
 
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
     PartitionResult,
 };
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::groups::MemberName;
 use crate::service::requests::by_topic::{entries_in, map_each};
 use crate::service::requests::context::RequestContext;
-use crate::state::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
 
 pub(super) async fn commit(
     context: RequestContext<'_>,

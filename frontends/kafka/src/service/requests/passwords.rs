@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 
 use milonga_frontend_server::login::passwords::scram_hash_of_salted;
 use milonga_objects::users::{PolicyChange, ScramMechanism, User};
+use milonga_store::topics::error::{AdminError, KafkaError};
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::security::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlteredCredentials,
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, ScramCredential,

@@ -5,19 +5,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use milonga_store::topics::catalog::{Catalog, PartitionName};
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::placement::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     DescribeLogDirsRequest, DescribeLogDirsResponse, DescribedLogDir, ElectLeadersRequest,
     ElectLeadersResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     PartitionSize, PlacementOutcome, Reassignment,
 };
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::catalog::{Catalog, PartitionName};
 
 /// Lists the partitions that this front end leads, as one directory. So the answers of all front
 /// ends together count each partition once.

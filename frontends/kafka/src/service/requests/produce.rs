@@ -6,17 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::BoxFuture;
 use milonga_objects::users::Operation;
+use milonga_store::topics::batch::{BatchHeader, BatchRules};
+use milonga_store::topics::catalog::{PartitionName, TopicEntry};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::ByTopic;
+use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
+use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::settings::{CHANGES, batch_limits, replicas_min};
 use tokio::sync::oneshot;
 
-use crate::protocol::batch::{BatchHeader, BatchRules};
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::records::{
     ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition,
 };
 use crate::protocol::request::{RequestHeader, ResponseFrame};
-use crate::protocol::schema::ByTopic;
 use crate::service::metrics::count_request;
-use crate::service::partition_handle::{AppendResult, PartitionHandle};
 use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::topic_keys::{
@@ -24,10 +27,7 @@ use crate::service::requests::topic_keys::{
 };
 use crate::service::services::Services;
 use crate::service::transactions::QueuedBegins;
-use crate::state::catalog::{PartitionName, TopicEntry};
-use crate::state::producers::SendOrder;
 use crate::state::retries::ConnectionSequences;
-use crate::state::settings::{CHANGES, batch_limits, replicas_min};
 
 /// The response to a write. With `acks=0` there is none, and an error must end the connection: that
 /// is all that the client can notice.

@@ -4,19 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::error::KafkaError;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::producers::ProducerSummary;
+use milonga_store::topics::transaction_table::{ProducerTransaction, TransactionTable};
+
 use crate::protocol::messages::producers::{
-    DescribeProducersRequest, DescribeProducersResponse, DescribeTransactionsRequest,
-    DescribeTransactionsResponse, DescribedTransaction, ListTransactionsRequest,
-    ListTransactionsResponse, ListedTransaction, PartitionProducers,
+    ActiveProducer, DescribeProducersRequest, DescribeProducersResponse,
+    DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction,
+    ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, PartitionProducers,
 };
-use crate::protocol::schema::{ByTopic, TopicPartitions};
 use crate::service::requests::by_topic::{answer_together, entries_in};
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::partition::Partition;
 use crate::state::transaction_filter::{TransactionFilter, is_state, state_of};
-use crate::state::transaction_table::{ProducerTransaction, TransactionTable};
 
 /// Lists the producers that partitions remember.
 pub(super) async fn describe(
@@ -35,7 +37,7 @@ pub(super) async fn describe(
                 partition,
                 error_code: KafkaError::code_of(&found),
                 error_message: None,
-                active_producers: found.unwrap_or_default(),
+                active_producers: found.into_iter().flatten().map(active_producer).collect(),
             }
         }
     };
@@ -142,4 +144,16 @@ fn group_by_topic<'a>(partitions: impl Iterator<Item = (&'a str, &'a i32)>) -> B
         partitions: numbers.into_iter().collect(),
     });
     topics.collect()
+}
+
+fn active_producer(producer: ProducerSummary) -> ActiveProducer {
+    ActiveProducer {
+        producer_id: producer.id,
+        producer_epoch: producer.epoch.into(),
+        last_sequence: producer.last_sequence.unwrap_or(-1),
+        last_timestamp: producer.latest_ms.unwrap_or(-1),
+        // Coordinators have no epochs: all markers name 0.
+        coordinator_epoch: if producer.has_marker { 0 } else { -1 },
+        current_txn_start_offset: producer.first_open.map_or(-1, u64::cast_signed),
+    }
 }

@@ -3,8 +3,8 @@
 //! Source: KIP-546.
 
 use milonga_objects::users::{ByteRates, PolicyChange};
+use milonga_store::topics::error::{AdminError, KafkaError};
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::security::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlteredQuota, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse, QuotaAlteration, QuotaEntity, QuotaEntry, QuotaFilter,

@@ -1,15 +1,16 @@
 //! The request that deletes records by their offset.
 
-use crate::protocol::error::KafkaError;
+use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::settings::is_only_compacted;
+
 use crate::protocol::messages::records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeletedRecords,
 };
 use crate::service::requests::by_topic::answer_each;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::catalog::PartitionName;
-use crate::state::partition::{Partition, PartitionUpdate};
-use crate::state::settings::is_only_compacted;
 
 /// Removes the records below an offset.
 pub(super) async fn delete(

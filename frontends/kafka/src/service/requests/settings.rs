@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::error::{AdminError, KafkaError};
+use milonga_store::topics::catalog::CatalogUpdate;
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::settings::SettingChange;
+
 use crate::protocol::messages::settings::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResponse, AlteredResource, ConfigChange,
     ConfigValue, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, OPERATION_APPEND,
@@ -11,9 +14,7 @@ use crate::protocol::messages::settings::{
 };
 use crate::service::requests::context::RequestContext;
 use crate::service::topics::OtherSettings;
-use crate::state::catalog::CatalogUpdate;
 use crate::state::copied_records::check_changes_by;
-use crate::state::settings::SettingChange;
 use crate::state::topic_rules::count_each;
 
 /// Sets some settings, and resets all others.

@@ -7,27 +7,27 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use milonga_objects::users::Operation;
+use milonga_store::topics::batch;
+use milonga_store::topics::consumer_group::PartitionId;
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::protocol::batch;
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::share_groups::{
     AcknowledgedTopic, AcknowledgementBatch, AcquiredRecords, PartitionReceipt, RECORD_LIMIT,
     ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
     ShareFetchedPartition, ShareFetchedTopic, TopicReceipts,
 };
 use crate::protocol::schema::ByteParts;
-use crate::protocol::topic_id::TopicKey;
 use crate::service::access::Permission;
 use crate::service::guard::AccessGuard;
-use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
 use crate::service::requests::by_topic::by_topic_id;
 use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::fetch::{CHECK_INTERVAL, WAIT_MAX};
 use crate::service::shares::handle::ShareHandle;
 use crate::service::user_quotas::limit_fetch;
-use crate::state::consumer_group::PartitionId;
 use crate::state::share::acknowledgements::parse_acknowledgements;
 use crate::state::share::locks::{Acquisition, FetchRoom};
 use crate::state::share::sessions::{CLOSING, OPENING, SessionStep, ShareClient};

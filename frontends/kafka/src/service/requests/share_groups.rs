@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::error::{AdminError, KafkaError};
+use milonga_store::topics::catalog::topic_id;
+use milonga_store::topics::consumer_group::{JOINING, LEAVING};
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::share::group::{ShareAssignment, ShareGroup, ShareHeartbeat};
+
 use crate::protocol::messages::consumer_groups::{
     AssignedTopic, ConsumerGroupHeartbeatResponse, DescribedAssignment, HeartbeatAssignment,
     PartitionsById,
@@ -13,9 +17,6 @@ use crate::protocol::messages::share_groups::{
 };
 use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
-use crate::state::catalog::topic_id;
-use crate::state::consumer_group::{JOINING, LEAVING};
-use crate::state::share::group::{ShareAssignment, ShareGroup, ShareHeartbeat};
 
 pub(super) async fn heartbeat(
     context: RequestContext<'_>,

@@ -2,25 +2,25 @@
 
 use std::collections::BTreeMap;
 
+use milonga_store::topics::catalog::topic_id;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::leader_epoch::LEADER_EPOCH;
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::share::group::ShareGroupChange;
 use milonga_wire::Position;
 
-use crate::protocol::error::KafkaError;
-use crate::protocol::leader_epoch::LEADER_EPOCH;
 use crate::protocol::messages::share_groups::{
     AlterShareOffsetsRequest, AlterShareOffsetsResponse, AlteredShareOffset, AlteredShareTopic,
     DeleteShareOffsetsRequest, DeleteShareOffsetsResponse, DeletedShareTopic,
     DescribeShareOffsetsRequest, DescribeShareOffsetsResponse, GroupShareOffsets, ShareOffset,
     TopicShareOffsets,
 };
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::protocol::topic_id::TopicId;
 use crate::service::requests::by_topic::{answer_together, map_each};
 use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::share_groups::explain;
 use crate::service::services::Services;
-use crate::state::catalog::topic_id;
-use crate::state::share::group::ShareGroupChange;
 
 pub(super) async fn describe(
     context: RequestContext<'_>,

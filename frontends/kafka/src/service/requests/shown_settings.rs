@@ -2,19 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::error::{AdminError, KafkaError};
+use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::setting_codes::SOURCE_DEFAULT;
+use milonga_store::topics::shown_settings::{ShownSetting, show_group, show_topic};
+
 use crate::protocol::messages::settings::{
     ConfigSynonym, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
     DescribedConfig, DescribedResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
     ListedResource, RESOURCE_BROKER, RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS,
-    RESOURCE_GROUP, RESOURCE_TOPIC, SOURCE_DEFAULT,
+    RESOURCE_GROUP, RESOURCE_TOPIC,
 };
 use crate::service::broker_settings;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::settings::check_group_name;
 use crate::service::services::Services;
-use crate::state::catalog::Catalog;
-use crate::state::shown_settings::{ShownSetting, show_group, show_topic};
 use crate::state::topic_rules::{count_each, missing_topic};
 
 const RESOURCE_TYPES: [i8; 5] = [

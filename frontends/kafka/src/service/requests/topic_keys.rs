@@ -4,18 +4,19 @@
 
 use std::sync::Arc;
 
+use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_wire::Position;
 
-use crate::protocol::error::KafkaError;
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::access::{Access, Permission};
 use crate::service::guard::AccessGuard;
-use crate::service::partition_handle::PartitionHandle;
 use crate::service::requests::by_topic::entries_in;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::catalog::Catalog;
 
 /// The topic that a request means, among all that ever have its name.
 #[derive(Clone, Copy, Debug)]

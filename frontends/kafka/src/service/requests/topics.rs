@@ -1,16 +1,17 @@
 //! Requests that create, enlarge and delete topics.
 
-use crate::protocol::error::{AdminError, KafkaError};
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::names::{TopicId, TopicKey};
+use milonga_store::topics::settings::{TopicSettings, refuse};
+use milonga_store::topics::shown_settings::{ShownSetting, show_topic};
+
 use crate::protocol::messages::settings::ConfigValue;
 use crate::protocol::messages::topics::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     CreatedConfig, CreatedPartitions, CreatedTopic, DeleteTopicsRequest, DeleteTopicsResponse,
     DeletedTopic, NewPartitions, NewTopic, TopicToDelete,
 };
-use crate::protocol::topic_id::{TopicId, TopicKey};
 use crate::service::requests::context::RequestContext;
-use crate::state::settings::{TopicSettings, refuse};
-use crate::state::shown_settings::{ShownSetting, show_topic};
 use crate::state::topic_rules::{check_assignment, check_replicas, count_each};
 
 /// Topics whose settings are in one response. Each takes kilobytes, for a few bytes of request.

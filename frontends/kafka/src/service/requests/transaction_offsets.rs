@@ -1,16 +1,17 @@
 //! The request that adds the offsets of a group to a transaction.
 
+use milonga_store::topics::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::transaction_table::ProducerName;
 use milonga_wire::Position;
 
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::PartitionResult;
 use crate::protocol::messages::transactions::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::groups::MemberName;
 use crate::service::requests::context::RequestContext;
 use crate::service::transactions::RequestArrival;
-use crate::state::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
-use crate::state::transaction_table::ProducerName;
 
 type FoundPartitions = Vec<Vec<Result<PartitionName, KafkaError>>>;
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::error::KafkaError;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::transaction_table::ProducerName;
+
 use crate::protocol::messages::offsets::PartitionResult;
 use crate::protocol::messages::transactions::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
@@ -12,7 +14,6 @@ use crate::protocol::messages::transactions::{
 use crate::protocol::schema::Implied;
 use crate::service::requests::by_topic::{entries_in, map_each};
 use crate::service::requests::context::RequestContext;
-use crate::state::transaction_table::ProducerName;
 
 /// Assigns a producer id and epoch.
 pub(super) async fn init_producer(

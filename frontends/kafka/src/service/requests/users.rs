@@ -2,8 +2,8 @@
 
 use milonga_frontend_server::login::{ManageError, Rights};
 use milonga_objects::users::{PolicyChange, UsersError};
+use milonga_store::topics::error::{AdminError, KafkaError};
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::service::requests::context::RequestContext;
 
 /// The client's rights and the users, with every change that was acknowledged before this call.

@@ -2,7 +2,8 @@
 //!
 //! Source: KIP-511 for unknown versions, KIP-584 for features, KIP-1242 for the check of ids.
 
-use crate::protocol::error::KafkaError;
+use milonga_store::topics::error::KafkaError;
+
 use crate::protocol::messages::cluster::{
     ApiVersionRange, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeature, SupportedFeature,
 };

@@ -2,9 +2,11 @@
 
 use milonga_objects::users::Operation::{Alter, ClusterAction, Delete, Describe, DescribeConfigs};
 use milonga_objects::users::Resource;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::settings::CHANGES;
 
 use super::{AccessRule, Verdict, amend, take, take_topics};
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::cluster::{DescribeTopicPartitionsRequest, MetadataRequest};
 use crate::protocol::messages::records::{
     DeleteRecordsRequest, DeletedRecords, EpochEndsRequest, FetchRequest, FoundEpochEnd,
@@ -14,9 +16,7 @@ use crate::protocol::messages::topics::{
     CreatePartitionsRequest, CreateTopicsRequest, CreatedPartitions, CreatedTopic,
     DeleteTopicsRequest, DeletedTopic, NewTopic, TopicToDelete,
 };
-use crate::protocol::topic_id::TopicKey;
 use crate::service::guard::AccessGuard;
-use crate::state::settings::CHANGES;
 
 /// The handler checks each topic of the session, before and after its wait (AUTH-12).
 impl AccessRule for FetchRequest {

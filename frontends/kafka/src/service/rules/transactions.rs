@@ -1,9 +1,9 @@
 //! The rules for requests about producers and their transactions.
 
 use milonga_objects::users::Operation::{Describe, Read, Write};
+use milonga_store::topics::error::KafkaError;
 
 use super::{AccessRule, Verdict, all_or_nothing, amend, take, take_topics};
-use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::PartitionResult;
 use crate::protocol::messages::producers::{
     DescribeProducersRequest, DescribeTransactionsRequest, DescribedTransaction,

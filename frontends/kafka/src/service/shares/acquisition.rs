@@ -3,12 +3,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::group_settings::{OffsetReset, ShareSettings};
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::share::partition::{SharePartition, ShareUpdate};
+
 use super::handle::ShareHandle;
-use crate::protocol::error::KafkaError;
-use crate::state::group_settings::{OffsetReset, ShareSettings};
-use crate::state::partition::Partition;
 use crate::state::share::locks::{Acquisition, FetchRoom, OfferedBatches};
-use crate::state::share::partition::{SharePartition, ShareUpdate};
 
 /// Reads of one fetch in a partition. Released records may lie far apart.
 const READS_MAX: usize = 16;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
 use milonga_objects::View;
+use milonga_store::topics::catalog::ShareName;
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::group_settings::ShareSettings;
+use milonga_store::topics::partition::Partition;
+use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::share::partition::{SharePartition, ShareUpdate};
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::service::namespace::Namespace;
-use crate::service::partition_handle::PartitionHandle;
-use crate::state::catalog::ShareName;
-use crate::state::group_settings::ShareSettings;
-use crate::state::partition::Partition;
 use crate::state::share::locks::{CurrentLocks, RecordLocks};
-use crate::state::share::partition::{SharePartition, ShareUpdate};
 
 pub(crate) struct ShareHandle {
     pub(super) namespace: Arc<Namespace>,

@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use milonga_objects::users::Users;
+use milonga_store::topics::batch::of_records;
+use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::group_settings::ShareSettings;
+use milonga_store::topics::open::open_partition;
+use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::settings::CHANGES;
+use milonga_store::topics::share::dead_letters::{DeadLetters, Letterhead};
+use milonga_store::topics::share::partition::{EndedDelivery, ShareUpdate};
 use milonga_wire::StreamId;
 
 use super::handle::ShareHandle;
-use crate::protocol::batch::of_records;
-use crate::protocol::error::{AdminError, KafkaError};
-use crate::service::namespace::open_partition;
 use crate::state::copied_records::{check_letter_author, may_copy};
-use crate::state::group_settings::ShareSettings;
-use crate::state::partition::{Partition, PartitionUpdate};
-use crate::state::producers::SendOrder;
-use crate::state::settings::CHANGES;
 use crate::state::share::acknowledgements::Acknowledgements;
-use crate::state::share::dead_letters::{DeadLetters, Letterhead};
-use crate::state::share::partition::{EndedDelivery, ShareUpdate};
 
 impl ShareHandle {
     /// Carries out the verdicts of a member. After an error, some of them may have taken effect;

@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
+use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partition_handle::AppendResult;
+use milonga_store::topics::transaction_table::{
+    EpochEnd, ProducerName, TransactionTable, TransactionUpdate,
+};
 use tokio::sync::oneshot;
 
 use super::{Transactions, check_writable};
-use crate::protocol::batch::BatchHeader;
-use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
-use crate::service::partition_handle::AppendResult;
-use crate::state::catalog::PartitionName;
-use crate::state::partition::{Partition, PartitionUpdate};
-use crate::state::transaction_table::{
-    EpochEnd, ProducerName, TransactionTable, TransactionUpdate,
-};
 
 /// The updates that begin a transaction in partitions. Each is queued in front of the partition's
 /// batch, so both share one append.

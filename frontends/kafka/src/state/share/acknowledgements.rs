@@ -1,8 +1,8 @@
 //! Checks the form of the acknowledgements that a member sends for a partition. Pure.
 
+use milonga_store::topics::error::{AdminError, KafkaError};
 use rangemap::RangeMap;
 
-use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::share_groups::AcknowledgementBatch;
 
 /// The verdict of a member on a record.

@@ -8,14 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::Moment;
+use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::group_settings::ShareSettings;
+use milonga_store::topics::page::{AbortedTransaction, BatchEntry};
+use milonga_store::topics::share::partition::{
+    Delivery, DeliveryOutcome, EndedDelivery, SharePartition, clipped, length,
+};
 use rangemap::RangeMap;
 
 use super::acknowledgements::{Acknowledgement, Acknowledgements};
-use super::partition::{Delivery, DeliveryOutcome, EndedDelivery, SharePartition, clipped, length};
-use crate::protocol::batch::BatchHeader;
-use crate::protocol::error::KafkaError;
-use crate::state::group_settings::ShareSettings;
-use crate::state::page::{AbortedTransaction, BatchEntry};
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct RecordLock {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::protocol::error::KafkaError;
-use crate::state::consumer_group::{PartitionId, PartitionSet};
+use milonga_store::topics::consumer_group::{PartitionId, PartitionSet};
+use milonga_store::topics::error::KafkaError;
 
 /// The epochs of the requests that open and close a session.
 pub(crate) const OPENING: i32 = 0;

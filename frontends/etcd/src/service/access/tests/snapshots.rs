@@ -1,10 +1,10 @@
 //! Users in the snapshots that are sent and imported.
 
 use bytes::Bytes;
+use milonga_store::keys::keyspace::Keyspace;
 
 use super::*;
 use crate::EtcdSnapshot;
-use crate::state::keyspace::Keyspace;
 
 /// Also has `ann`, with a hash of bcrypt and a grant of her own.
 async fn source() -> GuardedCluster {

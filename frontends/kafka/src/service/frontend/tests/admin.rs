@@ -1,5 +1,8 @@
 //! Answers to admin tools about topics, settings and disks.
 
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::names::TopicPartitions;
+
 use super::metadata::look_up;
 use super::*;
 use crate::protocol::messages::placement::{DescribeLogDirsRequest, ElectLeadersRequest};
@@ -11,8 +14,6 @@ use crate::protocol::messages::topics::{
     CreateTopicsRequest, CreatedTopic, DeleteTopicsRequest, NewTopic, ReplicaAssignment,
     TopicToDelete,
 };
-use crate::protocol::schema::TopicPartitions;
-use crate::protocol::topic_id::TopicId;
 
 fn new_topic(name: &str, replication_factor: i16) -> NewTopic {
     NewTopic {

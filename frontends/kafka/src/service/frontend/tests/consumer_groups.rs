@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use futures_util::FutureExt;
+use milonga_store::topics::catalog::Catalog;
 
 use super::group_requests::{commit_as, delete_offsets, list_groups, named, static_join};
 use super::*;
@@ -10,7 +11,6 @@ use crate::protocol::messages::consumer_groups::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
 };
 use crate::protocol::messages::offsets::{OffsetFetchGroup, OffsetFetchRequest};
-use crate::state::catalog::Catalog;
 
 /// A heartbeat for the group `g`. A join subscribes to the topics that begin with `t`.
 pub(super) fn beat(id: &str, member_epoch: i32) -> ConsumerGroupHeartbeatRequest {

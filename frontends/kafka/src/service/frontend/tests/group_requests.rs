@@ -1,5 +1,8 @@
 //! The current versions of requests about classic groups and their offsets.
 
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::names::TopicPartitions;
+
 use super::*;
 use crate::protocol::messages::cluster::FindCoordinatorRequest;
 use crate::protocol::messages::groups::{
@@ -9,8 +12,7 @@ use crate::protocol::messages::offsets::{
     OffsetCommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchGroup,
     OffsetFetchRequest,
 };
-use crate::protocol::schema::TopicPartitions;
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 
 pub(super) fn named(topic: &str) -> TopicKey {
     TopicKey::Name(topic.to_owned())

@@ -1,11 +1,12 @@
 //! The requests with which tools inspect producers and their transactions.
 
+use milonga_store::topics::names::TopicPartitions;
+
 use super::transactions::{begin, send, two_front_ends};
 use super::*;
 use crate::protocol::messages::producers::{
     DescribeProducersRequest, DescribeTransactionsRequest, ListTransactionsRequest,
 };
-use crate::protocol::schema::TopicPartitions;
 
 /// Asks both front ends, as tools do. Returns each id with its state.
 async fn list(fronts: &(Frontend, Frontend), request: &ListTransactionsRequest) -> String {

@@ -1,11 +1,11 @@
 //! Requests of groups and transactions that are late, or fail half way.
 
 use futures_util::FutureExt;
+use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::transaction_table::ProducerName;
 use miniature::Gate;
 
 use super::*;
-use crate::state::catalog::PartitionName;
-use crate::state::transaction_table::ProducerName;
 
 /// Holds up the next append of any client, before it has a position.
 fn hold_next_append(cluster: &Cluster) -> Gate {

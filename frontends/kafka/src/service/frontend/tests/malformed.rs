@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::sync::Once;
 
 use milonga_host::Random;
+use milonga_store::topics::shown_settings::show_topic;
 use tokio::runtime::Runtime;
 
 use self::requests::{Changes, all_changes, generate};
@@ -17,7 +18,6 @@ use super::client::{exchange_over, response_body, with_header, write_request};
 use super::*;
 use crate::protocol::fuzzing::tests::mutate;
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
-use crate::state::shown_settings::show_topic;
 
 /// A little more than the longest wait of a fetch.
 const ANSWER_MAX: Duration = Duration::from_secs(70);

@@ -1,10 +1,11 @@
 //! Descriptions of topics and front ends.
 
+use milonga_store::topics::names::TopicId;
+
 use super::*;
 use crate::protocol::messages::cluster::{
     DescribeTopicPartitionsRequest, MetadataRequest, MetadataRequestTopic, MetadataTopic,
 };
-use crate::protocol::topic_id::TopicId;
 
 /// Asks for a topic as a producer does, which creates it.
 pub(super) async fn look_up(front: &Frontend, name: &str, topic_id: TopicId) -> MetadataTopic {

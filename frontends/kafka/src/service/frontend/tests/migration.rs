@@ -2,16 +2,18 @@
 
 mod seeded;
 
+use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, KnownTopics};
+use milonga_store::topics::consumer_protocol::{ConsumerAssignment, ConsumerMetadata};
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+
 use super::consumer_groups::{beat, send};
 use super::group_requests::{commit_as, list_groups, named, static_join};
 use super::*;
 use crate::protocol::messages::groups::{
-    ConsumerAssignment, ConsumerMetadata, HeartbeatRequest, JoinGroupResponse, MemberAssignment,
-    SyncGroupRequest,
+    HeartbeatRequest, JoinGroupResponse, MemberAssignment, SyncGroupRequest,
 };
-use crate::protocol::schema::{ByTopic, Field, TopicPartitions};
-use crate::state::catalog::Catalog;
-use crate::state::consumer_group::heartbeat::{Heartbeat, KnownTopics};
+use crate::protocol::schema::Field;
 
 const ALL: [i32; 6] = [0, 1, 2, 3, 4, 5];
 
@@ -25,14 +27,13 @@ struct ClassicClient {
 
 impl ClassicClient {
     async fn join(&mut self, front: &Frontend, owned: &[i32]) -> Result<JoinGroupResponse, i16> {
-        let metadata = ConsumerMetadata {
-            version: 1,
-            topics: vec!["t".to_owned()],
-            owned: of_topic(owned),
-            ..Default::default()
-        };
+        // Version 1 of a consumer's metadata.
         let mut encoded = Writer::default();
-        metadata.write(&mut encoded, 1);
+        encoded.i16(1);
+        vec!["t".to_owned()].write(&mut encoded, 1);
+        Bytes::new().write(&mut encoded, 1);
+        of_topic(owned).write(&mut encoded, 1);
+
         let mut request = static_join();
         request.protocols[0].metadata = encoded.finish();
         request.rebalance_timeout_ms = 40_000;

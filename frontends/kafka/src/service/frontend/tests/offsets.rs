@@ -1,7 +1,8 @@
 //! Requests that write, find or delete records.
 
+use milonga_store::topics::batch::with_latest_ms;
+
 use super::*;
-use crate::protocol::batch::with_latest_ms;
 use crate::service::connection::ConnectionError;
 
 /// Sends `body`, followed by a number for each of some entries for partition 0 of the topic `t`.

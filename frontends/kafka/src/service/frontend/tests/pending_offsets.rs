@@ -1,9 +1,10 @@
 //! KAFKA-70: requests that overtake the offsets of a transaction, with the results of Kafka 4.4.0.
 
+use milonga_store::topics::transaction_table::ProducerName;
+
 use super::group_requests::{commit_as, delete_offsets, list_groups, named};
 use super::transactions::{begin, offset_for};
 use super::*;
-use crate::state::transaction_table::ProducerName;
 
 /// A front end with the topic `t`.
 pub(super) async fn with_topic() -> Frontend {

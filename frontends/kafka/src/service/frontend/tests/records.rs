@@ -1,16 +1,18 @@
 //! Writes, reads and searches in the newest versions. The expected answers are those of Kafka 4.4.
 
+use milonga_store::topics::batch::testing::gzipped;
+use milonga_store::topics::batch::{keyed_records, retain, unpack};
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::names::{ByTopic, TopicPartitions};
+
 use super::*;
-use crate::protocol::batch::tests::gzipped;
-use crate::protocol::batch::{keyed_records, retain, unpack};
 use crate::protocol::messages::offsets::{OffsetFetchGroup, OffsetFetchRequest};
 use crate::protocol::messages::records::{
     DeleteRecordsPartition, DeleteRecordsRequest, EpochEndPartition, EpochEndsRequest,
     FetchPartition, FetchRequest, FetchResponse, FetchedPartition, ListOffsetsPartition,
     ListOffsetsRequest, ProducePartition, ProduceRequest, ProducedPartition,
 };
-use crate::protocol::schema::{ByTopic, TopicPartitions};
-use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::requests::topic_keys::TopicTarget;
 
 fn id_of(front: &Frontend, topic: &str) -> TopicKey {

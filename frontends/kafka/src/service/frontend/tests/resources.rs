@@ -6,14 +6,14 @@ use futures_util::future::join_all;
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Network, Peer};
 use milonga_objects::{ImageWriter, View};
+use milonga_store::topics::batch::{BatchHeader, keyed_records, unpack};
+use milonga_store::topics::settings::SettingChange;
+use milonga_store::topics::share::group::ShareGroupChange;
+use milonga_store::topics::transaction_table::TransactionUpdate;
 
 use super::interrupted::offset_of;
 use super::*;
-use crate::protocol::batch::{BatchHeader, keyed_records, unpack};
 use crate::service::topics::OtherSettings;
-use crate::state::settings::SettingChange;
-use crate::state::share::group::ShareGroupChange;
-use crate::state::transaction_table::TransactionUpdate;
 
 const FOREVER: (&str, &str) = ("retention.ms", "-1");
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");

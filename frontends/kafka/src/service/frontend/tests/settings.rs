@@ -1,7 +1,8 @@
 //! Requests of admin tools, and the effects of the settings of topics.
 
+use milonga_store::topics::batch::testing::gzipped;
+
 use super::*;
-use crate::protocol::batch::tests::gzipped;
 
 const TOPIC: i8 = 2;
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");

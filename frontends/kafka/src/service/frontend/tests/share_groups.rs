@@ -1,13 +1,13 @@
 //! Share groups, through their requests.
 
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::names::TopicPartitions;
+use milonga_store::topics::share::partition::SharePartition;
 use miniature::Gate;
 
 use super::client::{ask, decode, encode, send_frame};
 use super::*;
 use crate::protocol::messages::share_groups::*;
-use crate::protocol::schema::TopicPartitions;
-use crate::protocol::topic_id::TopicId;
-use crate::state::share::partition::SharePartition;
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
@@ -461,7 +461,7 @@ async fn deleted_records_and_markers_are_passed_and_aborted_records_on_request()
             .await
             .unwrap();
         produce(&front, &["yes"]).await;
-        let trim = crate::state::partition::PartitionUpdate::Trim { below: 1 };
+        let trim = milonga_store::topics::partition::PartitionUpdate::Trim { below: 1 };
         front
             .partitions()
             .open("t", 0)
@@ -654,7 +654,7 @@ async fn a_letter_omits_a_record_that_was_deleted_from_its_batch() {
     create_letterbox(&front).await;
     let mut worker = Worker::join(&front, "w").await;
     worker.fetch(1).await;
-    let trim = crate::state::partition::PartitionUpdate::Trim { below: 1 };
+    let trim = milonga_store::topics::partition::PartitionUpdate::Trim { below: 1 };
     let source = front.partitions().open("t", 0).await.unwrap();
     source.update(&trim).await.unwrap();
 

@@ -1,11 +1,12 @@
 //! Offsets and batches that must not count, and clients that may not change a transaction.
 
+use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::producers::ProducerTable;
+
 use super::transactions::{add_offset, begin, offset_for, two_front_ends};
 use super::*;
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
 use crate::protocol::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest};
-use crate::protocol::topic_id::TopicKey;
-use crate::state::producers::ProducerTable;
 
 /// The topic is replaced between the look-up of its id and the append.
 #[tokio::test(start_paused = true)]

@@ -1,14 +1,16 @@
 //! The requests of transactions in their versions, and transactions with an epoch each.
 
+use milonga_store::topics::names::TopicPartitions;
+use milonga_store::topics::names::{TopicId, TopicKey};
+use milonga_store::topics::transaction_table::ProducerName;
+
 use super::*;
 use crate::protocol::messages::records::{ProducePartition, ProduceRequest};
 use crate::protocol::messages::transactions::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
     TxnOffsetCommitPartition, TxnOffsetCommitRequest,
 };
-use crate::protocol::schema::TopicPartitions;
-use crate::protocol::topic_id::{KeyedPartitions, TopicId, TopicKey};
-use crate::state::transaction_table::ProducerName;
+use crate::protocol::topic_id::KeyedPartitions;
 
 pub(super) async fn begin(front: &Frontend, id: &str) -> ProducerName {
     let begun = front.transactions().begin_producer(ANYONE, id, 5_000, None);

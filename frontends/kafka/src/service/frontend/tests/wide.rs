@@ -1,12 +1,12 @@
 //! Transactions over more partitions than a record has streams, and batches larger than a record.
 
+use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::partition::BATCH_BYTES_MAX;
+use milonga_store::topics::transaction_table::ProducerName;
 use milonga_wire::{Request, SequencerRequest, StreamTrim};
 
 use super::offsets::fetch_sizes;
 use super::*;
-use crate::state::catalog::PartitionName;
-use crate::state::partition::BATCH_BYTES_MAX;
-use crate::state::transaction_table::ProducerName;
 
 /// Partitions in three groups, and one of each group.
 const PARTITIONS: i32 = 130;

@@ -1,5 +1,8 @@
 //! Members of `consumer` groups that read the topic `t`. They come, go and outlive their sessions.
 
+use milonga_store::topics::consumer_group::{JOINING, LEAVING};
+use milonga_store::topics::names::TopicId;
+
 use super::super::client::only;
 use super::super::*;
 use super::consumer_check::{ConsumerEvent, ConsumerHistory};
@@ -11,8 +14,6 @@ use crate::protocol::messages::offsets::{
     OffsetCommitPartition, OffsetCommitRequest, OffsetFetchRequest,
 };
 use crate::protocol::messages::transactions::{TxnOffsetCommitPartition, TxnOffsetCommitRequest};
-use crate::protocol::topic_id::TopicId;
-use crate::state::consumer_group::{JOINING, LEAVING};
 
 pub(super) struct Group<'a> {
     pub(super) world: &'a World,

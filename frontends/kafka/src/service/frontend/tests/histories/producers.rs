@@ -5,6 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use milonga_store::topics::names::TopicPartitions;
+use milonga_store::topics::transaction_table::ProducerName;
+
 use super::super::client::write_request;
 use super::super::*;
 use super::reading::{Place, Records};
@@ -14,8 +17,6 @@ use crate::protocol::messages::records::ProduceRequest;
 use crate::protocol::messages::transactions::{
     AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
 };
-use crate::protocol::schema::TopicPartitions;
-use crate::state::transaction_table::ProducerName;
 
 /// The knowledge of the producers of the topic `t`.
 #[derive(Default)]

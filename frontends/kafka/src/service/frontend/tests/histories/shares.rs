@@ -1,6 +1,8 @@
 //! Members of a share group that read the topic `t`. They fetch at any front end, as with old
 //! metadata, and some outlive their locks.
 
+use milonga_store::topics::names::TopicId;
+
 use super::super::*;
 use super::reading::split_batches;
 use super::share_check::{DELIVERY_LIMIT, Decision, SeenDelivery, ShareHistory};
@@ -10,7 +12,6 @@ use crate::protocol::messages::share_groups::{
     DescribeShareOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest, ShareFetchedPartition,
     ShareGroupHeartbeatRequest,
 };
-use crate::protocol::topic_id::TopicId;
 
 pub(super) const LETTERS: &str = "dlq.t";
 const GROUP: &str = "g";

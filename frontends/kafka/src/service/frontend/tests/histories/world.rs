@@ -7,6 +7,7 @@ use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
 use milonga_client::control::{self, LayoutEdit};
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Clock, Moment, Network, Peer, Random, Tasks};
+use milonga_store::topics::names::TopicId;
 use miniature::Gate;
 use tokio::sync::watch;
 
@@ -14,7 +15,6 @@ use super::super::client::exchange_over;
 use super::super::*;
 use crate::protocol::messages::cluster::FindCoordinatorRequest;
 use crate::protocol::request::Request;
-use crate::protocol::topic_id::TopicId;
 
 pub(super) const PARTITIONS: i32 = 3;
 const FRONT_ENDS: u16 = 3;

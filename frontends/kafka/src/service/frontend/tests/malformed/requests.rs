@@ -1,10 +1,11 @@
 //! Requests that are generated from their declarations: valid, but for a few fields.
 
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::transaction_table::ProducerName;
+
 use super::super::client::with_header;
 use super::super::*;
 use crate::protocol::testing::Shape;
-use crate::protocol::topic_id::TopicId;
-use crate::state::transaction_table::ProducerName;
 
 /// Elements of a long list.
 const MANY: i64 = 200;

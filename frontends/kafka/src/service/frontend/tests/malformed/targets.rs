@@ -1,5 +1,9 @@
 //! The topics, groups and producers that generated requests name.
 
+use milonga_store::topics::consumer_group::{JOINING, LEAVING};
+use milonga_store::topics::names::TopicId;
+use milonga_store::topics::transaction_table::ProducerName;
+
 use super::super::client::only;
 use super::super::*;
 use super::requests::Targets;
@@ -10,9 +14,6 @@ use crate::protocol::messages::share_groups::{
     ShareGroupHeartbeatRequest,
 };
 use crate::protocol::messages::transactions::AddOffsetsToTxnRequest;
-use crate::protocol::topic_id::TopicId;
-use crate::state::consumer_group::{JOINING, LEAVING};
-use crate::state::transaction_table::ProducerName;
 
 /// Creates what a request needs under a new name, since the last request may have spoilt its own.
 pub(crate) async fn prepare(front: &Frontend, api: ApiKey, name: String) -> Targets {

@@ -1,0 +1,522 @@
+//! The catalogue: topics, front ends, and consumer groups with their offsets. A replicated object.
+//! Pure.
+
+mod brokers;
+mod consumers;
+mod group_settings;
+mod groups;
+mod offsets;
+mod saved_group;
+mod shares;
+#[cfg(test)]
+mod tests;
+mod topic_entry;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_wire::{ClusterId, Position, SpaceClass};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub use self::brokers::{BrokerAddress, BrokerEntry, InvalidAddress};
+pub use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
+pub use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
+use self::shares::ShareGroupTable;
+pub use self::shares::ShareName;
+pub use self::topic_entry::{PartitionName, TopicEntry, topic_id};
+pub use self::topics::{
+    PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, folder_of, name_of,
+    object_of,
+};
+use crate::topics::consumer_group::{ConsumerGroup, GroupChange};
+use crate::topics::error::KafkaError;
+use crate::topics::group_settings::GivenSettings;
+use crate::topics::names::TopicId;
+use crate::topics::settings::is_retention;
+use crate::topics::share::group::ShareGroupChange;
+use crate::topics::time_marks::{TimeMark, TimeMarks};
+
+/// Update of the catalogue, as encoded in the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum CatalogUpdate {
+    /// Creates a topic, unless there is one of that name.
+    CreateTopic {
+        name: String,
+        partitions: i32,
+        settings: BTreeMap<String, String>,
+    },
+    /// Deletes the topic that was `created` at a position, and its committed offsets (KAFKA-49).
+    DeleteTopic { name: String, created: Position },
+    /// Raises the number of partitions.
+    AddPartitions { name: String, partitions: i32 },
+    /// Changes settings of a topic; `None` restores the default.
+    Configure {
+        name: String,
+        settings: BTreeMap<String, Option<String>>,
+    },
+    /// Heartbeat of a front end. The first one replaces another front end at the same address.
+    Join {
+        address: BrokerAddress,
+        incarnation: u64,
+        is_start: bool,
+    },
+    /// Marks a front end as stopped, if its last heartbeat is still `renewed`.
+    Leave { broker: i32, renewed: Position },
+    /// Saves a generation of a group, if it is the newest.
+    SaveGeneration {
+        group: String,
+        generation: SavedGeneration,
+    },
+    /// Replaces the id of a static member that has restarted.
+    RenameMember {
+        group: String,
+        /// [`SavedGeneration::origin`] at the coordinator.
+        origin: Option<Position>,
+        from: String,
+        to: String,
+    },
+    /// Deletes a group without members, unless it was changed at or after a position.
+    DeleteGroup {
+        group: String,
+        unchanged_since: Option<Position>,
+    },
+    /// Commits offsets that belong to a transaction of a producer.
+    CommitTransaction {
+        group: String,
+        offsets: Vec<(PartitionName, PendingOffset)>,
+    },
+    /// Commits offsets of a group, unless the front end `broker` has stopped at or after
+    /// `received`. `generation` is `None` for consumers with manual assignment. In a group of the
+    /// `consumer` protocol it is the epoch of `member`.
+    Commit {
+        broker: i32,
+        received: Position,
+        group: String,
+        member: String,
+        generation: Option<i32>,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+        /// [`Catalog::newest_topic`] for the offsets. Those of newer topics are dropped.
+        newest_topic: Option<Position>,
+    },
+    /// Notes that the creation of a topic was refused, unless the topic exists.
+    RefuseTopic { name: String },
+    /// Creates a topic with the default settings, unless it exists or its creation was refused.
+    CreateOnUse { name: String, partitions: i32 },
+    /// Makes the namespace this cluster's, unless it is. That stops all front ends and empties all
+    /// groups: in a restored backup or a promoted mirror they are those of another cluster, and
+    /// clients would go on to write there, or commit its offsets here (KAFKA-9).
+    Adopt { cluster: ClusterId },
+    /// Notes the time, by which groups and transactional ids expire.
+    MarkTime(TimeMark),
+    /// Deletes offsets of a group, unless a member subscribes to one of their topics.
+    DeleteOffsets {
+        group: String,
+        partitions: Vec<PartitionName>,
+    },
+    /// Changes a group of the `consumer` protocol, if the live front ends are still `brokers`.
+    ChangeConsumers {
+        group: String,
+        brokers: Vec<i32>,
+        change: GroupChange,
+    },
+    /// Changes settings of a group; `None` restores the default (KAFKA-60).
+    ConfigureGroup {
+        group: String,
+        settings: BTreeMap<String, Option<String>>,
+    },
+    /// Changes a share group. A member or an offset creates it.
+    ChangeShareGroup {
+        group: String,
+        change: ShareGroupChange,
+    },
+    /// Notes that the same record adds offsets to a transaction, and creates their group.
+    AnnounceOffsets {
+        group: String,
+        partitions: Vec<PartitionName>,
+    },
+    /// Deletes all groups without members that were not changed at or after a position. Needs
+    /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
+    ExpireGroups {
+        unchanged_since: Position,
+        /// Also deletes all share groups without members. Their last use is not recorded.
+        with_shares: bool,
+    },
+}
+
+impl CatalogUpdate {
+    /// The classic or `consumer` group that this update may create (KAFKA-54).
+    fn saved_group(&self) -> Option<&str> {
+        match self {
+            Self::SaveGeneration { group, .. }
+            | Self::Commit { group, .. }
+            | Self::AnnounceOffsets { group, .. }
+            | Self::ChangeConsumers { group, .. } => Some(group),
+            _ => None,
+        }
+    }
+}
+
+/// Outcome of an update that was not refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum CatalogOutcome {
+    Applied,
+    /// The outcome of [`CatalogUpdate::Join`], with the id of the front end.
+    Joined {
+        broker: i32,
+    },
+}
+
+type CatalogResult = Result<CatalogOutcome, KafkaError>;
+
+/// The cluster whose front ends serve a namespace.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+struct OwningCluster {
+    cluster: ClusterId,
+    since: Position,
+}
+
+/// The first item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum CatalogSnapshot {
+    /// Followed by so many topics, refused topics, settings of groups and share groups, then by
+    /// each other group with its offsets.
+    V1 {
+        owner: Option<OwningCluster>,
+        brokers: Vec<BrokerEntry>,
+        topics: u64,
+        refused: u64,
+        configured_groups: u64,
+        share_groups: u64,
+        times: TimeMarks,
+    },
+}
+
+#[derive(Debug, Default, Eq, PartialEq)]
+pub struct Catalog {
+    /// `None` until the first front end starts.
+    owner: Option<OwningCluster>,
+    pub topics: BTreeMap<String, TopicEntry>,
+    /// The names of all `topics`.
+    names_by_id: BTreeMap<TopicId, String>,
+    /// Topics whose creation was refused, with the position of the last refusal.
+    refused: BTreeMap<String, Position>,
+    /// All front ends ever registered: an address keeps its broker id.
+    brokers: Vec<BrokerEntry>,
+    pub groups: BTreeMap<String, SavedGroup>,
+    pub shares: ShareGroupTable,
+    /// The groups that were given settings.
+    pub configured_groups: BTreeMap<String, GivenSettings>,
+    pub times: TimeMarks,
+}
+
+impl Catalog {
+    /// The position since which the namespace is this cluster's; `None` if it is not.
+    pub fn adopted_by(&self, cluster: ClusterId) -> Option<Position> {
+        self.owner
+            .filter(|owner| owner.cluster == cluster)
+            .map(|owner| owner.since)
+    }
+
+    /// The bytes that the deletion of a group frees. One with members cannot be deleted.
+    fn deletable_bytes(&self, name: &str) -> usize {
+        if let Ok(group) = self.shares.find(name)
+            && group.members.is_empty()
+        {
+            return group.bytes();
+        }
+
+        let empty = self.groups.get(name).filter(|group| !group.has_members());
+        let offsets = empty.into_iter().flat_map(|group| &group.offsets);
+        offsets
+            .map(|((topic, _), offset)| topic.len() + size_of_val(offset) + offset.metadata.len())
+            .sum()
+    }
+
+    /// The groups that [`CatalogUpdate::ExpireGroups`] deletes.
+    pub(crate) fn expiring_groups(
+        &self,
+        unchanged_since: Position,
+        with_shares: bool,
+    ) -> Vec<String> {
+        let shares = self
+            .shares
+            .all()
+            .iter()
+            .filter(|(_, group)| with_shares && group.members.is_empty());
+        shares
+            .map(|(name, _)| name.to_string())
+            .chain(self.unused_groups(unchanged_since))
+            .collect()
+    }
+
+    fn expire_groups(
+        &mut self,
+        unchanged_since: Position,
+        with_shares: bool,
+    ) -> Result<(), KafkaError> {
+        let groups = self.expiring_groups(unchanged_since, with_shares);
+        groups
+            .iter()
+            .try_for_each(|group| self.delete_group(group, None))
+    }
+
+    fn delete_topic(&mut self, name: &str, created: Position) -> Result<(), KafkaError> {
+        let known = self.names_by_id.remove(&topic_id(name, created));
+        self.topics.remove(&known.ok_or(KafkaError::UnknownTopic)?);
+
+        self.shares.remove_topic(name);
+        for group in self.groups.values_mut() {
+            group.offsets.retain(|(topic, _), _| topic != name);
+            group.orders.retain(|(topic, _), _| topic != name);
+        }
+        Ok(())
+    }
+
+    fn adopt(&mut self, at: Position, cluster: ClusterId) {
+        if self.adopted_by(cluster).is_some() {
+            return;
+        }
+        self.owner = Some(OwningCluster { cluster, since: at });
+        self.shares.remove_members();
+        for broker in &mut self.brokers {
+            if broker.renewed.take().is_some() {
+                broker.ended = Some(at);
+            }
+        }
+        for group in self.groups.values_mut() {
+            if group.has_members() {
+                group.consumers = group.consumers.take().map(|it| Arc::new(it.emptied(at)));
+                group.consumer_bytes = 0;
+                group.generation = SavedGeneration {
+                    number: group.generation.number.saturating_add(1),
+                    protocol_type: group.generation.protocol_type.clone(),
+                    ..SavedGeneration::default()
+                };
+                group.changed = at;
+                group.revision = Some(at);
+            }
+        }
+    }
+}
+
+impl Object for Catalog {
+    const KIND: &'static str = "kafka";
+    /// Groups and offsets stay in the memory of all front ends, and may use a nearly full disk.
+    const UPDATE_BYTES_MAX: usize = 8 << 20;
+    type Update = CatalogUpdate;
+    type Outcome = CatalogResult;
+
+    fn apply(&mut self, at: Position, update: CatalogUpdate) -> CatalogResult {
+        if let Some(group) = update.saved_group() {
+            self.shares.check_absent(group)?;
+        }
+        match update {
+            CatalogUpdate::CreateTopic {
+                name,
+                partitions,
+                settings,
+            } => self.create(at, name, partitions, settings)?,
+            CatalogUpdate::Adopt { cluster } => self.adopt(at, cluster),
+            CatalogUpdate::MarkTime(mark) => self.times.add(mark),
+            CatalogUpdate::RefuseTopic { name } => self.refuse(at, name),
+            CatalogUpdate::CreateOnUse { name, partitions } => {
+                self.check_not_refused(&name)?;
+                self.create(at, name, partitions, BTreeMap::new())?;
+            }
+            CatalogUpdate::DeleteTopic { name, created } => self.delete_topic(&name, created)?,
+            CatalogUpdate::AddPartitions { name, partitions } => {
+                let topic = self.topic(&name)?;
+                topic.check_growth(partitions)?;
+                topic.partitions = partitions;
+            }
+            CatalogUpdate::Configure { name, settings } => {
+                let topic = self.topic(&name)?;
+                for (setting, value) in settings {
+                    match value {
+                        Some(value) => topic.settings.insert(setting, value),
+                        None => topic.settings.remove(&setting),
+                    };
+                }
+            }
+            CatalogUpdate::Join {
+                address,
+                incarnation,
+                is_start,
+            } => return self.join(at, address, incarnation, is_start),
+            CatalogUpdate::Leave { broker, renewed } => self.leave(at, broker, renewed),
+            CatalogUpdate::SaveGeneration { group, generation } => {
+                self.save(at, group, generation)?;
+            }
+            CatalogUpdate::RenameMember {
+                group,
+                origin,
+                from,
+                to,
+            } => self.rename(at, &group, origin, (&from, &to))?,
+            CatalogUpdate::Commit {
+                broker,
+                received,
+                group,
+                member,
+                generation,
+                mut offsets,
+                newest_topic,
+            } => {
+                let mut all = (0..).zip(&self.brokers);
+                if all.any(|(id, it)| id == broker && it.ended >= Some(received)) {
+                    return Err(KafkaError::NotCoordinator);
+                }
+                // The group would skip the first records of the next topic with that name.
+                let as_of = newest_topic.unwrap_or(at);
+                offsets.retain(|((topic, _), _)| self.has_topic_as_of(topic, as_of));
+                self.commit(at, group, (&member, generation), offsets)?;
+            }
+            CatalogUpdate::DeleteGroup {
+                group,
+                unchanged_since,
+            } => self.delete_group(&group, unchanged_since)?,
+            CatalogUpdate::ChangeConsumers {
+                group,
+                brokers,
+                change,
+            } => self.change_consumers(at, group, &brokers, change)?,
+            CatalogUpdate::ConfigureGroup { group, settings } => {
+                self.configure_group(group, settings)?;
+            }
+            CatalogUpdate::ChangeShareGroup { group, change } => {
+                self.change_share_group(at, &group, change)?;
+            }
+            CatalogUpdate::DeleteOffsets { group, partitions } => {
+                self.delete_offsets(&group, &partitions)?;
+            }
+            CatalogUpdate::CommitTransaction { group, offsets } => {
+                self.commit_transaction(at, &group, offsets);
+            }
+            CatalogUpdate::AnnounceOffsets { group, partitions } => {
+                self.announce_offsets(at, group, partitions);
+            }
+            CatalogUpdate::ExpireGroups {
+                unchanged_since,
+                with_shares,
+            } => self.expire_groups(unchanged_since, with_shares)?,
+        }
+        Ok(CatalogOutcome::Applied)
+    }
+
+    fn space(update: &CatalogUpdate) -> SpaceClass {
+        let frees_space = match update {
+            CatalogUpdate::DeleteTopic { .. }
+            | CatalogUpdate::DeleteGroup { .. }
+            | CatalogUpdate::ExpireGroups { .. }
+            | CatalogUpdate::DeleteOffsets { .. } => true,
+            CatalogUpdate::Configure { settings, .. } => settings.keys().any(|it| is_retention(it)),
+            // A group is deleted only after its members have left.
+            CatalogUpdate::SaveGeneration { generation, .. } => generation.members.is_empty(),
+            CatalogUpdate::ChangeConsumers { change, .. } => change.removes_member(),
+            CatalogUpdate::ChangeShareGroup { change, .. } => change.removes_member(),
+            CatalogUpdate::ConfigureGroup { settings, .. } => {
+                settings.values().all(Option::is_none)
+            }
+            _ => false,
+        };
+        // Topics are deleted through a front end, so one must be able to start.
+        let is_start = matches!(
+            update,
+            CatalogUpdate::Join { is_start: true, .. } | CatalogUpdate::Adopt { .. }
+        );
+        if frees_space || is_start {
+            SpaceClass::Reserve
+        } else {
+            SpaceClass::Essential
+        }
+    }
+
+    fn freed_bytes(&self, update: &CatalogUpdate) -> Option<u64> {
+        match update {
+            CatalogUpdate::DeleteGroup { group, .. } => Some(self.deletable_bytes(group) as u64),
+            CatalogUpdate::DeleteOffsets { .. } | CatalogUpdate::ConfigureGroup { .. } => Some(0),
+            _ => None,
+        }
+    }
+
+    fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&CatalogSnapshot::V1 {
+            owner: self.owner,
+            times: self.times.clone(),
+            brokers: self.brokers.clone(),
+            topics: self.topics.len() as u64,
+            refused: self.refused.len() as u64,
+            configured_groups: self.configured_groups.len() as u64,
+            share_groups: self.shares.all().len() as u64,
+        });
+        self.topics.iter().for_each(|topic| to.write(&topic));
+        self.refused.iter().for_each(|topic| to.write(&topic));
+        self.configured_groups.iter().for_each(|it| to.write(&it));
+        self.shares.all().iter().for_each(|it| to.write(&it));
+        for (name, group) in &self.groups {
+            to.write(&(
+                name,
+                (group.changed, group.revision),
+                &group.generation,
+                group.consumers.as_deref(),
+                (group.offsets.len() as u64, group.orders.len() as u64),
+            ));
+            group.offsets.iter().for_each(|offset| to.write(&offset));
+            group.orders.iter().for_each(|order| to.write(&order));
+        }
+    }
+
+    fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let CatalogSnapshot::V1 {
+            owner,
+            times,
+            brokers,
+            topics,
+            refused,
+            configured_groups,
+            share_groups,
+        } = from.read_required()?;
+        let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
+        let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
+        let mut restored = Self {
+            owner,
+            times,
+            brokers,
+            names_by_id: ids.collect(),
+            topics,
+            refused: read_entries(from, refused)?,
+            configured_groups: read_entries(from, configured_groups)?,
+            groups: BTreeMap::new(),
+            shares: ShareGroupTable::default(),
+        };
+        for (name, group) in read_entries(from, share_groups)? {
+            restored.shares.insert(name, group);
+        }
+        while let Some((name, (changed, revision), generation, consumers, (offsets, orders))) =
+            from.read::<(String, _, _, Option<ConsumerGroup>, _)>()?
+        {
+            let group = SavedGroup {
+                changed,
+                revision,
+                generation,
+                consumer_bytes: consumers.as_ref().map_or(0, ConsumerGroup::bytes),
+                consumers: consumers.map(Arc::new),
+                offsets: read_entries(from, offsets)?,
+                orders: read_entries(from, orders)?,
+            };
+            restored.groups.insert(name, group);
+        }
+        Ok(restored)
+    }
+}
+
+/// Reads so many items of a snapshot, each a key and its value.
+fn read_entries<K: DeserializeOwned + Ord, V: DeserializeOwned>(
+    from: &mut ImageReader,
+    count: u64,
+) -> Result<BTreeMap<K, V>, ImageError> {
+    (0..count).map(|_| from.read_required()).collect()
+}

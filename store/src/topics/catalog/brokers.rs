@@ -1,0 +1,122 @@
+//! The front ends in the catalogue. Pure.
+
+use std::str::FromStr;
+
+use milonga_wire::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, CatalogOutcome, CatalogResult};
+use crate::topics::error::KafkaError;
+
+/// Stopped front ends that are listed for clients that still wait for them. Such a client has a
+/// thread for each.
+const STOPPED_LISTED_MAX: usize = 8;
+
+/// Address under which clients reach a front end.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct BrokerAddress {
+    /// Its host name or IP address.
+    pub host: String,
+    /// The port there.
+    pub port: u16,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct BrokerEntry {
+    pub address: BrokerAddress,
+    /// The process that serves there.
+    incarnation: u64,
+    /// Position of its last heartbeat; `None` once it has stopped.
+    pub renewed: Option<Position>,
+    /// Position at which it last stopped, if it ever did.
+    pub(super) ended: Option<Position>,
+}
+
+/// A text that is not a [`BrokerAddress`].
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` is invalid; expected HOST:PORT")]
+pub struct InvalidAddress(String);
+
+/// Reads `HOST:PORT`. An IPv6 address has brackets.
+impl FromStr for BrokerAddress {
+    type Err = InvalidAddress;
+
+    fn from_str(address: &str) -> Result<Self, InvalidAddress> {
+        let (host, port) = address
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host, port.parse().ok()?)))
+            .filter(|(host, port)| !host.is_empty() && *port > 0)
+            .ok_or_else(|| InvalidAddress(address.to_owned()))?;
+        let host = host.trim_matches(['[', ']']).to_owned();
+        Ok(Self { host, port })
+    }
+}
+
+impl Catalog {
+    /// Live front ends, by broker id.
+    pub fn brokers(&self) -> impl Iterator<Item = (i32, &BrokerAddress, Position)> {
+        let all = (0..).zip(&self.brokers);
+        all.filter_map(|(id, broker)| Some((id, &broker.address, broker.renewed?)))
+    }
+
+    /// Front ends that stopped since a position, the latest first.
+    pub fn stopped_brokers(&self, since: Position) -> Vec<(i32, &BrokerAddress)> {
+        let all = (0..).zip(&self.brokers);
+        let mut ended: Vec<_> = all
+            .filter(|(_, broker)| broker.renewed.is_none() && broker.ended >= Some(since))
+            .collect();
+        ended.sort_unstable_by_key(|(_, broker)| std::cmp::Reverse(broker.ended));
+        ended.truncate(STOPPED_LISTED_MAX);
+        ended
+            .into_iter()
+            .map(|(id, broker)| (id, &broker.address))
+            .collect()
+    }
+
+    pub(super) fn join(
+        &mut self,
+        at: Position,
+        address: BrokerAddress,
+        incarnation: u64,
+        is_start: bool,
+    ) -> CatalogResult {
+        let known = self
+            .brokers
+            .iter()
+            .position(|known| known.address == address);
+        let number = known.unwrap_or(self.brokers.len());
+        if let Some(known) = self.brokers.get(number)
+            && known.incarnation != incarnation
+            && known.renewed.is_some()
+            && !is_start
+        {
+            return Err(KafkaError::NotCoordinator);
+        }
+        let broker = BrokerEntry {
+            address,
+            incarnation,
+            renewed: Some(at),
+            ended: None,
+        };
+        match self.brokers.get_mut(number) {
+            Some(known) => {
+                let ended = known.ended;
+                *known = BrokerEntry { ended, ..broker };
+            }
+            None => self.brokers.push(broker),
+        }
+        Ok(CatalogOutcome::Joined {
+            broker: i32::try_from(number).unwrap_or(i32::MAX),
+        })
+    }
+
+    pub(super) fn leave(&mut self, at: Position, broker: i32, renewed: Position) {
+        let broker = usize::try_from(broker)
+            .ok()
+            .and_then(|number| self.brokers.get_mut(number));
+        if let Some(broker) = broker.filter(|broker| broker.renewed == Some(renewed)) {
+            broker.renewed = None;
+            broker.ended = Some(at);
+        }
+    }
+}

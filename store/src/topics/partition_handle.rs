@@ -1,0 +1,255 @@
+//! A partition in use at a front end, its index, and the batches that wait to be written to it.
+
+pub mod search;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_host::Moment;
+use milonga_host::sync::Mutex;
+use milonga_objects::{PlayError, View};
+use milonga_wire::limits::SLICE_BYTES_MAX;
+use milonga_wire::{Position, Span};
+use tokio::sync::oneshot;
+
+use crate::topics::cache::{PartitionCache, SharedCache};
+use crate::topics::error::KafkaError;
+use crate::topics::index::{LoadedPages, Lookup, MissingPage};
+use crate::topics::page::{BatchEntry, IndexPage, UpdatePlace};
+use crate::topics::partition::{BATCH_BYTES_MAX, Partition, PartitionUpdate};
+
+/// Batches that are written together.
+pub const BATCHES_MAX: usize = 128;
+/// Bytes that may wait for a partition.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// Bounds of the time that a client waits for a write.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+
+pub type AppendResult = Result<u64, KafkaError>;
+
+/// A partition in use at this front end.
+pub struct PartitionHandle {
+    pub view: View<Partition>,
+    pub topic: String,
+    /// Position at which its topic was created.
+    pub created: Position,
+    /// The lost ranges of the log for which its batches were checked.
+    pub checked_losses: Mutex<Vec<Span>>,
+    pub cache: PartitionCache,
+    /// [`Partition::released_bytes`] at this front end's last snapshot.
+    pub saved_releases: AtomicU64,
+    /// True if it was used since the last search for partitions to close.
+    pub is_used: AtomicBool,
+    /// Locked by the cleanup that changes its pages. A second one would make the first start over.
+    pub cleanup: tokio::sync::Mutex<()>,
+    waiting: Mutex<WaitingBatches>,
+}
+
+/// Batches that wait for the ones before them.
+#[derive(Default)]
+struct WaitingBatches {
+    all: VecDeque<WaitingBatch>,
+    bytes: usize,
+    is_writing: bool,
+}
+
+struct WaitingBatch {
+    record: Bytes,
+    /// Its client gives up then, and may send it again.
+    until: Moment,
+    answer: oneshot::Sender<AppendResult>,
+}
+
+impl PartitionHandle {
+    pub fn new(view: View<Partition>, topic: &str, created: Position, cache: &SharedCache) -> Self {
+        Self {
+            cache: cache.of(view.stream()),
+            saved_releases: AtomicU64::new(0),
+            is_used: AtomicBool::new(true),
+            cleanup: tokio::sync::Mutex::default(),
+            view,
+            topic: topic.to_owned(),
+            created,
+            checked_losses: Mutex::default(),
+            waiting: Mutex::default(),
+        }
+    }
+
+    /// Queues an update. Returns its pending answer, and true if the caller has to begin writing.
+    pub fn enqueue(
+        &self,
+        update: &PartitionUpdate,
+        now: Moment,
+        timeout: Duration,
+    ) -> Result<(oneshot::Receiver<AppendResult>, bool), KafkaError> {
+        if matches!(update, PartitionUpdate::Append { batch, .. } if batch.len() > BATCH_BYTES_MAX)
+        {
+            return Err(KafkaError::BatchTooLarge);
+        }
+        let record = self
+            .view
+            .record(update)
+            .map_err(|_| KafkaError::BatchTooLarge)?;
+        let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
+        let (answer, answered) = oneshot::channel();
+        let mut waiting = self.waiting.lock();
+        if waiting.bytes + record.len() > WAITING_BYTES_MAX {
+            return Err(KafkaError::NotWritten);
+        }
+        waiting.bytes += record.len();
+        waiting.all.push_back(WaitingBatch {
+            record,
+            until,
+            answer,
+        });
+        let begins = !std::mem::replace(&mut waiting.is_writing, true);
+        Ok((answered, begins))
+    }
+
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.lock().all.is_empty()
+    }
+
+    /// Takes the waiting batches whose clients still wait: one, or what fits a batch of the log.
+    /// `None` ends the writing.
+    pub fn take_waiting(
+        &self,
+        now: Moment,
+    ) -> Option<(Vec<Bytes>, Vec<oneshot::Sender<AppendResult>>)> {
+        let mut records = vec![];
+        let mut answers = vec![];
+        let mut bytes = 0;
+        let mut waiting = self.waiting.lock();
+        while let Some(next) = waiting.all.pop_front() {
+            if next.until <= now {
+                waiting.bytes -= next.record.len();
+                let _ = next.answer.send(Err(KafkaError::TimedOut));
+                continue;
+            }
+            bytes += next.record.len();
+            if records.len() == BATCHES_MAX || bytes > SLICE_BYTES_MAX && !records.is_empty() {
+                waiting.all.push_front(next);
+                break;
+            }
+            waiting.bytes -= next.record.len();
+            records.push(next.record);
+            answers.push(next.answer);
+        }
+        waiting.is_writing = !records.is_empty();
+        waiting.is_writing.then_some((records, answers))
+    }
+
+    /// Appends an update, and fails unless it takes place.
+    pub async fn update(&self, update: &PartitionUpdate) -> Result<(), KafkaError> {
+        self.view.update(update).await?.1.map(drop)
+    }
+
+    /// Runs a lookup on this front end's copy, with the pages that it needs.
+    pub async fn look_up<T>(
+        &self,
+        lookup: impl Fn(&Partition, &LoadedPages) -> Lookup<T>,
+    ) -> Result<T, KafkaError> {
+        let mut loaded = LoadedPages::default();
+        loop {
+            let found = match self.view.read_local(|it| lookup(it, &loaded)) {
+                Ok(found) => found,
+                // The view may have to reload from a snapshot.
+                Err(_) => Box::pin(self.view.read(|it| lookup(it, &loaded))).await?,
+            };
+            match found {
+                Ok(found) => return Ok(found),
+                Err(MissingPage(name)) => {
+                    loaded.insert(&name, Box::pin(self.read_page(name.place)).await?);
+                }
+            }
+        }
+    }
+
+    /// Moves the stable batches of the index into pages, until fewer than `batches_min` are left.
+    pub async fn write_pages(&self, batches_min: usize) -> Result<(), KafkaError> {
+        let (_, end) = self.view.read_local(Partition::bounds)?;
+        while let Some(page) = self.view.read_local(|it| it.next_page(end, batches_min))? {
+            match self.view.update(&page).await?.1 {
+                // Another page or a trim may have been first.
+                Ok(_) | Err(KafkaError::NotWritten) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// The update that lets go of the deleted batches in the first page, if it has any.
+    pub async fn due_narrowing(&self) -> Result<Option<PartitionUpdate>, KafkaError> {
+        let rest = self.look_up(|it, loaded| it.index().narrowed_page(it.bounds().0, loaded));
+        Ok(rest.await?.map(PartitionUpdate::Narrow))
+    }
+
+    /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now.
+    pub async fn stored_batches(
+        &self,
+        found: Vec<BatchEntry>,
+    ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
+        let found: Vec<_> = found
+            .into_iter()
+            .map(|it| (it, self.cache.get(it.place)))
+            .collect();
+        let missing = found.iter().filter(|(_, cached)| cached.is_none());
+        let positions = missing.map(|(batch, _)| batch.place.position).collect();
+        let updates = self.read_updates(positions).await?;
+        let stored: Vec<_> = found
+            .into_iter()
+            .map_while(|(entry, cached)| {
+                let place = (entry.place.position, entry.place.part);
+                let bytes = cached.or_else(|| updates.get(&place)?.batch(entry.latest_ms))?;
+                Some((entry, bytes))
+            })
+            .collect();
+        if stored.is_empty() {
+            return Err(KafkaError::NotReadable);
+        }
+        Ok(stored)
+    }
+
+    async fn read_page(&self, place: UpdatePlace) -> Result<IndexPage, KafkaError> {
+        let page = if let Some(cached) = self.cache.get(place) {
+            cached
+        } else {
+            let mut updates = self.read_updates([place.position].into()).await?;
+            let Some(PartitionUpdate::Page { page, .. }) =
+                updates.remove(&(place.position, place.part))
+            else {
+                return Err(KafkaError::NotReadable);
+            };
+            self.cache.insert(place, page.clone());
+            page
+        };
+        IndexPage::decode(&page).ok_or(KafkaError::NotReadable)
+    }
+
+    /// The updates of the readable records at these positions, with their numbers there.
+    async fn read_updates(
+        &self,
+        positions: BTreeSet<Position>,
+    ) -> Result<BTreeMap<(Position, u16), PartitionUpdate>, KafkaError> {
+        let mut all = BTreeMap::new();
+        if positions.is_empty() {
+            return Ok(all);
+        }
+        let read = self.view.log().read_each(&Vec::from_iter(positions)).await;
+        for entry in read.map_err(|_| KafkaError::NotReadable)? {
+            let updates = match self.view.updates_at(&entry).await {
+                Ok(Some(updates)) => updates,
+                Ok(None) | Err(PlayError::Lost(_)) => continue,
+                Err(error) => return Err(error.into()),
+            };
+            all.extend(
+                (0..=u16::MAX)
+                    .map(|part| (entry.position, part))
+                    .zip(updates),
+            );
+        }
+        Ok(all)
+    }
+}

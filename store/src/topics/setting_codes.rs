@@ -1,0 +1,15 @@
+//! Kafka's numbers for the source and the type of a setting. Pure.
+
+/// Sources of a setting's value.
+pub(crate) const SOURCE_TOPIC: i8 = 1;
+pub const SOURCE_STATIC_BROKER: i8 = 4;
+pub const SOURCE_DEFAULT: i8 = 5;
+pub(crate) const SOURCE_GROUP: i8 = 8;
+/// Types of a setting's value.
+pub const TYPE_BOOLEAN: i8 = 1;
+pub(crate) const TYPE_STRING: i8 = 2;
+pub const TYPE_INT: i8 = 3;
+pub const TYPE_SHORT: i8 = 4;
+pub const TYPE_LONG: i8 = 5;
+pub(crate) const TYPE_DOUBLE: i8 = 6;
+pub(crate) const TYPE_LIST: i8 = 7;
