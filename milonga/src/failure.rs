@@ -26,6 +26,7 @@ use milonga_objects::users::UsersError;
 use milonga_objects::{
     AtError, DecideError, OpenError, PlayError, RollBackError, SnapshotError, UpdateError,
 };
+use milonga_store::topics::namespace_admin::ExpireError;
 use milonga_wire::Refusal;
 
 /// Kinds of failures, with their exit codes.
@@ -251,11 +252,8 @@ impl From<ChangeError> for Failure {
     }
 }
 
-#[cfg(feature = "kafka")]
-impl From<milonga_store::topics::namespace_admin::ExpireError> for Failure {
-    fn from(error: milonga_store::topics::namespace_admin::ExpireError) -> Self {
-        use milonga_store::topics::namespace_admin::ExpireError;
-
+impl From<ExpireError> for Failure {
+    fn from(error: ExpireError) -> Self {
         match error {
             ExpireError::NotFound(_) => Self::not_found(error),
             ExpireError::LevelTooLow => Self::conflict(error),

@@ -17,12 +17,11 @@
 //! Each front end is a feature, and all are on by default:
 //!
 //! - `etcd` adds `milonga etcd` and `dev --etcd`. It includes `http`, which is served on its port.
-//! - `kafka` adds `milonga kafka`, `dev --kafka`, and the step `send` of `kv txn`. Without it,
-//!   commands such as `object remove` refuse a log that has topics.
+//! - `kafka` adds `milonga kafka` and `dev --kafka`.
 //! - `http` adds `milonga http` and `dev --http`.
 //!
 //! [`DevCluster`] needs none of them. Tests that only start a cluster build faster without the
-//! front ends and their libraries for gRPC and compression:
+//! front ends and their libraries for gRPC and tokens:
 //!
 //! ```toml
 //! [dev-dependencies]

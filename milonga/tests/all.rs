@@ -41,6 +41,7 @@ mod retention;
 mod seats;
 mod signals;
 mod stale_clients;
+mod store;
 mod support;
 mod threats;
 mod upgrade;

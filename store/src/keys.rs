@@ -7,9 +7,13 @@
 )]
 
 pub mod check;
+pub(crate) mod client;
 pub mod error;
 pub mod keyspace;
 pub mod limits;
 pub mod messages;
 pub mod restored;
 pub mod revision_jump;
+
+/// The keyspace of front ends that are given no other. Change feeds read this one.
+pub const DEFAULT_KEYSPACE: &str = "etcd";

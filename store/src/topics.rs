@@ -47,3 +47,6 @@ pub mod snapshot_plan;
 mod stored_tests;
 pub mod time_marks;
 pub mod transaction_table;
+
+/// The namespace of front ends that are given no other.
+pub const DEFAULT_NAMESPACE: &str = "kafka";

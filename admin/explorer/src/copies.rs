@@ -132,11 +132,9 @@ impl ReplayPermits {
 impl CopyCache {
     pub(crate) fn new(log: &Log) -> Self {
         // EXPLORE-2: a replica would publish outcomes, end others' writes, and pin snapshots.
-        let objects = Objects::new(&log.without_appends());
-        #[cfg(feature = "etcd")]
-        milonga_etcd::Frontend::register(&objects);
-        #[cfg(feature = "kafka")]
-        milonga_store::topics::namespace_admin::register(&objects);
+        let objects = milonga_store::Store::new(&log.without_appends())
+            .objects()
+            .clone();
         Self {
             objects,
             table: Arc::default(),

@@ -48,20 +48,14 @@ pub struct Explorer {
     shares: Arc<Mutex<BTreeMap<String, Arc<Semaphore>>>>,
 }
 
-/// Runs a query about Kafka's data, of which a program without that feature finds none.
+/// Runs a query in the Kafka namespace that it names.
 macro_rules! run_kafka {
     ($explorer:ident, $rights:ident, $query:ident, $method:ident) => {
         $explorer.run($rights, $query.at, |inquiry| async move {
-            #[cfg(feature = "kafka")]
-            return inquiry
+            inquiry
                 .namespace($query.namespace.as_deref())?
                 .$method(&$query)
-                .await;
-            #[cfg(not(feature = "kafka"))]
-            {
-                drop(inquiry);
-                Err(ExploreError::NotFound("namespace"))
-            }
+                .await
         })
     };
 }

@@ -1,6 +1,5 @@
 //! Keys and leases, of etcd's keyspaces and of maps.
 
-#[cfg(feature = "etcd")]
 mod etcd;
 mod history;
 mod keyspace;

@@ -11,21 +11,16 @@
 //! - EXPLORE-3 A change is shown as applied only if replay, or an index made by replay, says so.
 //! - EXPLORE-4 Pages, the reads for a page, and the numbers of copies and loads have limits.
 
-// Some shared parts serve only one front end.
-#![cfg_attr(not(all(feature = "etcd", feature = "kafka")), allow(dead_code))]
-
 mod api;
 mod copies;
 mod decode;
 mod explorer;
 mod inquiry;
-#[cfg(feature = "kafka")]
 mod kafka;
 mod keys;
 mod names;
 mod paging;
 mod streams;
-#[cfg(all(feature = "etcd", feature = "kafka"))]
 #[cfg(test)]
 mod tests;
 mod text;

@@ -15,9 +15,7 @@ pub(crate) const MAP: &str = "map";
 
 static INSPECTORS: LazyLock<Vec<Inspector>> = LazyLock::new(|| {
     let all = builtin_inspectors().into_iter();
-    #[cfg(feature = "etcd")]
     let all = all.chain([milonga_store::keys::keyspace::browse::inspector()]);
-    #[cfg(feature = "kafka")]
     let all = all.chain(milonga_store::topics::browse::inspectors());
     all.collect()
 });

@@ -1,7 +1,6 @@
 //! The timeline. A page takes three steps: a scan finds the records that the viewer may see, their
 //! objects are replayed for the outcomes, and the decoder makes events of both.
 
-#[cfg(feature = "kafka")]
 mod commits;
 mod pages;
 mod replay;

@@ -6,14 +6,13 @@ use milonga_admin::status::{ClusterStatus, segments};
 use milonga_client::{Entry, EntryKind, Log, control};
 use milonga_explorer::{Event, Explorer, RequestDecoder};
 use milonga_objects::{AbortReason, ObjectPart, TransactionOutcome, kind_of_record};
+use milonga_store::Store;
 use milonga_wire::{Layout, Position, ServerName, StreamId, Term, TokenHolder};
 use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::counted;
-use crate::serve::front_ends::topics::namespace_admin;
-use crate::serve::front_ends::with_keyspaces;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ExplainCommand {
@@ -264,8 +263,7 @@ async fn describe_streams(log: &Log, entry: &Entry, streams: &[StreamId]) -> Str
 
 async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanation> {
     check_issued(log, position).await?;
-    let objects = with_keyspaces(log);
-    namespace_admin::register(&objects);
+    let objects = Store::new(log).objects().clone();
     let Some(outcome) = Box::pin(objects.transaction_outcome(position)).await? else {
         let text = format!(
             "there is no transaction at position {position}; expected the position that an abort named; try `milonga explain position {position}`"

@@ -14,11 +14,11 @@ use milonga_objects::lock::LockState;
 use milonga_objects::map::MapState;
 use milonga_objects::retention::SNAPSHOT_LOCK;
 use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
+use milonga_store::topics::namespace_admin;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome, describe_kind};
 use crate::output::{notice, printed};
-use crate::serve::front_ends::topics::namespace_admin;
 
 /// Objects that are checked at a time before their removal.
 const CONCURRENT_CHECKS: usize = 128;

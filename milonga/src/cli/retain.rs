@@ -1,13 +1,13 @@
 //! `milonga retain`: writes due snapshots and trims the log by its retention.
 
 use milonga_objects::retention::{MEMORY, RetentionTask};
+use milonga_store::Store;
 use milonga_wire::Position;
 
 use super::context::CommandContext;
 use super::log::{SNAPSHOTS_HINT, print_trim};
 use crate::failure::Outcome;
 use crate::output::{notice, printed};
-use crate::serve::front_ends::with_keyspaces;
 use crate::serve::size::parse_size;
 
 #[derive(Debug, clap::Args)]
@@ -25,8 +25,8 @@ pub(super) struct RetainCommand {
 
 impl RetainCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let objects = with_keyspaces(&context.cluster.connect()?);
-        let mut task = RetentionTask::new(&objects).memory(self.memory.unwrap_or(MEMORY));
+        let store = Store::new(&context.cluster.connect()?);
+        let mut task = RetentionTask::new(store.objects()).memory(self.memory.unwrap_or(MEMORY));
         if !self.once {
             notice("writing snapshots and trimming the log, until Ctrl-C");
             task.run().await;

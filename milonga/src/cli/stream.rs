@@ -12,6 +12,7 @@ use milonga_objects::retention::{
     StreamTrimError,
 };
 use milonga_objects::{Objects, RetentionPolicy};
+use milonga_store::topics::namespace_admin;
 use milonga_wire::{Position, StreamId};
 
 use super::arguments::{StreamArgument, parse_position};
@@ -19,7 +20,6 @@ use super::context::CommandContext;
 use super::log::{deleted_records, parse_age};
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, or_dash, printed};
-use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::size::parse_size_with_unit;
 
 #[derive(Debug, Subcommand)]

@@ -4,11 +4,15 @@
 //!   exists.
 
 use bytes::Bytes;
+use futures_util::stream::{StreamExt, try_unfold};
 use milonga_host::BoxFuture;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
 
+use super::ChangeStream;
+use crate::keys::DEFAULT_KEYSPACE;
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use crate::keys::messages::EventType;
+use crate::topics::batch::TopicRecord;
 
 /// Bytes of events that are read at a time.
 const BYTES: usize = 256 << 10;
@@ -165,4 +169,37 @@ pub async fn release_history(view: &View<Keyspace>) {
             let _ = view.update(&KeyspaceUpdate::Release { object }).await;
         }
     }
+}
+
+/// Opens the changes of keys that etcd's clients write.
+pub fn open_keys(
+    objects: Objects,
+    prefix: String,
+    object: String,
+    known: Option<u64>,
+) -> BoxFuture<'static, Result<ChangeStream, String>> {
+    Box::pin(async move {
+        let from = known.map(u64::cast_signed);
+        let changes = KeyChanges::open(&objects, DEFAULT_KEYSPACE, object, prefix.into(), from)
+            .await
+            .map_err(|error| error.to_string())?;
+        let records = try_unfold(changes, async |mut changes| {
+            let found = changes.wait().await.map_err(|error| error.to_string())?;
+            let records = found.into_iter().map(record).collect();
+            Ok(Some((records, changes)))
+        });
+        Ok(records.boxed())
+    })
+}
+
+/// Converts a change to a record.
+fn record(change: EtcdChange) -> (u64, TopicRecord) {
+    let revision = change.revision.cast_unsigned();
+    let record = TopicRecord {
+        key: Some(change.key),
+        value: change.value,
+        headers: vec![("revision".to_owned(), revision.to_string().into())],
+        ..TopicRecord::default()
+    };
+    (revision, record)
 }

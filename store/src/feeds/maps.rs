@@ -1,31 +1,21 @@
-//! Sources of changes for topics: maps, and others that the program adds.
+//! The changes of a map, as records for a topic.
 
 use std::time::Duration;
 
-use futures_util::stream::{BoxStream, StreamExt, try_unfold};
+use futures_util::stream::{StreamExt, try_unfold};
 use milonga_client::Position;
 use milonga_host::{BoxFuture, Moment};
 use milonga_objects::cursors::{Cursor, CursorCondition, CursorOutcome};
 use milonga_objects::map::{KeyChange, Watch};
 use milonga_objects::{Cursors, Keys, Map, Objects, RetentionPolicy};
 
+use super::ChangeStream;
 use crate::topics::batch::TopicRecord;
 
 /// Changes that are read at a time.
 const RECORDS_MAX: usize = 1_000;
 /// Polling interval for the lowest position that a map needs.
 const POLL: Duration = Duration::from_secs(10);
-/// Partitions of a change feed: a record of the log belongs to 64 streams at most.
-pub const PARTITIONS_MAX: i32 = 60;
-
-/// Changes in order, grouped as they become available: each with its position or revision, and its
-/// record.
-pub type ChangeStream = BoxStream<'static, Result<Vec<(u64, TopicRecord)>, String>>;
-
-/// Opens a source by name for the receiving object, from the last position or revision fed, perhaps
-/// only in part. The next group is requested once the object has all earlier ones.
-pub type OpenSource =
-    fn(Objects, String, String, Option<u64>) -> BoxFuture<'static, Result<ChangeStream, String>>;
 
 /// Converts a change into its position and record.
 fn record(change: KeyChange) -> (u64, TopicRecord) {

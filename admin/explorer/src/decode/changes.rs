@@ -46,7 +46,6 @@ impl ChangeList {
 
     pub(super) fn add(&mut self, write: &WriteFacts<'_>, effect: &Effect) {
         self.is_notable |= !effect.is_housekeeping && !write.object.has_reserved_name();
-        #[cfg(feature = "kafka")]
         if let (milonga_store::topics::browse::PRODUCE, Some(batch)) =
             (effect.action, &effect.value)
         {
@@ -72,7 +71,6 @@ impl ChangeList {
         self.unpacked_bytes >= 2 * SCAN_BYTES_MAX || self.has_more
     }
 
-    #[cfg(feature = "kafka")]
     fn add_records(&mut self, write: &WriteFacts<'_>, effect: &Effect, batch: &[u8]) -> Option<()> {
         use milonga_store::topics::browse::UnpackedBatch;
 

@@ -17,7 +17,6 @@ pub(crate) struct ObjectOutcome {
     /// True if it knew the record's idempotency key.
     pub(crate) is_repeated: bool,
     /// Those batches of a partition that its index still has.
-    #[cfg(feature = "kafka")]
     pub(crate) batches: milonga_store::topics::browse::BatchList,
     /// The first records of each transaction that it commits, by the number of that write.
     pub(crate) committed: BTreeMap<usize, Vec<RecordRow>>,
@@ -67,7 +66,6 @@ pub(crate) fn record_outcome(
 pub(crate) fn outcome_of(verdict: &Verdict) -> (Outcome, Option<&str>) {
     match verdict {
         Verdict::Applied => (Outcome::Applied, None),
-        #[cfg(feature = "etcd")]
         Verdict::Rejected(reason)
             if reason == milonga_store::keys::keyspace::browse::NO_KEY_CHANGED =>
         {

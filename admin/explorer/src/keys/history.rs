@@ -48,7 +48,6 @@ impl OpenKeyspace<'_> {
         newest: u64,
         limit: usize,
     ) -> Answer<(Page<StoredVersion>, Option<u64>)> {
-        #[cfg(feature = "etcd")]
         if !self.is_map() {
             return self.etcd_history(key, newest, limit).await;
         }

@@ -146,7 +146,6 @@ impl OpenKeyspace<'_> {
     }
 
     pub(super) async fn read<T>(&self, read: impl FnOnce(&dyn KeyStore) -> T) -> Answer<T> {
-        #[cfg(feature = "etcd")]
         if !self.is_map() {
             return self.read_etcd(|it| read(&it)).await;
         }

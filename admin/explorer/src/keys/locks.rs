@@ -16,7 +16,6 @@ impl Inquiry {
     pub(crate) async fn locks(&self, query: &LocksQuery) -> Answer<Page<LockRow>> {
         if let Some(name) = &query.keyspace {
             return match self.keyspace(Some(name))? {
-                #[cfg(feature = "etcd")]
                 keyspace if !keyspace.is_map() => keyspace.etcd_locks(query).await,
                 _ => Err(ExploreError::bad(
                     "a map has no locks; expected a keyspace of etcd",

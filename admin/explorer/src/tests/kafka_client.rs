@@ -61,7 +61,6 @@ impl KafkaClient {
             },
             partitions: 1,
             cache_bytes: 0,
-            sources: vec![],
             quota: None,
             logins: LoginOptions::default(),
             sasl: SaslOptions::default(),

@@ -128,7 +128,6 @@ impl Inquiry {
         let step = u64::from(query.order == Order::Newest);
         let first = match (query.from, query.revision, query.time_ms) {
             (Some(from), ..) => from,
-            #[cfg(feature = "etcd")]
             (_, Some(revision @ 0..), _) => {
                 self.keyspace(query.keyspace.as_deref())?
                     .position_of(revision.cast_unsigned())

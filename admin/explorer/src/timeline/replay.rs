@@ -42,7 +42,6 @@ impl Inquiry {
         entries: &mut [ScannedEntry],
         time: Duration,
     ) -> Answer<()> {
-        #[cfg(feature = "kafka")]
         if !self.viewer.sees_all() {
             self.check_sources(decoder, entries).await?;
         }
@@ -71,7 +70,6 @@ impl Inquiry {
                     content.outcome = published.unwrap_or_default();
                 }
             }
-            #[cfg(feature = "kafka")]
             self.find_committed(entries, &decoder.readable_partitions, outcomes)
                 .await;
         });
@@ -80,7 +78,6 @@ impl Inquiry {
         Ok(())
     }
 
-    #[cfg(feature = "kafka")]
     async fn check_sources(
         &self,
         decoder: &mut EventDecoder<'_>,
@@ -123,7 +120,6 @@ impl Inquiry {
             );
             from = Position(below);
         }
-        #[cfg(feature = "kafka")]
         if object.entry.kind == crate::names::PARTITION {
             // Without the index, only the states of transactions are unknown.
             let _ = self.consult_index(object, wanted, &mut outcomes).await;
@@ -169,7 +165,6 @@ impl Inquiry {
 
     /// A partition's present index tells how transactions have ended. It also has the offsets of
     /// batches that are older than its snapshots.
-    #[cfg(feature = "kafka")]
     async fn consult_index(
         &self,
         object: &NamedObject,

@@ -9,7 +9,7 @@ use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_host::{Host, Moment};
 use milonga_objects::retention::RetentionTask;
-use milonga_objects::{Objects, OpenError};
+use milonga_objects::OpenError;
 use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::keys::limits::DecodeLimits;
 use tokio_util::sync::CancellationToken;
@@ -207,11 +207,6 @@ impl Frontend {
         let task = RetentionTask::new(self.replica.view().objects()).named(&self.keyspace);
         // With a limit, one large snapshot would be the last, and block all trims.
         task.only::<Keyspace>().memory(u64::MAX)
-    }
-
-    /// Makes the type of keyspaces known to `objects`, for snapshots without a front end.
-    pub fn register(objects: &Objects) {
-        objects.register::<Keyspace>();
     }
 
     /// Waits until the keyspace is removed, or lost by a forced trim. Front ends that start later

@@ -19,7 +19,9 @@ use milonga_host::sync::Mutex;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::FullDisk;
 use milonga_objects::{Cursors, Objects, UpdateError, Writes};
-use milonga_store::feeds::maps::{ChangeStream, OpenSource};
+use milonga_store::feeds::ChangeStream;
+use milonga_store::feeds::keys::open_keys;
+use milonga_store::feeds::maps::open_map;
 use milonga_store::topics::batch::{TopicRecord, of_records};
 use milonga_store::topics::catalog::{TopicEntry, object_of};
 use milonga_store::topics::error::KafkaError;
@@ -50,7 +52,6 @@ pub(crate) struct Feeds {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
     partitions: Arc<Partitions>,
-    sources: Vec<(&'static str, OpenSource)>,
     /// Apart from the users and the topics, since a writer of a map can delay its replay (AUTH-42).
     maps: Objects,
     /// The feeds, by the name of their topic and the position that created it.
@@ -62,14 +63,12 @@ impl Feeds {
         namespace: Arc<Namespace>,
         membership: Arc<Membership>,
         partitions: Arc<Partitions>,
-        sources: Vec<(&'static str, OpenSource)>,
         maps: Objects,
     ) -> Self {
         Self {
             namespace,
             membership,
             partitions,
-            sources,
             maps,
             running: Mutex::default(),
         }
@@ -151,15 +150,14 @@ impl Feeds {
         known: Option<u64>,
     ) -> Result<ChangeStream, String> {
         let (kind, source) = source.split_once(':').unwrap_or_default();
-        let open = self.sources.iter().find(|(known, _)| *known == kind);
-        let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
+        let source = source.to_owned();
         let object = object_of(&self.namespace.name, name, 0, first.created);
-        let objects = if kind == "map" {
-            &self.maps
-        } else {
-            first.view.objects()
-        };
-        open(objects.clone(), source.to_owned(), object, known).await
+
+        match kind {
+            "map" => open_map(self.maps.clone(), source, object, known).await,
+            "etcd" => open_keys(first.view.objects().clone(), source, object, known).await,
+            _ => Err(format!("no change source `{kind}` here")),
+        }
     }
 
     /// Removes cursors that keep the log for deleted topics.

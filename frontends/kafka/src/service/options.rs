@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_frontend_server::login::LoginOptions;
-use milonga_store::feeds::maps::OpenSource;
 use milonga_store::topics::catalog::BrokerAddress;
 
 use crate::service::token_issuer::TokenIssuer;
@@ -27,8 +26,6 @@ pub struct FrontendOptions {
     pub partitions: u16,
     /// Memory for all caches together: new batches, pages of the index, and values of maps.
     pub cache_bytes: u64,
-    /// Sources of changes for topics, by the names in their settings.
-    pub sources: Vec<(&'static str, OpenSource)>,
     /// Write quota of each client.
     pub quota: Option<ChargeClient>,
     /// The settings of the port that concern logins.

@@ -8,7 +8,6 @@ use milonga_frontend_server::login::{Logins, ServedData};
 use milonga_host::pause_while_quiet;
 use milonga_host::sync::Mutex;
 use milonga_objects::{Objects, OpenError};
-use milonga_store::feeds::maps::open_map;
 use milonga_store::topics::namespace_admin;
 
 use crate::service::cleaner::Cleaner;
@@ -63,9 +62,8 @@ impl Services {
     /// Joins the namespace. The background work runs until the result is dropped.
     pub(crate) async fn start(
         log: &Log,
-        mut options: FrontendOptions,
+        options: FrontendOptions,
     ) -> Result<Arc<Self>, StartError> {
-        options.sources.push(("map", open_map));
         let objects = Objects::new(log);
         let value_bytes = options.cache_bytes / VALUE_CACHE_DIVISOR;
         let maps = Objects::new(log);
@@ -99,7 +97,6 @@ impl Services {
             namespace.clone(),
             membership.clone(),
             partitions.clone(),
-            options.sources,
             maps,
         ));
         let shares = Arc::new(Shares::new(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use milonga_objects::map::MapState;
 use milonga_objects::users::Operation;
 use milonga_objects::{Object, TABLE_ENTRY_BYTES, UpdateError};
-use milonga_store::feeds::maps;
+use milonga_store::feeds;
 use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, TopicEntry,
     folder_of,
@@ -283,7 +283,7 @@ impl Topics {
         check_new_name(name)?;
         let partitions = partitions.unwrap_or(self.default_partitions.into());
         if settings.contains_key(CHANGES) {
-            check_count(partitions, maps::PARTITIONS_MAX)?;
+            check_count(partitions, feeds::PARTITIONS_MAX)?;
         }
         check_count(partitions, PARTITIONS_MAX)?;
         self.namespace

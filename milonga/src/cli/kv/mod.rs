@@ -9,6 +9,7 @@ mod lease;
 mod options;
 mod pair;
 mod read;
+mod send;
 mod txn;
 mod values;
 

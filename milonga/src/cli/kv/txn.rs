@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize};
 use super::failures::{check_key, report_conflict, report_ended_lease};
 use super::options::{FenceOption, IdempotencyOptions};
 use super::pair::KeyValue;
+use super::send::SendTarget;
 use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, decode, encode};
 use crate::cli::input::open;
 use crate::cli::lock::LockFence;
 use crate::cli::object::open_user_object;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::serve::front_ends::topics::SendTarget;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

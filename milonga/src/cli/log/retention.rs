@@ -14,13 +14,13 @@ use milonga_objects::retention::{
 };
 use milonga_objects::users::UsersState;
 use milonga_objects::{Object, Objects, RetentionPolicy};
+use milonga_store::Store;
+use milonga_store::topics::namespace_admin;
 use milonga_wire::Position;
 
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
-use crate::serve::front_ends::topics::namespace_admin;
-use crate::serve::front_ends::with_keyspaces;
 use crate::serve::size::{parse_size, parse_size_with_unit};
 use crate::serve::time::TimeArgument;
 
@@ -134,14 +134,11 @@ pub(crate) fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String
 /// Opens objects with a client that may write to full disks, since its snapshots let the log be
 /// trimmed.
 fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
-    let objects = with_keyspaces(
-        &context
-            .cluster
-            .connect()?
-            .with_space(milonga_client::SpaceClass::Reserve),
-    );
-    namespace_admin::register(&objects);
-    Ok(objects)
+    let log = context
+        .cluster
+        .connect()?
+        .with_space(milonga_client::SpaceClass::Reserve);
+    Ok(Store::new(&log).objects().clone())
 }
 
 /// Loads objects of any size: one that has shrunk since its last snapshot may be all that fills a

@@ -11,15 +11,13 @@ use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdServer, FrontendInfo, FrontendLimits};
 use milonga_frontend_server::login::LoginOptions;
 use milonga_http::log_routes;
+use milonga_store::DEFAULT_KEYSPACE;
 
 use super::port::{PortOptions, listen, parse_url};
 use crate::failure::{Failure, Outcome};
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::local_path::local_path;
 use crate::serve::size::parse_size;
-
-/// Default keyspace.
-pub(crate) const KEYSPACE: &str = "etcd";
 
 /// Options of `milonga etcd`, and of `milonga dev --etcd`.
 #[derive(Clone, Debug, clap::Parser)]
@@ -35,7 +33,7 @@ pub(crate) struct EtcdOptions {
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     pub(crate) advertise: Option<String>,
     /// Keyspace: front ends with the same name serve the same keys.
-    #[arg(long, value_name = "NAME", default_value = KEYSPACE, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_KEYSPACE, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) keyspace: String,
     /// Maximum staleness of serializable reads, e.g. `500ms`; they fail if nothing newer is
     /// reachable. By default they never fail, as in etcd, and may be of any age during an outage.

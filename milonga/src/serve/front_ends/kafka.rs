@@ -8,10 +8,10 @@ use clap::builder::NonEmptyStringValueParser;
 use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::quota::ByteQuota;
 use milonga_kafka::{ChargeClient, FrontendOptions, KafkaServer, StartError};
+use milonga_store::DEFAULT_NAMESPACE;
 
 use super::port::{PortOptions, listen};
 use super::sasl::SaslFlags;
-use super::topics::TOPICS;
 use crate::failure::{Failure, Outcome};
 use crate::serve::size::parse_size;
 
@@ -28,7 +28,7 @@ pub(crate) struct KafkaOptions {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     /// Namespace: front ends with the same name serve the same topics.
-    #[arg(long, value_name = "NAME", default_value = TOPICS, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) name: String,
     /// Partitions of auto-created topics.
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=10_000))]
@@ -67,10 +67,6 @@ impl KafkaOptions {
             cache_bytes: self.cache_size,
             logins: listener.login_options().clone(),
             sasl: self.sasl.open(&log.host().clock).await,
-            sources: vec![
-                #[cfg(feature = "etcd")]
-                ("etcd", super::key_feed::open_keys),
-            ],
             quota: self.client_bytes_per_second.map(|rate| -> ChargeClient {
                 let quota = ByteQuota::new(rate, &log.host().clock);
                 Arc::new(move |client, bytes| quota.charge(client, bytes))

@@ -12,11 +12,12 @@ use milonga_client::control::{Genesis, RestoreError};
 use milonga_client::{Log, Position, Unavailable};
 use milonga_host::Clock;
 use milonga_objects::Objects;
+use milonga_store::keys::restored;
+use milonga_store::topics::namespace_admin;
 use milonga_wire::{DecidedLayout, Refusal};
 
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, progress, show_on};
-use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::local_path::path_or_bucket;
 use crate::serve::time::parse_time;
 
@@ -147,13 +148,10 @@ pub(crate) async fn restore_with_topics(
 
 /// Makes the clients of all keyspaces notice that the log was set back (ETCD-16). Spares those that
 /// were served from `unless_served_since` on.
-#[cfg(feature = "etcd")]
 pub(crate) async fn skip_lost_revisions(
     log: &Log,
     unless_served_since: Option<Position>,
 ) -> Outcome {
-    use milonga_store::keys::restored;
-
     for name in restored::keyspaces(&Objects::new(log)).await? {
         // Objects of its own, so that one keyspace is in memory at a time.
         let objects = Objects::new(log);
@@ -165,15 +163,6 @@ pub(crate) async fn skip_lost_revisions(
                 "the keyspace `{name}` is in use, and keeps its revision; `milonga etcd --min-revision` raises it"
             )),
         }
-    }
-    Ok(())
-}
-
-#[cfg(not(feature = "etcd"))]
-pub(crate) async fn skip_lost_revisions(log: &Log, _: Option<Position>) -> Outcome {
-    let all = Objects::new(log).all().await?;
-    if all.into_iter().any(|(_, it)| it.kind == "etcd") {
-        return Err(Failure::failed("this build lacks the feature `etcd`"));
     }
     Ok(())
 }

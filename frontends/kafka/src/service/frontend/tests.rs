@@ -173,7 +173,6 @@ fn options(port: u16, quota: Option<ChargeClient>) -> FrontendOptions {
         },
         partitions: 1,
         cache_bytes: 1 << 20,
-        sources: vec![],
         quota,
         logins: LoginOptions::default(),
         sasl: SaslOptions::default(),

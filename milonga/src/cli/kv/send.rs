@@ -1,26 +1,23 @@
-//! Kafka's topics, for commands other than `milonga kafka`. In a build without that front end,
-//! `without_topics.rs` takes the place of this file.
+//! The step `send` of a transaction, which appends a record to a Kafka topic.
 
 use bytes::Bytes;
 use milonga_client::Unavailable;
 use milonga_objects::{Objects, PlayError, Transaction};
-pub(crate) use milonga_store::topics::namespace_admin;
-use milonga_store::{SendError, Topic, TopicRecord};
+use milonga_store::{DEFAULT_NAMESPACE, SendError, Topic, TopicRecord};
 
 use crate::failure::{Failure, Outcome};
 
-/// Default namespace of topics.
-pub(super) const TOPICS: &str = "kafka";
-
 /// A topic of the default namespace that accepts records from transactions.
-pub(crate) struct SendTarget(Topic);
+pub(super) struct SendTarget(Topic);
 
 impl SendTarget {
-    pub(crate) async fn open(objects: &Objects, name: &str) -> Outcome<Self> {
-        let topic = Topic::open(objects, TOPICS, name).await?.ok_or_else(|| {
-            let text = format!("there is no topic `{name}`; create it with a Kafka client");
-            Failure::not_found(text)
-        })?;
+    pub(super) async fn open(objects: &Objects, name: &str) -> Outcome<Self> {
+        let topic = Topic::open(objects, DEFAULT_NAMESPACE, name)
+            .await?
+            .ok_or_else(|| {
+                let text = format!("there is no topic `{name}`; create it with a Kafka client");
+                Failure::not_found(text)
+            })?;
         if topic.is_change_feed() {
             let refused = SendError::ChangeFeed(name.to_owned());
             return Err(Failure::conflict(refused));
@@ -28,7 +25,7 @@ impl SendTarget {
         Ok(Self(topic))
     }
 
-    pub(crate) fn send(
+    pub(super) fn send(
         &self,
         txn: &mut Transaction<'_>,
         key: Bytes,

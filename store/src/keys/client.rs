@@ -1,0 +1,112 @@
+//! Reads and writes of single keys, for programs without a front end.
+
+use bytes::Bytes;
+use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
+
+use crate::keys::check;
+use crate::keys::error::EtcdError;
+use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
+use crate::keys::messages::{
+    DeleteRangeRequest, KeyValue, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+
+/// The keys that etcd's clients see. All calls are linearizable with theirs.
+///
+/// The first call loads the whole keyspace into this process. Its history grows until an etcd
+/// client or a front end compacts it.
+#[derive(Clone)]
+pub struct KeyClient {
+    view: View<Keyspace>,
+}
+
+/// The reason why a key was not read, or is not known to have changed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// Definite: the key is empty, the request exceeds 1.5 MiB, or an import is running.
+    #[error(transparent)]
+    Refused(#[from] EtcdError),
+    /// The keyspace could not be read.
+    #[error(transparent)]
+    Read(#[from] PlayError),
+    /// The log has failed. [`DecideError`] says if the change may still have taken place.
+    #[error(transparent)]
+    Write(#[from] DecideError),
+}
+
+impl KeyClient {
+    /// Opens the keyspace `name`, and creates it if there is none.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn open(objects: &Objects, name: &str) -> Result<Self, OpenError> {
+        Ok(Self {
+            view: objects.open(name).await?,
+        })
+    }
+
+    /// Returns the value of `key` with its revisions; `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// [`KeyError`].
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, KeyError> {
+        let request = RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
+        };
+        check::range(&request)?;
+
+        let read = |keyspace: &Keyspace| {
+            if !keyspace.is_ready() {
+                return Err(EtcdError::Importing);
+            }
+            keyspace.range(&request)
+        };
+        Ok(self.view.read(read).await??.kvs.pop())
+    }
+
+    /// Sets `key` to `value`, without a lease. Returns the new revision.
+    ///
+    /// # Errors
+    /// [`KeyError`].
+    pub async fn put(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<i64, KeyError> {
+        let request = PutRequest {
+            key: key.into(),
+            value: value.into(),
+            ..PutRequest::default()
+        };
+        check::put(&request)?;
+        self.change(Operation::Put(request)).await
+    }
+
+    /// Deletes `key`. Returns the revision afterwards, which rises only if the key existed.
+    ///
+    /// # Errors
+    /// [`KeyError`].
+    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<i64, KeyError> {
+        let request = DeleteRangeRequest {
+            key: key.into(),
+            ..DeleteRangeRequest::default()
+        };
+        check::delete(&request)?;
+        self.change(Operation::DeleteRange(request)).await
+    }
+
+    async fn change(&self, operation: Operation) -> Result<i64, KeyError> {
+        let request = TxnRequest {
+            success: vec![RequestOp {
+                request: Some(operation),
+            }],
+            ..TxnRequest::default()
+        };
+        check::size(&request)?;
+
+        let (_, outcome) = self.view.update(&KeyspaceUpdate::Txn(request)).await?;
+        outcome.result?;
+        Ok(outcome.revision)
+    }
+}
