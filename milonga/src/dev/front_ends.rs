@@ -4,18 +4,18 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use futures_util::{FutureExt, TryFutureExt};
+use clap::Parser;
 use milonga_client::ClusterConfig;
 use milonga_host::Transport;
 use tokio::task::JoinSet;
 
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
-#[cfg(feature = "etcd")]
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::front_ends;
+use crate::serve::front_ends::role::FrontendRole;
 
-#[derive(Debug, Default, PartialEq, clap::Args)]
+#[derive(Debug, clap::Args)]
 pub(super) struct FrontendAddresses {
     /// Also serves the etcd API [at 127.0.0.1:2379].
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:2379")]
@@ -35,6 +35,30 @@ pub(super) struct FrontendAddresses {
     console: Option<SocketAddr>,
 }
 
+impl FrontendAddresses {
+    fn roles(&self) -> Vec<Box<dyn FrontendRole>> {
+        let asked: Vec<Option<_>> = vec![
+            #[cfg(feature = "etcd")]
+            self.etcd
+                .map(with_defaults::<front_ends::etcd::EtcdOptions>),
+            #[cfg(feature = "kafka")]
+            self.kafka
+                .map(with_defaults::<front_ends::kafka::KafkaOptions>),
+            #[cfg(feature = "http")]
+            self.http
+                .map(with_defaults::<front_ends::http::HttpOptions>),
+            #[cfg(feature = "console")]
+            self.console
+                .map(with_defaults::<front_ends::console::ConsoleOptions>),
+        ];
+        asked.into_iter().flatten().collect()
+    }
+}
+
+fn with_defaults<R: FrontendRole + Parser + 'static>(listen: SocketAddr) -> Box<dyn FrontendRole> {
+    Box::new(R::parse_from(["dev", "--listen", &listen.to_string()]))
+}
+
 /// The front ends that run, if there are any.
 #[derive(Default)]
 pub(super) struct FrontendTasks {
@@ -48,45 +72,21 @@ impl FrontendTasks {
         asked: &FrontendAddresses,
         cluster_file: &Path,
     ) -> Outcome {
-        if *asked == FrontendAddresses::default() {
+        let roles = asked.roles();
+        if roles.is_empty() {
             return Ok(());
         }
+
+        // Before the client is made, so that its metrics are collected.
+        MetricsRegistry::install()?;
         let config = ClusterConfig::load(cluster_file)?;
-        #[cfg(feature = "etcd")]
-        let metrics = MetricsRegistry::install()?;
         let (log, transport) = config.connect_with_transport()?;
         self.transport = Some(transport);
-        #[cfg(feature = "etcd")]
-        if let Some(address) = asked.etcd {
-            let options = front_ends::etcd::EtcdOptions::new(address);
-            let etcd =
-                front_ends::etcd::EtcdAssembly::bind(metrics, &log, &config, options).await?;
-            let url = etcd.server.url();
-            notice(format_args!("etcd's clients are served at {url}"));
-            self.running.spawn(etcd.run(pending()));
-        }
-        #[cfg(feature = "kafka")]
-        if let Some(address) = asked.kafka {
-            let options = front_ends::kafka::KafkaOptions::new(address);
-            let server = options.bind(&log, &config).await?;
-            let address = server.address();
-            notice(format_args!("Kafka's clients are served at {address}"));
-            self.running
-                .spawn(server.run(pending()).map_err(Failure::failed));
-        }
-        #[cfg(feature = "http")]
-        if let Some(address) = asked.http {
-            let options = front_ends::http::HttpOptions::new(address);
-            let server = options.bind(&log, &config).await?;
-            notice(format_args!("the log is served at {}/v1/log", server.url()));
-            self.running.spawn(server.run(pending()).map(Ok));
-        }
-        #[cfg(feature = "console")]
-        if let Some(address) = asked.console {
-            let options = front_ends::console::ConsoleOptions::new(address);
-            let server = options.bind(&log, &config).await?;
-            notice(format_args!("the console is at {}", server.url()));
-            self.running.spawn(server.run(pending()).map(Ok));
+
+        for role in &roles {
+            let opened = role.start(&log, &config).await?;
+            notice(&opened.greeting);
+            self.running.spawn(opened.run(Box::pin(pending())));
         }
         Ok(())
     }

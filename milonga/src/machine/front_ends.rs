@@ -14,14 +14,8 @@ use tokio::sync::{oneshot, watch};
 
 use super::settings::MachineSettings;
 use crate::failure::{Failure, FailureKind, Outcome};
-#[cfg(feature = "etcd")]
-use crate::serve::admin::MetricsRegistry;
-#[cfg(feature = "console")]
-use crate::serve::front_ends::console::ConsoleOptions;
-#[cfg(feature = "etcd")]
-use crate::serve::front_ends::etcd::{EtcdAssembly, EtcdOptions};
-#[cfg(feature = "kafka")]
-use crate::serve::front_ends::kafka::KafkaOptions;
+use crate::serve::front_ends;
+use crate::serve::front_ends::role::{FrontendRole, ServingCheck};
 
 /// Pause before a front end tries again to read its state from the log.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -33,18 +27,11 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A front end with its checked flags.
 #[derive(Clone)]
-enum FrontendPlan {
-    #[cfg(feature = "etcd")]
-    Etcd(Box<EtcdOptions>),
-    #[cfg(feature = "kafka")]
-    Kafka(Box<KafkaOptions>),
-    /// With the address at which browsers reach it.
-    #[cfg(feature = "console")]
-    Console(Box<ConsoleOptions>, String),
+struct FrontendPlan {
+    role: Arc<dyn FrontendRole>,
+    /// The address or URL by which clients know it.
+    advertised: String,
 }
-
-/// Tells whether a front end that has started is cut off from the log.
-type CutOffCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The progress of a front end, as other threads see it.
 #[derive(Default)]
@@ -53,7 +40,7 @@ enum FrontendState {
     Starting,
     /// Its first start has failed, which ends the machine.
     Failed(Failure),
-    Serving(CutOffCheck),
+    Serving(ServingCheck),
     /// It has served and ended.
     Restarting(Failure),
 }
@@ -89,38 +76,38 @@ impl FrontendThreads {
     /// Checks the flags of the front ends of the machine at `machine`.
     pub(super) fn plan(settings: &MachineSettings, machine: &Address) -> Outcome<Self> {
         let asked = &settings.front_ends;
-        let advertised = |listen: SocketAddr| match listen.ip() {
-            ip if ip.is_unspecified() => format!("{}:{}", machine.host(), listen.port()),
-            _ => listen.to_string(),
-        };
-        let mut plans: Vec<FrontendPlan> = vec![];
-        #[cfg(feature = "etcd")]
-        if let Some(listen) = asked.etcd {
-            let mut options: EtcdOptions = parse("etcd", listen, settings, &asked.etcd_option)?;
-            let scheme = if options.is_encrypted() {
-                "https"
-            } else {
-                "http"
-            };
-            options
-                .advertise
-                .get_or_insert(format!("{scheme}://{}", advertised(listen)));
-            plans.push(FrontendPlan::Etcd(Box::new(options)));
-        }
-        #[cfg(feature = "kafka")]
-        if let Some(listen) = asked.kafka {
-            let mut options: KafkaOptions = parse("kafka", listen, settings, &asked.kafka_option)?;
-            options.advertise.get_or_insert(advertised(listen));
-            plans.push(FrontendPlan::Kafka(Box::new(options)));
-        }
-        #[cfg(feature = "console")]
-        if let Some(listen) = asked.console {
-            let options = parse("console", listen, settings, &asked.console_option)?;
-            plans.push(FrontendPlan::Console(Box::new(options), advertised(listen)));
-        }
+        let planner = FrontendPlanner { settings, machine };
+        let plans: Vec<Option<FrontendPlan>> = vec![
+            #[cfg(feature = "etcd")]
+            planner.plan::<front_ends::etcd::EtcdOptions>(
+                "etcd",
+                asked.etcd,
+                &asked.etcd_option,
+            )?,
+            #[cfg(feature = "kafka")]
+            planner.plan::<front_ends::kafka::KafkaOptions>(
+                "kafka",
+                asked.kafka,
+                &asked.kafka_option,
+            )?,
+            #[cfg(feature = "http")]
+            planner.plan::<front_ends::http::HttpOptions>(
+                "http",
+                asked.http,
+                &asked.http_option,
+            )?,
+            #[cfg(feature = "console")]
+            planner.plan::<front_ends::console::ConsoleOptions>(
+                "console",
+                asked.console,
+                &asked.console_option,
+            )?,
+        ];
+
         Ok(Self {
             planned: plans
                 .into_iter()
+                .flatten()
                 .map(|plan| (plan, Arc::default()))
                 .collect(),
             stop: watch::Sender::new(false),
@@ -132,14 +119,14 @@ impl FrontendThreads {
     pub(super) fn ports(&self) -> Vec<SocketAddr> {
         self.planned
             .iter()
-            .map(|(plan, _)| plan.addresses().0)
+            .map(|(plan, _)| plan.role.port().0)
             .collect()
     }
 
     /// The names and addresses by which clients know the front ends.
     pub(super) fn hosts(&self) -> Vec<String> {
         let hosts = self.planned.iter().filter_map(|(plan, _)| {
-            let uri = plan.addresses().1.parse::<axum::http::Uri>().ok()?;
+            let uri = plan.advertised.parse::<axum::http::Uri>().ok()?;
             Some(uri.host()?.trim_matches(['[', ']']).to_owned())
         });
         hosts.collect()
@@ -151,7 +138,7 @@ impl FrontendThreads {
             let (ends, ended) = oneshot::channel();
             let stop = self.stop.subscribe();
             let config = config.clone();
-            let thread = std::thread::Builder::new().name(plan.name().to_owned());
+            let thread = std::thread::Builder::new().name(plan.role.name().to_owned());
             let run = move || {
                 plan.keep_serving(&config, &state, &stop);
                 let _ = ends.send(());
@@ -183,12 +170,12 @@ impl FrontendThreads {
                     FrontendState::Starting => "is starting".to_owned(),
                     FrontendState::Failed(why) => format!("has ended: {why}"),
                     FrontendState::Restarting(why) => format!("is starting again: {why}"),
-                    FrontendState::Serving(is_cut_off) if is_cut_off() => {
-                        "cannot read the log".to_owned()
-                    }
-                    FrontendState::Serving(_) => return Ok(()),
+                    FrontendState::Serving(check) => match check() {
+                        Ok(()) => return Ok(()),
+                        Err(why) => format!("does not serve: {why}"),
+                    },
                 };
-                Err(format!("the front end for {} {trouble}", plan.name()))
+                Err(format!("the front end for {} {trouble}", plan.role.name()))
             })
         })
     }
@@ -199,6 +186,34 @@ impl FrontendThreads {
         for ended in self.ended {
             let _ = ended.await;
         }
+    }
+}
+
+struct FrontendPlanner<'a> {
+    settings: &'a MachineSettings,
+    machine: &'a Address,
+}
+
+impl FrontendPlanner<'_> {
+    /// Plans the front end `name` if it has an address.
+    fn plan<R: FrontendRole + Parser + 'static>(
+        &self,
+        name: &str,
+        listen: Option<SocketAddr>,
+        options: &[String],
+    ) -> Outcome<Option<FrontendPlan>> {
+        let Some(listen) = listen else {
+            return Ok(None);
+        };
+
+        let mut role: R = parse(name, listen, self.settings, options)?;
+        let advertised = role.advertise_by_default(if listen.ip().is_unspecified() {
+            format!("{}:{}", self.machine.host(), listen.port())
+        } else {
+            listen.to_string()
+        });
+        let role = Arc::new(role);
+        Ok(Some(FrontendPlan { role, advertised }))
     }
 }
 
@@ -240,40 +255,6 @@ fn key_of(option: &str) -> &str {
 }
 
 impl FrontendPlan {
-    fn name(&self) -> &'static str {
-        match *self {
-            #[cfg(feature = "etcd")]
-            Self::Etcd(_) => "etcd",
-            #[cfg(feature = "kafka")]
-            Self::Kafka(_) => "kafka",
-            #[cfg(feature = "console")]
-            Self::Console(..) => "console",
-        }
-    }
-
-    fn threads(&self) -> u8 {
-        match *self {
-            #[cfg(feature = "etcd")]
-            Self::Etcd(ref options) => options.port.threads,
-            #[cfg(feature = "kafka")]
-            Self::Kafka(ref options) => options.port.threads,
-            #[cfg(feature = "console")]
-            Self::Console(ref options, _) => options.port.threads,
-        }
-    }
-
-    /// The address that it listens at, and the one that it advertises.
-    fn addresses(&self) -> (SocketAddr, String) {
-        match *self {
-            #[cfg(feature = "etcd")]
-            Self::Etcd(ref it) => (it.listen, it.advertise.clone().unwrap_or_default()),
-            #[cfg(feature = "kafka")]
-            Self::Kafka(ref it) => (it.listen, it.advertise.clone().unwrap_or_default()),
-            #[cfg(feature = "console")]
-            Self::Console(ref it, ref advertised) => (it.listen, advertised.clone()),
-        }
-    }
-
     /// Serves until `stop`. Each run has a runtime of its own, so that no task outlives it.
     fn keep_serving(
         &self,
@@ -281,7 +262,7 @@ impl FrontendPlan {
         state: &Mutex<FrontendState>,
         stop: &watch::Receiver<bool>,
     ) {
-        let name = self.name();
+        let name = self.role.name();
         let mut pause = Duration::ZERO;
         loop {
             let mut stop = stop.clone();
@@ -291,7 +272,7 @@ impl FrontendPlan {
                 }
                 self.serve(config, state, stop).await
             };
-            let runtime = crate::serve::runtime_with(self.threads());
+            let runtime = crate::serve::runtime_with(self.role.port().1.threads);
             let Err(failure) = runtime.and_then(|it| it.block_on(run)) else {
                 return;
             };
@@ -323,7 +304,7 @@ impl FrontendPlan {
                         && [FailureKind::Unavailable, FailureKind::Unknown]
                             .contains(&failure.code) =>
                 {
-                    tracing::info!(%failure, "the front end for {} waits for the log", self.name());
+                    tracing::info!(%failure, "the front end for {} waits for the log", self.role.name());
                     log.host().clock.sleep(RETRY_PAUSE).await;
                 }
                 // The machine's servers must run, or nothing could be freed or repaired.
@@ -331,7 +312,7 @@ impl FrontendPlan {
                     if !state.lock().is_serving()
                         && (failure.is_disk_full || failure.code == FailureKind::Damage) =>
                 {
-                    tracing::warn!(%failure, "the front end for {} waits for space or a repair", self.name());
+                    tracing::warn!(%failure, "the front end for {} waits for space or a repair", self.role.name());
                     let mut stop = stop.clone();
                     let _ = log
                         .host()
@@ -354,50 +335,14 @@ impl FrontendPlan {
         mut stop: watch::Receiver<bool>,
     ) -> Outcome {
         let stopped = async move { drop(stop.wait_for(|stops| *stops).await) }.shared();
-        match *self {
-            #[cfg(feature = "etcd")]
-            Self::Etcd(ref options) => {
-                let opened = EtcdAssembly::bind(
-                    MetricsRegistry::install()?,
-                    log,
-                    config,
-                    EtcdOptions::clone(options),
-                );
-                let etcd = tokio::select! {
-                    biased;
-                    () = stopped.clone() => return Ok(()),
-                    opened = opened => opened?,
-                };
-                tracing::info!("etcd's clients are served at {}", etcd.server.url());
-                let frontend = etcd.server.frontend().clone();
-                *state.lock() = FrontendState::Serving(Box::new(move || frontend.is_cut_off()));
-                etcd.run(stopped).await
-            }
-            #[cfg(feature = "kafka")]
-            Self::Kafka(ref options) => {
-                let server = tokio::select! {
-                    biased;
-                    () = stopped.clone() => return Ok(()),
-                    opened = options.clone().bind(log, config) => opened?,
-                };
-                tracing::info!("Kafka's clients are served at {}", server.address());
-                let frontend = server.frontend().clone();
-                *state.lock() = FrontendState::Serving(Box::new(move || frontend.is_offline()));
-                server.run(stopped).await.map_err(Failure::failed)
-            }
-            #[cfg(feature = "console")]
-            Self::Console(ref options, _) => {
-                let server = tokio::select! {
-                    biased;
-                    () = stopped.clone() => return Ok(()),
-                    opened = options.clone().bind(log, config) => opened?,
-                };
-                tracing::info!("the console is at {}", server.url());
-                // It serves during an outage, too.
-                *state.lock() = FrontendState::Serving(Box::new(|| false));
-                server.run(stopped).await;
-                Ok(())
-            }
-        }
+        let opened = tokio::select! {
+            biased;
+            () = stopped.clone() => return Ok(()),
+            opened = self.role.start(log, config) => opened?,
+        };
+
+        tracing::info!("{}", opened.greeting);
+        *state.lock() = FrontendState::Serving(opened.check.clone());
+        opened.run(stopped.boxed()).await
     }
 }

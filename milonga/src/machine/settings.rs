@@ -108,6 +108,14 @@ pub(super) struct FrontendSettings {
     #[arg(long, value_name = "FLAG", requires = "kafka")]
     #[cfg(feature = "kafka")]
     pub(super) kafka_option: Vec<String>,
+    /// Serves the log over HTTP at this address (TCP), without etcd's API.
+    #[arg(long, env = "MILONGA_HTTP", value_name = "ADDR")]
+    #[cfg(feature = "http")]
+    pub(super) http: Option<SocketAddr>,
+    /// A flag of `milonga http` without its dashes, such as `threads=2`; may be repeated.
+    #[arg(long, value_name = "FLAG", requires = "http")]
+    #[cfg(feature = "http")]
+    pub(super) http_option: Vec<String>,
     /// Serves the console, for browsers, at this address (TCP).
     #[arg(long, env = "MILONGA_CONSOLE", value_name = "ADDR")]
     #[cfg(feature = "console")]

@@ -2,11 +2,15 @@
 
 use std::net::SocketAddr;
 
-use clap::Parser;
-use milonga_client::{ClusterConfig, Log};
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use milonga_client::Log;
 use milonga_console::ConsoleServer;
+use milonga_frontend_server::listener::ClientListener;
+use serde_json::json;
 
-use super::port::{PortOptions, listen};
+use super::port::PortOptions;
+use super::role::{FrontendRole, OpenFrontend};
 use crate::failure::Outcome;
 
 /// Options of `milonga console`, and of `milonga dev --console`.
@@ -18,27 +22,41 @@ use crate::failure::Outcome;
 pub(crate) struct ConsoleOptions {
     /// Listen address. Remote viewers need TLS, and a login or a certificate.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9750")]
-    pub(crate) listen: SocketAddr,
+    listen: SocketAddr,
     #[command(flatten)]
-    pub(crate) port: PortOptions,
+    port: PortOptions,
 }
 
-impl ConsoleOptions {
-    /// The defaults of `milonga console`.
-    pub(crate) fn new(listen: SocketAddr) -> Self {
-        Self::parse_from(["console", "--listen", &listen.to_string()])
+impl FrontendRole for ConsoleOptions {
+    fn name(&self) -> &'static str {
+        "console"
     }
 
-    /// Opens the port.
-    pub(crate) async fn bind(
-        mut self,
-        log: &Log,
-        config: &ClusterConfig,
-    ) -> Outcome<ConsoleServer> {
+    fn port(&self) -> (SocketAddr, PortOptions) {
         // Without this, a port with TLS would need a certificate in each browser.
-        self.port.require_login |=
-            self.port.is_encrypted(self.listen) || !self.listen.ip().is_loopback();
-        let listener = listen(self.listen, &self.port, log, config).await?;
-        Ok(ConsoleServer::open(log, listener).await)
+        let mut port = self.port.clone();
+        port.require_login |= port.is_encrypted(self.listen) || !self.listen.ip().is_loopback();
+        (self.listen, port)
+    }
+
+    fn advertise_by_default(&mut self, address: String) -> String {
+        address
+    }
+
+    /// Unlike the other front ends it starts during an outage, in order to show the cause.
+    fn open<'a>(
+        &'a self,
+        log: &'a Log,
+        listener: ClientListener,
+    ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
+        Box::pin(async move {
+            let server = ConsoleServer::open(log, listener).await;
+            let url = server.url();
+            Ok(OpenFrontend::new(
+                format!("the console is at {url}"),
+                json!({ "url": url }),
+                |stop| server.run(stop).map(Ok),
+            ))
+        })
     }
 }

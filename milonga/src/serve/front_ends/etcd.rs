@@ -1,20 +1,26 @@
 //! Assembles the front end for etcd's clients. Its port has the log's HTTP API and metrics, too.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::routing::get;
-use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
-use milonga_client::{ClusterConfig, Log};
-use milonga_etcd::{EtcdServer, FrontendInfo, FrontendLimits};
-use milonga_frontend_server::login::LoginOptions;
+use futures_util::TryFutureExt;
+use futures_util::future::LocalBoxFuture;
+use milonga_client::{Log, SpaceClass};
+use milonga_etcd::{EtcdServer, EtcdSnapshot, Frontend, FrontendInfo, FrontendLimits};
+use milonga_frontend_server::listener::ClientListener;
 use milonga_http::log_routes;
+use milonga_objects::Objects;
 use milonga_store::DEFAULT_KEYSPACE;
+use serde_json::json;
 
-use super::port::{PortOptions, listen, parse_url};
+use super::port::{PortOptions, check_advertised, parse_url};
+use super::role::{FrontendRole, OpenFrontend};
 use crate::failure::{Failure, Outcome};
+use crate::output::notice;
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::local_path::local_path;
 use crate::serve::size::parse_size;
@@ -28,13 +34,13 @@ use crate::serve::size::parse_size;
 pub(crate) struct EtcdOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:2379")]
-    pub(crate) listen: SocketAddr,
+    listen: SocketAddr,
     /// URL advertised to clients [default: that of ADDR].
     #[arg(long, value_name = "URL", value_parser = parse_url)]
-    pub(crate) advertise: Option<String>,
+    advertise: Option<String>,
     /// Keyspace: front ends with the same name serve the same keys.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_KEYSPACE, value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) keyspace: String,
+    keyspace: String,
     /// Maximum staleness of serializable reads, e.g. `500ms`; they fail if nothing newer is
     /// reachable. By default they never fail, as in etcd, and may be of any age during an outage.
     #[arg(long, value_name = "AGE", value_parser = humantime::parse_duration)]
@@ -53,26 +59,26 @@ pub(crate) struct EtcdOptions {
     /// First imports an `etcdctl` snapshot into a new keyspace. Its users and roles become those
     /// of the cluster.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
-    pub(crate) import: Option<PathBuf>,
+    import: Option<PathBuf>,
     /// Leaves out the snapshot's users and roles. Only the cluster's own settings then protect its
     /// keys.
     #[arg(long, requires = "import")]
-    pub(crate) without_users: bool,
+    without_users: bool,
     /// Keeps the snapshot's revision and history, for a move in which no write is lost. Otherwise
     /// the revision jumps, so that the watches of clients that have seen later ones fail.
     #[arg(long, requires = "import")]
-    pub(crate) keep_revisions: bool,
+    keep_revisions: bool,
     /// First raises a lower revision to this one, and compacts all below it, like etcd's
     /// `--bump-revision --mark-compacted`. After a loss of records, choose one above all
     /// that clients have seen: their watches then fail, instead of missing changes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..1 << 53))]
-    pub(crate) min_revision: Option<i64>,
+    min_revision: Option<i64>,
     /// Address for `/metrics`, `/livez` and `/readyz` without TLS, like etcd's
     /// `--listen-metrics-urls`.
     #[arg(long, value_name = "ADDR")]
-    pub(crate) admin: Option<SocketAddr>,
+    admin: Option<SocketAddr>,
     #[command(flatten)]
-    pub(crate) port: PortOptions,
+    port: PortOptions,
 }
 
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
@@ -82,65 +88,138 @@ fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
     age.ok_or("expected a time of at least 10s, such as 5m or 1h")
 }
 
-impl EtcdOptions {
-    /// The defaults of `milonga etcd`.
-    pub(crate) fn new(listen: SocketAddr) -> Self {
-        Self::parse_from(["etcd", "--listen", &listen.to_string()])
+impl FrontendRole for EtcdOptions {
+    fn name(&self) -> &'static str {
+        "etcd"
     }
 
-    /// True if its clients need TLS.
-    pub(crate) fn is_encrypted(&self) -> bool {
-        self.port.is_encrypted(self.listen)
+    fn port(&self) -> (SocketAddr, PortOptions) {
+        (self.listen, self.port.clone())
     }
-}
 
-/// The front end, and the parts that run beside it.
-pub(crate) struct EtcdAssembly {
-    pub(crate) server: EtcdServer,
-    log: Log,
-    logins: LoginOptions,
-    metrics: MetricsRegistry,
-}
+    fn advertise_by_default(&mut self, address: String) -> String {
+        let url = self.port.url(self.listen, &address);
+        self.advertise.get_or_insert(url).clone()
+    }
 
-impl EtcdAssembly {
-    /// `metrics` were installed before the client was made, so they have its own, too.
-    pub(crate) async fn bind(
-        metrics: MetricsRegistry,
-        log: &Log,
-        config: &ClusterConfig,
-        options: EtcdOptions,
-    ) -> Outcome<Self> {
-        let listener = listen(options.listen, &options.port, log, config).await?;
-        let url = options.advertise.unwrap_or_else(|| listener.url());
-        let (_, place) = url.split_once("://").unwrap_or_default();
-        let info = FrontendInfo {
-            name: format!("milonga-{}", place.trim_end_matches('/')),
-            client_urls: vec![url],
-            stale_max: options.stale,
-            history_max: options.keep_history,
-            limits: FrontendLimits {
-                quota_bytes: options.quota,
-                operations_max: options.max_txn_ops.into(),
-            },
-        };
-        Ok(Self {
-            logins: listener.login_options().clone(),
-            server: EtcdServer::open(log, listener, &options.keyspace, info).await?,
-            log: log.clone(),
-            metrics,
+    fn admin(&self) -> Option<SocketAddr> {
+        self.admin
+    }
+
+    fn check_flags(&self) -> Outcome {
+        check_advertised(self.listen, self.advertise.as_deref(), "https://HOST:PORT")
+    }
+
+    fn required_space(&self) -> SpaceClass {
+        SpaceClass::Essential
+    }
+
+    fn open<'a>(
+        &'a self,
+        log: &'a Log,
+        listener: ClientListener,
+    ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
+        Box::pin(async move {
+            // First, so that an unusable file leaves no keyspace behind.
+            let snapshot = self
+                .import
+                .as_deref()
+                .map(|path| read_snapshot(path, self))
+                .transpose()?;
+
+            let keyspace = &self.keyspace;
+            let is_new = Objects::new(log).look_up(keyspace).await?.is_none();
+            let logins = listener.login_options().clone();
+            let info = self.info(&listener);
+            let server = EtcdServer::open(log, listener, keyspace, info).await?;
+
+            let frontend = server.frontend().clone();
+            let metrics = MetricsRegistry::install()?;
+            let others = log_routes(log, frontend.request_memory(), logins)
+                .route("/metrics", get(|| async move { metrics.response() }));
+            let url = server.url();
+            let mut opened = OpenFrontend::new(
+                format!("etcd's clients are served at {url}"),
+                json!({ "url": url }),
+                |stop| server.run(others, stop).map_err(Failure::failed),
+            );
+            if is_new {
+                opened
+                    .notices
+                    .push(format!("created the keyspace `{keyspace}`"));
+            }
+
+            self.prepare_keys(&frontend, snapshot, &mut opened).await?;
+            opened.check = Arc::new(move || {
+                if frontend.is_cut_off() {
+                    return Err("the keyspace cannot be read from the log".to_owned());
+                }
+                Ok(())
+            });
+            Ok(opened)
         })
     }
+}
 
-    /// Serves clients until `stop`, and then finishes the requests in flight.
-    pub(crate) async fn run(self, stop: impl Future<Output = ()>) -> Outcome {
-        let Self {
-            server,
-            log,
-            logins,
-            metrics,
-        } = self;
-        let others = log_routes(&log, server.frontend().request_memory(), logins)
-            .route("/metrics", get(|| async move { metrics.response() }));
-        server.run(others, stop).await.map_err(Failure::failed)
+impl EtcdOptions {
+    fn info(&self, listener: &ClientListener) -> FrontendInfo {
+        let url = self.advertise.clone().unwrap_or_else(|| listener.url());
+        let (_, place) = url.split_once("://").unwrap_or_default();
+        FrontendInfo {
+            name: format!("milonga-{}", place.trim_end_matches('/')),
+            client_urls: vec![url],
+            stale_max: self.stale,
+            history_max: self.keep_history,
+            limits: FrontendLimits {
+                quota_bytes: self.quota,
+                operations_max: self.max_txn_ops.into(),
+            },
+        }
     }
+
+    /// Carries out `--import` and `--min-revision`, and reports them in `opened`.
+    async fn prepare_keys(
+        &self,
+        frontend: &Frontend,
+        snapshot: Option<EtcdSnapshot>,
+        opened: &mut OpenFrontend,
+    ) -> Outcome {
+        if let Some(snapshot) = snapshot {
+            let imported = frontend.import(snapshot).await.map_err(Failure::failed)?;
+            opened.printed["imported"] = imported.revision.into();
+            opened.greeting = format!(
+                "imported {} versions of keys, up to revision {}\n{}",
+                imported.versions, imported.revision, opened.greeting
+            );
+        }
+
+        if let Some(revision) = self.min_revision {
+            let raised = frontend.raise_revision(revision).await;
+            if raised.map_err(Failure::unavailable)? {
+                opened
+                    .notices
+                    .push(format!("raised the revision to {revision}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read_snapshot(path: &Path, options: &EtcdOptions) -> Outcome<EtcdSnapshot> {
+    let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
+    let file = milonga_host::fs::map_closed_file(path).map_err(|why| named(why.to_string()))?;
+    let mut snapshot = EtcdSnapshot::read(&file).map_err(|error| named(error.to_string()))?;
+    if options.without_users {
+        snapshot.remove_users();
+    }
+    if !options.keep_revisions {
+        snapshot.skip_lost_revisions(milonga_host::Clock::real().wall_ms());
+        notice(format_args!(
+            "the import raises the revision and compacts the history, since --keep-revisions is not given"
+        ));
+    }
+    for warning in snapshot.warnings() {
+        notice(format_args!("warning: {warning}"));
+    }
+    Ok(snapshot)
 }

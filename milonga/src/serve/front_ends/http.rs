@@ -2,11 +2,15 @@
 
 use std::net::SocketAddr;
 
-use clap::Parser;
-use milonga_client::{ClusterConfig, Log};
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use milonga_client::Log;
+use milonga_frontend_server::listener::ClientListener;
 use milonga_http::HttpServer;
+use serde_json::json;
 
-use super::port::{PortOptions, listen, parse_url};
+use super::port::{PortOptions, check_advertised, parse_url};
+use super::role::{FrontendRole, OpenFrontend};
 use crate::failure::Outcome;
 
 /// Options of `milonga http`, and of `milonga dev --http`.
@@ -17,26 +21,55 @@ use crate::failure::Outcome;
 pub(crate) struct HttpOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
-    pub(crate) listen: SocketAddr,
+    listen: SocketAddr,
     /// URL that `milonga cluster status` shows [default: that of ADDR].
     #[arg(long, value_name = "URL", value_parser = parse_url)]
-    pub(crate) advertise: Option<String>,
+    advertise: Option<String>,
     /// Address for `/metrics`, `/livez` and `/readyz`.
     #[arg(long, value_name = "ADDR")]
-    pub(crate) admin: Option<SocketAddr>,
+    admin: Option<SocketAddr>,
     #[command(flatten)]
-    pub(crate) port: PortOptions,
+    port: PortOptions,
 }
 
-impl HttpOptions {
-    /// The defaults of `milonga http`.
-    pub(crate) fn new(listen: SocketAddr) -> Self {
-        Self::parse_from(["http", "--listen", &listen.to_string()])
+impl FrontendRole for HttpOptions {
+    fn name(&self) -> &'static str {
+        "http"
     }
 
-    /// Opens the port.
-    pub(crate) async fn bind(self, log: &Log, config: &ClusterConfig) -> Outcome<HttpServer> {
-        let listener = listen(self.listen, &self.port, log, config).await?;
-        Ok(HttpServer::new(log, listener, self.advertise))
+    fn port(&self) -> (SocketAddr, PortOptions) {
+        (self.listen, self.port.clone())
+    }
+
+    fn advertise_by_default(&mut self, address: String) -> String {
+        let url = self.port.url(self.listen, &address);
+        self.advertise.get_or_insert(url).clone()
+    }
+
+    fn admin(&self) -> Option<SocketAddr> {
+        self.admin
+    }
+
+    fn check_flags(&self) -> Outcome {
+        check_advertised(self.listen, self.advertise.as_deref(), "https://HOST:PORT")
+    }
+
+    fn open<'a>(
+        &'a self,
+        log: &'a Log,
+        listener: ClientListener,
+    ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
+        Box::pin(async move {
+            // Like the other front ends, it does not start without its cluster.
+            log.layout().await?;
+
+            let server = HttpServer::new(log, listener, self.advertise.clone());
+            let url = server.url();
+            Ok(OpenFrontend::new(
+                format!("the log is served at {url}/v1/log"),
+                json!({ "url": url }),
+                |stop| server.run(stop).map(Ok),
+            ))
+        })
     }
 }

@@ -3,14 +3,19 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
-use milonga_client::{ClusterConfig, Log};
+use futures_util::TryFutureExt;
+use futures_util::future::LocalBoxFuture;
+use milonga_client::Log;
+use milonga_frontend_server::listener::ClientListener;
 use milonga_frontend_server::quota::ByteQuota;
-use milonga_kafka::{ChargeClient, FrontendOptions, KafkaServer, StartError};
+use milonga_kafka::{ChargeClient, Frontend, FrontendOptions, KafkaServer, StartError};
+use milonga_objects::Objects;
 use milonga_store::DEFAULT_NAMESPACE;
+use serde_json::json;
 
-use super::port::{PortOptions, listen};
+use super::port::{PortOptions, check_advertised};
+use super::role::{FrontendRole, OpenFrontend};
 use super::sasl::SaslFlags;
 use crate::failure::{Failure, Outcome};
 use crate::serve::size::parse_size;
@@ -23,13 +28,13 @@ use crate::serve::size::parse_size;
 pub(crate) struct KafkaOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9092")]
-    pub(crate) listen: SocketAddr,
+    listen: SocketAddr,
     /// Address advertised to clients [default: ADDR].
     #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) advertise: Option<String>,
+    advertise: Option<String>,
     /// Namespace: front ends with the same name serve the same topics.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE, value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) name: String,
+    name: String,
     /// Partitions of auto-created topics.
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: u16,
@@ -41,39 +46,98 @@ pub(crate) struct KafkaOptions {
     client_bytes_per_second: Option<u64>,
     /// Address for `/metrics`, `/livez` and `/readyz`.
     #[arg(long, value_name = "ADDR")]
-    pub(crate) admin: Option<SocketAddr>,
+    admin: Option<SocketAddr>,
     #[command(flatten)]
-    pub(crate) port: PortOptions,
+    port: PortOptions,
     #[command(flatten)]
     sasl: SaslFlags,
 }
 
-impl KafkaOptions {
-    /// The defaults of `milonga kafka`.
-    pub(crate) fn new(listen: SocketAddr) -> Self {
-        Self::parse_from(["kafka", "--listen", &listen.to_string()])
+impl FrontendRole for KafkaOptions {
+    fn name(&self) -> &'static str {
+        "kafka"
     }
 
-    /// Opens the port and the namespace.
-    pub(crate) async fn bind(self, log: &Log, config: &ClusterConfig) -> Outcome<KafkaServer> {
-        let listener = listen(self.listen, &self.port, log, config).await?;
+    fn port(&self) -> (SocketAddr, PortOptions) {
+        (self.listen, self.port.clone())
+    }
+
+    fn advertise_by_default(&mut self, address: String) -> String {
+        self.advertise.get_or_insert(address).clone()
+    }
+
+    fn admin(&self) -> Option<SocketAddr> {
+        self.admin
+    }
+
+    fn check_flags(&self) -> Outcome {
+        check_advertised(self.listen, self.advertise.as_deref(), "HOST:PORT")
+    }
+
+    fn open<'a>(
+        &'a self,
+        log: &'a Log,
+        listener: ClientListener,
+    ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
+        Box::pin(async move {
+            let options = self.frontend_options(log, &listener).await?;
+            let name = &self.name;
+            let is_new = Objects::new(log).look_up(name).await?.is_none();
+            let server = KafkaServer::open(log, listener, options).await?;
+
+            let (checked, scraped) = (server.frontend().clone(), server.frontend().clone());
+            let address = server.address();
+            let mut opened = OpenFrontend::new(
+                format!("Kafka's clients are served at {address}"),
+                json!({ "address": address }),
+                |stop| server.run(stop).map_err(Failure::failed),
+            );
+            let log = log.clone();
+            opened.check = Arc::new(move || check_serving(&log, &checked).map_err(str::to_owned));
+            opened.report_metrics = Arc::new(move || scraped.report_lag());
+            if is_new {
+                opened
+                    .notices
+                    .push(format!("created the namespace `{name}`, without topics"));
+            }
+            Ok(opened)
+        })
+    }
+}
+
+impl KafkaOptions {
+    async fn frontend_options(
+        &self,
+        log: &Log,
+        listener: &ClientListener,
+    ) -> Outcome<FrontendOptions> {
         let address = self
             .advertise
+            .clone()
             .unwrap_or_else(|| listener.address().to_string());
-        let options = FrontendOptions {
-            name: self.name,
+        Ok(FrontendOptions {
+            name: self.name.clone(),
             address: address.parse().map_err(Failure::usage)?,
             partitions: self.partitions,
             cache_bytes: self.cache_size,
             logins: listener.login_options().clone(),
-            sasl: self.sasl.open(&log.host().clock).await,
+            sasl: self.sasl.clone().open(&log.host().clock).await,
             quota: self.client_bytes_per_second.map(|rate| -> ChargeClient {
                 let quota = ByteQuota::new(rate, &log.host().clock);
                 Arc::new(move |client, bytes| quota.charge(client, bytes))
             }),
-        };
-        Ok(KafkaServer::open(log, listener, options).await?)
+        })
     }
+}
+
+fn check_serving(log: &Log, frontend: &Frontend) -> Result<(), &'static str> {
+    if log.is_mirror() {
+        return Err("the cluster is a mirror");
+    }
+    if frontend.is_offline() {
+        return Err("the log is unreachable, or this front end was replaced or is stopping");
+    }
+    Ok(())
 }
 
 impl From<StartError> for Failure {

@@ -1,6 +1,6 @@
 //! The flags of the front ends, and their assembly from the crates in `frontends/`.
 //!
-//! Each front end is a cargo feature.
+//! Each front end is a cargo feature, and its flags implement [`role::FrontendRole`].
 
 #[cfg(feature = "console")]
 pub(crate) mod console;
@@ -13,5 +13,6 @@ pub(crate) mod kafka;
 mod port;
 mod port_files;
 pub(crate) mod restore;
+pub(crate) mod role;
 #[cfg(feature = "kafka")]
 mod sasl;

@@ -9,7 +9,7 @@ use milonga_frontend_server::listener::{ClientListener, PortSecurity};
 use milonga_frontend_server::login::LoginOptions;
 
 use super::port_files::CertificateFiles;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::serve::audit::open_sink;
 use crate::serve::local_path::local_path;
 use crate::serve::process::raise_descriptors;
@@ -48,6 +48,16 @@ impl PortOptions {
         (self.tls || self.certificates.are_given() || !address.ip().is_loopback())
             && !self.plaintext
     }
+
+    /// The URL of the port at `address`, for clients that reach it as `advertised`.
+    pub(super) fn url(&self, address: SocketAddr, advertised: &str) -> String {
+        let scheme = if self.is_encrypted(address) {
+            "https"
+        } else {
+            "http"
+        };
+        format!("{scheme}://{advertised}")
+    }
 }
 
 /// Opens the port.
@@ -76,6 +86,20 @@ pub(super) async fn listen(
         allows_plain_secrets: options.plaintext_passwords,
     };
     Ok(ClientListener::bind(address, security, log).await?)
+}
+
+/// Refuses to advertise 0.0.0.0. `form` is that of the flag's value.
+pub(super) fn check_advertised(
+    listen: SocketAddr,
+    advertised: Option<&str>,
+    form: &str,
+) -> Outcome {
+    if listen.ip().is_unspecified() && advertised.is_none() {
+        return Err(Failure::usage(format!(
+            "clients connect to the advertised address, which cannot be 0.0.0.0; pass --advertise {form}"
+        )));
+    }
+    Ok(())
 }
 
 /// Accepts a URL that clients can use: one bad entry in the member list fails those that try all

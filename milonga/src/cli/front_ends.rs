@@ -1,0 +1,107 @@
+//! The commands that run a front end. A build has those of its cargo features.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use futures_util::FutureExt;
+use milonga_client::Log;
+use serde_json::json;
+
+use super::context::{CommandContext, block_on_threads};
+use crate::failure::Outcome;
+use crate::output::notice;
+use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::front_ends::role::{FrontendRole, ServingCheck};
+use crate::serve::{front_ends, readiness};
+
+/// The readiness and the metrics of a front end, once it has started.
+type LateProbes = Arc<OnceLock<(ServingCheck, Arc<dyn Fn() + Send + Sync>)>>;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum FrontEndCommand {
+    /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
+    #[cfg(feature = "etcd")]
+    Etcd(front_ends::etcd::EtcdOptions),
+    /// Serves the Kafka protocol, for producers, consumers and tools.
+    #[cfg(feature = "kafka")]
+    Kafka(front_ends::kafka::KafkaOptions),
+    /// Serves the log over HTTP, for scripts and for languages without a client.
+    #[cfg(feature = "http")]
+    Http(front_ends::http::HttpOptions),
+    /// Shows the cluster and its data in a browser.
+    #[cfg(feature = "console")]
+    #[command(visible_alias = "dashboard")]
+    Console(front_ends::console::ConsoleOptions),
+}
+
+impl FrontEndCommand {
+    pub(super) fn run(self, context: &CommandContext) -> Outcome {
+        match self {
+            #[cfg(feature = "etcd")]
+            Self::Etcd(options) => run(context, &options),
+            #[cfg(feature = "kafka")]
+            Self::Kafka(options) => run(context, &options),
+            #[cfg(feature = "http")]
+            Self::Http(options) => run(context, &options),
+            #[cfg(feature = "console")]
+            Self::Console(options) => run(context, &options),
+        }
+    }
+}
+
+fn run(context: &CommandContext, role: &dyn FrontendRole) -> Outcome {
+    role.check_flags()?;
+    let (_, port) = role.port();
+    block_on_threads(context, port.threads, serve_until_signal(context, role))
+}
+
+async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -> Outcome {
+    // Before the client is made, so that its metrics are collected.
+    let metrics = MetricsRegistry::install()?;
+    let log = context.cluster.connect()?;
+
+    // Before the front end joins the others: clients would wait for one that does not start.
+    let probes = LateProbes::default();
+    let admin = serve_admin(role, &log, metrics, &probes).await?;
+
+    let mut opened = role.start(&log, &context.cluster.config()?).await?;
+    let shutdown = crate::serve::catch_signals()?;
+    let _ = probes.set((opened.check.clone(), opened.report_metrics.clone()));
+    opened.notices.iter().for_each(notice);
+    opened.printed["admin"] = json!(admin);
+    context
+        .output
+        .one(&opened.printed, || opened.greeting.clone())?;
+
+    let tasks = log.host().tasks.clone();
+    let stop = async move {
+        shutdown.requested(&tasks).await;
+    };
+    opened.run(stop.boxed()).await
+}
+
+/// Serves `/metrics` and `/readyz` if the flags ask for that, and returns the bound address.
+async fn serve_admin(
+    role: &dyn FrontendRole,
+    log: &Log,
+    metrics: MetricsRegistry,
+    probes: &LateProbes,
+) -> Outcome<Option<SocketAddr>> {
+    let Some(address) = role.admin() else {
+        return Ok(None);
+    };
+
+    let (checked, scraped) = (probes.clone(), probes.clone());
+    let metrics = metrics.with_transient(move || scraped.get().map_or((), |(_, report)| report()));
+    let own = move || {
+        checked
+            .get()
+            .map_or(Err("starting".to_owned()), |(check, _)| check())
+    };
+    let ready = readiness::of_front_end(log.with_space(role.required_space()), own);
+
+    let host = log.host();
+    admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks)
+        .await
+        .map(Some)
+}

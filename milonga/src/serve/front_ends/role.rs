@@ -1,0 +1,103 @@
+//! The one form in which `milonga start`, `milonga dev` and its own command run a front end.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use milonga_client::{ClusterConfig, Log, SpaceClass};
+use milonga_frontend_server::listener::ClientListener;
+use milonga_host::BoxFuture;
+use serde_json::Value;
+
+use super::port::{PortOptions, listen};
+use crate::failure::Outcome;
+
+/// A front end as its flags describe it.
+pub(crate) trait FrontendRole: Send + Sync {
+    /// The name of its command, and of its thread on a machine.
+    fn name(&self) -> &'static str;
+
+    /// The address that it listens at, and the protection of that port.
+    fn port(&self) -> (SocketAddr, PortOptions);
+
+    /// Advertises `address`, a host with a port, unless its flags name another one. Returns the
+    /// address or URL that clients get.
+    fn advertise_by_default(&mut self, address: String) -> String;
+
+    /// The address of its own `/metrics` and `/readyz`, if it runs as a command.
+    fn admin(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    /// The class of records that the log must take for it to be ready.
+    fn required_space(&self) -> SpaceClass {
+        SpaceClass::Bulk
+    }
+
+    /// Refuses flags with which its own command could not serve.
+    fn check_flags(&self) -> Outcome {
+        Ok(())
+    }
+
+    /// Reads its state from the log. Clients that connect wait until it runs.
+    fn open<'a>(
+        &'a self,
+        log: &'a Log,
+        listener: ClientListener,
+    ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>>;
+}
+
+impl dyn FrontendRole + '_ {
+    /// Opens the port, and then the front end.
+    pub(crate) async fn start(&self, log: &Log, config: &ClusterConfig) -> Outcome<OpenFrontend> {
+        let (address, options) = self.port();
+        let listener = listen(address, &options, log, config).await?;
+        self.open(log, listener).await
+    }
+}
+
+/// Returns the reason why a running front end does not serve.
+pub(crate) type ServingCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+/// Completes when a front end must stop.
+type StopSignal = BoxFuture<'static, ()>;
+
+/// A front end that has its port and its state.
+pub(crate) struct OpenFrontend {
+    /// Tells people where it serves.
+    pub(crate) greeting: String,
+    /// The facts of the greeting as a JSON object, for programs.
+    pub(crate) printed: Value,
+    /// The changes that its start has made, for the user of its command.
+    pub(crate) notices: Vec<String>,
+    pub(crate) check: ServingCheck,
+    /// Sets the metrics whose labels come and go, for one scrape.
+    pub(crate) report_metrics: Arc<dyn Fn() + Send + Sync>,
+    serve: Box<dyn FnOnce(StopSignal) -> BoxFuture<'static, Outcome> + Send>,
+}
+
+impl OpenFrontend {
+    /// A front end that is always ready, and runs as `serve` until the signal that this gets.
+    pub(crate) fn new<F>(
+        greeting: String,
+        printed: Value,
+        serve: impl FnOnce(StopSignal) -> F + Send + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Outcome> + Send + 'static,
+    {
+        Self {
+            greeting,
+            printed,
+            notices: vec![],
+            check: Arc::new(|| Ok(())),
+            report_metrics: Arc::new(|| ()),
+            serve: Box::new(|stop| serve(stop).boxed()),
+        }
+    }
+
+    /// Serves clients until `stop`, and then finishes the requests in flight.
+    pub(crate) async fn run(self, stop: StopSignal) -> Outcome {
+        (self.serve)(stop).await
+    }
+}
