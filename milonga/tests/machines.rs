@@ -1,11 +1,13 @@
 //! `milonga start` and `milonga node`, as real processes.
 
-use std::net::UdpSocket;
+use std::io::Read;
+use std::net::{TcpStream, UdpSocket};
 
 use rustix::process::Signal;
 
+use crate::etcd::send;
 use crate::support::fleet::Fleet;
-use crate::support::load::Wait;
+use crate::support::load::{TIMEOUT, Wait};
 use crate::support::run;
 use crate::verify::flip_before;
 
@@ -309,4 +311,42 @@ async fn a_front_end_that_cannot_read_its_state_waits_while_the_servers_run() {
     .await;
     assert!(!log().contains("has ended"), "{}", log());
     assert_eq!(fleet.stop(1, Signal::TERM), Some(0));
+}
+
+/// NODE-1. Regression: each port took all open files as its own, and appends failed.
+#[test]
+fn idle_connections_at_two_ports_stop_neither_appends_nor_a_third_port() {
+    let mut fleet = Fleet::new();
+    fleet.open_files_max = Some(256);
+    let [etcd, kafka, http] = [2379, 9092, 8080].map(|port| fleet.port(1, port));
+    fleet.start(
+        1,
+        &[
+            "--new-cluster",
+            "--etcd",
+            &etcd,
+            "--kafka",
+            &kafka,
+            "--http",
+            &http,
+        ],
+    );
+
+    let _idle = [etcd, kafka].map(|port| {
+        let mut idle: Vec<_> = (0..128)
+            .map(|_| TcpStream::connect(&port).unwrap())
+            .collect();
+        // The port closes the last one after it has accepted or closed all others.
+        let mut last = idle.pop().unwrap();
+        last.set_read_timeout(Some(TIMEOUT)).unwrap();
+        assert_eq!(last.read(&mut [0]).unwrap(), 0);
+        idle
+    });
+
+    // More than the unit's first files hold.
+    for _ in 0..24 {
+        let answer = send(&http, "POST /v1/log HTTP/1.0", &"x".repeat(1_000_000));
+        let answer = std::io::read_to_string(answer).unwrap();
+        assert!(answer.starts_with("HTTP/1.0 200"), "{answer}");
+    }
 }

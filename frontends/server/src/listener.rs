@@ -13,7 +13,6 @@ use axum::serve::Listener;
 use futures_util::future::{BoxFuture, pending};
 use milonga_client::Log;
 use milonga_wire::{Caller, Role, ServerName};
-use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
@@ -21,9 +20,6 @@ use tokio_util::either::Either;
 pub use self::certificates::{PortCertificateError, PortCertificates, UserNameField};
 use self::tls::{HANDSHAKES_MAX, TlsListener, prepare};
 use crate::login::{CertifiedName, LoginOptions, Peer};
-
-/// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
-const DESCRIPTORS_RESERVED: usize = 64;
 
 /// The reason why a front end does not listen. Nothing was written to the log.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +57,7 @@ pub struct PortSecurity {
     pub allows_plain_secrets: bool,
 }
 
-/// The port of a front end. It accepts as many clients as the limit of open files allows.
+/// The port of a front end. It accepts as many clients as its descriptors allow.
 pub struct ClientListener {
     address: SocketAddr,
     /// Clients without encryption, or with TLS.
@@ -81,9 +77,9 @@ struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    fn new(descriptors: usize, reserved: usize) -> Self {
+    fn new(connections_max: usize) -> Self {
         Self {
-            connections_max: descriptors.saturating_sub(reserved).max(descriptors / 4),
+            connections_max,
             ..Self::default()
         }
     }
@@ -141,13 +137,15 @@ pub async fn serve_while_trusted<E: std::fmt::Display>(
 }
 
 impl ClientListener {
-    /// Listens at `asked` for a front end of `log`.
+    /// Listens at `asked` for a front end of `log`. Its clients get at most `descriptors` open
+    /// files, including those whose TLS handshake is in progress.
     ///
     /// # Errors
     /// [`ListenError`].
     pub async fn bind(
         asked: SocketAddr,
         security: PortSecurity,
+        descriptors: usize,
         log: &Log,
     ) -> Result<Self, ListenError> {
         if !log.caller().may(Role::Trusted) {
@@ -166,6 +164,12 @@ impl ClientListener {
         let failed = |why| ListenError::Bind(asked, why);
         let tcp = TcpListener::bind(asked).await.map_err(failed)?;
         let address = tcp.local_addr().map_err(failed)?;
+
+        let handshakes_max = if tls.is_some() {
+            HANDSHAKES_MAX.min(descriptors / 2)
+        } else {
+            0
+        };
         let incoming = match tls {
             None => Either::Left(tcp),
             Some(certificates) => {
@@ -175,20 +179,18 @@ impl ClientListener {
                     tcp,
                     certificates,
                     is_optional,
+                    handshakes_max,
                     log.host().clock.clone(),
                 ))
             }
         };
-        let descriptors = getrlimit(Resource::Nofile)
-            .current
-            .unwrap_or(u32::MAX.into());
-        let handshakes = HANDSHAKES_MAX * usize::from(matches!(incoming, Either::Right(_)));
+
         Ok(Self {
             address,
             logins,
             allows_plain_secrets,
             incoming,
-            limit: ConnectionLimit::new(descriptors as usize, DESCRIPTORS_RESERVED + handshakes),
+            limit: ConnectionLimit::new(descriptors - handshakes_max),
         })
     }
 
@@ -287,7 +289,7 @@ mod tests {
     /// revoked.
     #[test]
     fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
-        let mut limit = ConnectionLimit::new(464, 64);
+        let mut limit = ConnectionLimit::new(400);
         let mut connect = |name: &str| {
             (0..1_000)
                 .filter_map(|_| limit.admit(Some(name)))

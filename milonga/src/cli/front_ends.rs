@@ -11,6 +11,7 @@ use super::context::{CommandContext, block_on_threads};
 use crate::failure::Outcome;
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends::role::{FrontendRole, ServingCheck};
 use crate::serve::{front_ends, readiness};
 
@@ -64,7 +65,9 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let probes = LateProbes::default();
     let admin = serve_admin(role, &log, metrics, &probes).await?;
 
-    let mut opened = role.start(&log, &context.cluster.config()?).await?;
+    let mut opened = role
+        .start(&log, &context.cluster.config()?, PortShare::alone())
+        .await?;
     let shutdown = crate::serve::catch_signals()?;
     let _ = probes.set((opened.check.clone(), opened.report_metrics.clone()));
     opened.notices.iter().for_each(notice);

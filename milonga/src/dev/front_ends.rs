@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::admin::MetricsRegistry;
+use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends;
 use crate::serve::front_ends::role::FrontendRole;
 
@@ -83,8 +84,9 @@ impl FrontendTasks {
         let (log, transport) = config.connect_with_transport()?;
         self.transport = Some(transport);
 
+        let share = PortShare::beside_servers(roles.len());
         for role in &roles {
-            let opened = role.start(&log, &config).await?;
+            let opened = role.start(&log, &config, share).await?;
             notice(&opened.greeting);
             self.running.spawn(opened.run(Box::pin(pending())));
         }

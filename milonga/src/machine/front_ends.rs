@@ -14,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::settings::MachineSettings;
 use crate::failure::{Failure, FailureKind, Outcome};
+use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends;
 use crate::serve::front_ends::role::{FrontendRole, ServingCheck};
 
@@ -134,13 +135,14 @@ impl FrontendThreads {
 
     /// Starts the threads. Each waits until the log is available.
     pub(super) fn start(&mut self, config: &ClusterConfig) -> Outcome {
+        let share = PortShare::beside_servers(self.planned.len());
         for (plan, state) in self.planned.clone() {
             let (ends, ended) = oneshot::channel();
             let stop = self.stop.subscribe();
             let config = config.clone();
             let thread = std::thread::Builder::new().name(plan.role.name().to_owned());
             let run = move || {
-                plan.keep_serving(&config, &state, &stop);
+                plan.keep_serving(&config, share, &state, &stop);
                 let _ = ends.send(());
             };
             thread.spawn(run).map_err(Failure::failed)?;
@@ -259,6 +261,7 @@ impl FrontendPlan {
     fn keep_serving(
         &self,
         config: &ClusterConfig,
+        share: PortShare,
         state: &Mutex<FrontendState>,
         stop: &watch::Receiver<bool>,
     ) {
@@ -270,7 +273,7 @@ impl FrontendPlan {
                 if Clock::real().within(pause, stop.changed()).await.is_ok() {
                     return Ok(());
                 }
-                self.serve(config, state, stop).await
+                self.serve(config, share, state, stop).await
             };
             let runtime = crate::serve::runtime_with(self.role.port().1.threads);
             let Err(failure) = runtime.and_then(|it| it.block_on(run)) else {
@@ -288,6 +291,7 @@ impl FrontendPlan {
     async fn serve(
         &self,
         config: &ClusterConfig,
+        share: PortShare,
         state: &Mutex<FrontendState>,
         stop: watch::Receiver<bool>,
     ) -> Outcome {
@@ -298,7 +302,10 @@ impl FrontendPlan {
             ..log.options().clone()
         });
         let outcome = loop {
-            match self.open_and_run(&log, config, state, stop.clone()).await {
+            match self
+                .open_and_run(&log, config, share, state, stop.clone())
+                .await
+            {
                 Err(failure)
                     if !state.lock().is_serving()
                         && [FailureKind::Unavailable, FailureKind::Unknown]
@@ -331,6 +338,7 @@ impl FrontendPlan {
         &self,
         log: &Log,
         config: &ClusterConfig,
+        share: PortShare,
         state: &Mutex<FrontendState>,
         mut stop: watch::Receiver<bool>,
     ) -> Outcome {
@@ -338,7 +346,7 @@ impl FrontendPlan {
         let opened = tokio::select! {
             biased;
             () = stopped.clone() => return Ok(()),
-            opened = self.role.start(log, config) => opened?,
+            opened = self.role.start(log, config, share) => opened?,
         };
 
         tracing::info!("{}", opened.greeting);

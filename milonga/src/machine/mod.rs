@@ -71,7 +71,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the machine until a signal stops it, or the cluster removes it.
 pub(crate) async fn run(settings: MachineSettings) -> Outcome {
-    serve::process::raise_descriptors();
+    serve::descriptors::raise_descriptors();
     ignore_closed_stdout();
     let address = settings.advertised()?;
     let front_ends = FrontendThreads::plan(&settings, &address)?;

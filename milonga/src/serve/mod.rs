@@ -7,6 +7,7 @@ pub(crate) mod audit;
 mod bounded;
 pub(crate) mod client_thread;
 pub(crate) mod described;
+pub(crate) mod descriptors;
 pub(crate) mod front_ends;
 mod layout;
 pub(crate) mod local_path;
@@ -66,7 +67,7 @@ pub(crate) async fn start(
     settings: SettingsReader,
     inline: Option<InlineJobs>,
 ) -> Outcome<RunningServer> {
-    process::raise_descriptors();
+    descriptors::raise_descriptors();
     let parts = match role {
         ServerRole::Layout => layout::assemble(settings)?,
         ServerRole::Sequencer => sequencer::assemble(settings)?,

@@ -7,21 +7,8 @@ use std::fs;
 use metrics::{describe_gauge, gauge};
 use milonga_host::Clock;
 use rustix::param::page_size;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
-
-/// Raises the limit of open files to its maximum. The low default exists for programs that use
-/// `select`.
-pub(crate) fn raise_descriptors() {
-    let limit = getrlimit(Resource::Nofile);
-    let most = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    if let Err(error) = setrlimit(Resource::Nofile, most) {
-        tracing::debug!(%error, "the limit of open files stays as it is");
-    }
-}
 
 /// Registers the metrics and their start time. Call it at startup.
 #[allow(clippy::cast_precision_loss)]

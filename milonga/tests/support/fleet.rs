@@ -19,6 +19,8 @@ pub(crate) struct Fleet {
     network: String,
     /// The program of the machines that start from now on.
     pub(crate) program: String,
+    /// Their limit of open files, if it is lower than that of the test.
+    pub(crate) open_files_max: Option<u32>,
 }
 
 impl Fleet {
@@ -30,6 +32,7 @@ impl Fleet {
             home: tempfile::tempdir().unwrap(),
             network: format!("127.{}.{number}", 1 + std::process::id() % 254),
             program: THIS_BUILD.to_owned(),
+            open_files_max: None,
         }
     }
 
@@ -64,6 +67,15 @@ impl Fleet {
     /// The command of the directory `number`, at the address `at`.
     pub(crate) fn command(&self, number: usize, at: usize, flags: &[&str]) -> Command {
         let mut command = command_of(&self.program);
+        if let Some(limit) = self.open_files_max {
+            command = command_of("sh");
+            command.args([
+                "-c",
+                &format!(r#"ulimit -n {limit} && exec "$0" "$@""#),
+                &self.program,
+            ]);
+        }
+
         command.args(["start", "--listen", &self.address(at), "--dir"]);
         command.arg(self.dir(number)).args(flags);
         command.args(["--parent", &std::process::id().to_string()]);

@@ -52,14 +52,16 @@ struct PendingHandshakes<T> {
     running: FuturesUnordered<BoxFuture<'static, (u64, io::Result<T>)>>,
     handles: BTreeMap<u64, AbortHandle>,
     begun: u64,
+    count_max: usize,
 }
 
 impl<T: 'static> PendingHandshakes<T> {
-    fn new() -> Self {
+    fn new(count_max: usize) -> Self {
         Self {
             running: FuturesUnordered::new(),
             handles: BTreeMap::new(),
             begun: 0,
+            count_max,
         }
     }
 
@@ -71,7 +73,7 @@ impl<T: 'static> PendingHandshakes<T> {
         self.running.push(Box::pin(handshake));
         self.handles.insert(number, handle);
         self.begun += 1;
-        if self.handles.len() > HANDSHAKES_MAX
+        if self.handles.len() > self.count_max
             && let Some((_, oldest)) = self.handles.pop_first()
         {
             oldest.abort();
@@ -98,6 +100,7 @@ impl TlsListener {
         tcp: TcpListener,
         certificates: PortCertificates,
         is_certificate_optional: bool,
+        handshakes_max: usize,
         clock: Clock,
     ) -> Self {
         Self {
@@ -105,7 +108,7 @@ impl TlsListener {
             certificates,
             is_certificate_optional,
             clock,
-            handshakes: PendingHandshakes::new(),
+            handshakes: PendingHandshakes::new(handshakes_max),
             warned: None,
         }
     }
@@ -232,7 +235,7 @@ mod tests {
     /// Regression: finished ones counted, so health checks and port scans aborted slow clients.
     #[tokio::test]
     async fn a_handshake_is_aborted_only_for_others_that_are_in_progress() {
-        let mut handshakes = PendingHandshakes::new();
+        let mut handshakes = PendingHandshakes::new(HANDSHAKES_MAX);
         handshakes.begin(Box::pin(pending()));
         for _ in 0..2 * HANDSHAKES_MAX {
             handshakes.begin(Box::pin(ready(Ok(()))));

@@ -11,8 +11,8 @@ use milonga_frontend_server::login::LoginOptions;
 use super::port_files::CertificateFiles;
 use crate::failure::{Failure, Outcome};
 use crate::serve::audit::open_sink;
+use crate::serve::descriptors::PortShare;
 use crate::serve::local_path::local_path;
-use crate::serve::process::raise_descriptors;
 
 /// The protection of a port. By default, clients of other machines need TLS and a certificate of
 /// the cluster.
@@ -64,11 +64,10 @@ impl PortOptions {
 pub(super) async fn listen(
     address: SocketAddr,
     options: &PortOptions,
+    share: PortShare,
     log: &Log,
     config: &ClusterConfig,
 ) -> Outcome<ClientListener> {
-    // Each client takes one.
-    raise_descriptors();
     let host = log.host();
     let tls = options
         .is_encrypted(address)
@@ -85,7 +84,7 @@ pub(super) async fn listen(
         },
         allows_plain_secrets: options.plaintext_passwords,
     };
-    Ok(ClientListener::bind(address, security, log).await?)
+    Ok(ClientListener::bind(address, security, share.0, log).await?)
 }
 
 /// Refuses to advertise 0.0.0.0. `form` is that of the flag's value.

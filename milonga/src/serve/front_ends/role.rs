@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::port::{PortOptions, listen};
 use crate::failure::Outcome;
+use crate::serve::descriptors::PortShare;
 
 /// A front end as its flags describe it.
 pub(crate) trait FrontendRole: Send + Sync {
@@ -50,9 +51,14 @@ pub(crate) trait FrontendRole: Send + Sync {
 
 impl dyn FrontendRole + '_ {
     /// Opens the port, and then the front end.
-    pub(crate) async fn start(&self, log: &Log, config: &ClusterConfig) -> Outcome<OpenFrontend> {
+    pub(crate) async fn start(
+        &self,
+        log: &Log,
+        config: &ClusterConfig,
+        share: PortShare,
+    ) -> Outcome<OpenFrontend> {
         let (address, options) = self.port();
-        let listener = listen(address, &options, log, config).await?;
+        let listener = listen(address, &options, share, log, config).await?;
         self.open(log, listener).await
     }
 }
