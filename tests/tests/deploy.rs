@@ -46,6 +46,7 @@ fn alerts_and_boards_ask_for_metrics_that_there_are() {
         "layout",
         "client",
         "objects",
+        "store",
         "frontends/server",
         "frontends/http",
         "frontends/etcd",

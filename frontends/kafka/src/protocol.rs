@@ -1,7 +1,7 @@
-//! Kafka's encodings: requests, responses and record batches. Pure.
+//! Kafka's encodings: requests and responses. Pure.
 //!
 //! `request.rs` lists the requests that are served. `messages/` declares their fields, in the
-//! notation of `schema.rs`, on the primitives of `codec.rs`. No code outside this folder knows the
+//! notation of `schema.rs`, on the store's primitives. No code outside this folder knows the
 //! order of fields, or the version of a request.
 //!
 //! The messages are declared here, and not taken from the crate `kafka-protocol` (0.18), because:

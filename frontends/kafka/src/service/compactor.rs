@@ -41,7 +41,7 @@ pub(crate) struct Compactor {
     budget: Mutex<CopyBudget>,
 }
 
-/// One round on a full disk: see `state/copy_budget.rs`. All partitions of a front end join it.
+/// One round on a full disk: see `copy_budget.rs`. All partitions of a front end join it.
 #[derive(Default)]
 pub(crate) struct CopyRound {
     /// The share of the round, and the lowest batches of all its partitions that fit into that.

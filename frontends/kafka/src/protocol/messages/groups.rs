@@ -28,7 +28,7 @@ messages! {
 
     struct JoinGroupProtocol {
         name: String,
-        /// Consumers send a [`ConsumerSubscription`].
+        /// Consumers send a `ConsumerSubscription`.
         metadata: Bytes,
     }
 
