@@ -98,7 +98,7 @@ impl ClusterConfig {
             authorities: self.ca.clone(),
         };
         let credentials = Credentials::load(&files, clock)?;
-        tasks.spawn(credentials.clone().run_reloads(files));
+        tasks.spawn_essential("certificates", credentials.clone().run_reloads(files));
         Ok(credentials)
     }
 }

@@ -37,7 +37,7 @@ pub use sched::ask_for_short_slice;
 pub use server_metrics::ServerMetrics;
 pub use settings::{InRange, InvalidSettings, SettingPath, SettingsReader};
 pub use shutdown::Shutdown;
-pub use tasks::{Tasks, WeakTasks, run_blocking, run_unpaused};
+pub use tasks::{TaskPanic, Tasks, WeakTasks, run_blocking, run_unpaused};
 pub use testing::memory_disk::{self, MemoryDisk};
 pub use tls::{CredentialFiles, Credentials};
 

@@ -84,10 +84,10 @@ impl DiskThread {
         })
     }
 
-    /// Starts `future` on this thread, as one of `tasks`.
+    /// Starts `future` on this thread, as an essential one of `tasks`.
     pub fn spawn(&self, tasks: &Tasks, future: impl Future<Output = ()> + Send + 'static) {
         let _inside = self.runtime.as_ref().map(tokio::runtime::Runtime::enter);
-        tasks.spawn(future);
+        tasks.spawn_essential("disk", future);
     }
 }
 

@@ -79,7 +79,7 @@ impl SuspectProber {
         match joined {
             JoinOutcome::Begin => {
                 let rounds = Arc::clone(self).run_rounds(suspect, term);
-                self.tasks.spawn(rounds);
+                self.tasks.spawn_essential("probes", rounds);
             }
             JoinOutcome::Waits => {}
             JoinOutcome::Refused(respond) => {

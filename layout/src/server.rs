@@ -184,9 +184,16 @@ impl LayoutService {
             queued: AtomicUsize::new(0),
             writing_since: Mutex::default(),
         });
-        host.tasks.spawn(Arc::clone(&server).run_queue(requests));
-        host.tasks.spawn(Arc::clone(&server).run_progress_saves());
-        host.tasks.spawn(Arc::clone(&server).run_name_saves(named));
+        host.tasks
+            .spawn_essential("layout queue", Arc::clone(&server).run_queue(requests));
+        host.tasks.spawn_essential(
+            "layout progress saves",
+            Arc::clone(&server).run_progress_saves(),
+        );
+        host.tasks.spawn_essential(
+            "layout name saves",
+            Arc::clone(&server).run_name_saves(named),
+        );
         Ok(server)
     }
 

@@ -241,13 +241,21 @@ impl UnitService {
         for task in on_disk {
             match disk {
                 Some(disk) => disk.spawn(&host.tasks, task),
-                None => host.tasks.spawn(task),
+                None => host.tasks.spawn_essential("disk", task),
             }
         }
-        host.tasks.spawn(Arc::clone(&service).run_confirmations());
-        host.tasks.spawn(Arc::clone(&service).run_key_fetches());
-        host.tasks.spawn(Arc::clone(&service).run_read_timeouts());
-        host.tasks.spawn(Arc::clone(&service).run_reports());
+        host.tasks.spawn_essential(
+            "unit confirmations",
+            Arc::clone(&service).run_confirmations(),
+        );
+        host.tasks
+            .spawn_essential("unit key fetches", Arc::clone(&service).run_key_fetches());
+        host.tasks.spawn_essential(
+            "unit read timeouts",
+            Arc::clone(&service).run_read_timeouts(),
+        );
+        host.tasks
+            .spawn_essential("unit reports", Arc::clone(&service).run_reports());
         service
     }
 

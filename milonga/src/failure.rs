@@ -160,6 +160,12 @@ fn code_of_server(failure: &ServerFailure) -> FailureKind {
     }
 }
 
+impl From<milonga_host::TaskPanic> for Failure {
+    fn from(panic: milonga_host::TaskPanic) -> Self {
+        Self::failed(panic)
+    }
+}
+
 impl From<ServerFailure> for Failure {
     fn from(error: ServerFailure) -> Self {
         Self::new(code_of_server(&error), error)

@@ -34,7 +34,10 @@ impl Objects {
     pub fn follow(&self) -> FollowGuard {
         let (guard, needs_task) = self.followers().add();
         if needs_task {
-            self.log().host().tasks.spawn(replay_moves(self));
+            self.log()
+                .host()
+                .tasks
+                .spawn_essential("replay", replay_moves(self));
         }
         guard
     }

@@ -143,10 +143,14 @@ impl Sequencer {
             jumps: AtomicUsize::new(0),
             metrics: SequencerMetrics::new(&config.name),
         });
-        host.tasks.spawn(Arc::clone(&shared).run_rounds());
-        host.tasks.spawn(Arc::clone(&shared).run_marks());
-        host.tasks.spawn(Arc::clone(&shared).run_wakeups());
-        host.tasks.spawn(Arc::clone(&shared).run_audits());
+        host.tasks
+            .spawn_essential("sequencer rounds", Arc::clone(&shared).run_rounds());
+        host.tasks
+            .spawn_essential("sequencer marks", Arc::clone(&shared).run_marks());
+        host.tasks
+            .spawn_essential("sequencer wakeups", Arc::clone(&shared).run_wakeups());
+        host.tasks
+            .spawn_essential("sequencer audits", Arc::clone(&shared).run_audits());
         tracing::info!(name = %config.name, %identity, %incarnation, "sequencer started");
         Arc::new(Self {
             shared,

@@ -13,7 +13,7 @@ use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
 use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends::role::{FrontendRole, ServingCheck};
-use crate::serve::{front_ends, readiness};
+use crate::serve::{catch_signals, front_ends, readiness};
 
 /// The readiness and the metrics of a front end, once it has started.
 type LateProbes = Arc<OnceLock<(ServingCheck, Arc<dyn Fn() + Send + Sync>)>>;
@@ -65,13 +65,17 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let probes = LateProbes::default();
     let admin = serve_admin(role, &log, metrics, &probes).await?;
 
+    let early = role.must_hand_over().then(catch_signals);
     let mut opened = role
         .start(&log, &context.cluster.config()?, PortShare::alone())
         .await?;
-    let shutdown = crate::serve::catch_signals()?;
+    let shutdown = early.unwrap_or_else(catch_signals)?;
+
     let _ = probes.set((opened.check.clone(), opened.report_metrics.clone()));
     opened.notices.iter().for_each(notice);
-    opened.printed["admin"] = json!(admin);
+    if let Some(admin) = admin {
+        opened.printed["admin"] = json!(admin);
+    }
     context
         .output
         .one(&opened.printed, || opened.greeting.clone())?;
@@ -80,7 +84,7 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let stop = async move {
         shutdown.requested(&tasks).await;
     };
-    opened.run(stop.boxed()).await
+    opened.run(log, stop.boxed()).await
 }
 
 /// Serves `/metrics` and `/readyz` if the flags ask for that, and returns the bound address.

@@ -150,12 +150,15 @@ async fn run_until_signal(
     systemd::report_started(host);
     // A task, so that it goes on while a disk blocks this thread.
     let stopped = tokio::spawn(async move {
-        let signal = shutdown.requested(&running.node.host.tasks).await;
+        let tasks = &running.node.host.tasks;
+        let signal = serve::unless_panic(tasks, shutdown.requested(tasks)).await?;
+
         systemd::notify(&[NotifyState::Stopping]);
         notice(format_args!("{}: {signal}, draining", running.name));
         running.drain().await;
+        Ok(())
     });
-    stopped.await.map_err(Failure::failed)
+    stopped.await.map_err(Failure::failed)?
 }
 
 #[cfg(test)]

@@ -88,7 +88,8 @@ impl FrontendTasks {
         for role in &roles {
             let opened = role.start(&log, &config, share).await?;
             notice(&opened.greeting);
-            self.running.spawn(opened.run(Box::pin(pending())));
+            self.running
+                .spawn(opened.run(log.clone(), Box::pin(pending())));
         }
         Ok(())
     }

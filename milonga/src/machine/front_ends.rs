@@ -1,14 +1,15 @@
 //! The front ends of a machine, each on a thread of its own, with a client of its own.
 
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
 use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log, Options};
-use milonga_host::Clock;
 use milonga_host::sync::Mutex;
+use milonga_host::{Clock, TaskPanic};
 use milonga_wire::Address;
 use tokio::sync::{oneshot, watch};
 
@@ -42,13 +43,22 @@ enum FrontendState {
     /// Its first start has failed, which ends the machine.
     Failed(Failure),
     Serving(ServingCheck),
-    /// It has served and ended.
+    /// It has served and ended, or has panicked.
     Restarting(Failure),
 }
 
 impl FrontendState {
     fn is_serving(&self) -> bool {
         matches!(self, Self::Serving(_))
+    }
+
+    /// Notes a panic. Unlike a wrong flag, one at the first start does not end the machine.
+    fn note_panic(&mut self, name: &'static str) -> Failure {
+        let failure = Failure::from(TaskPanic(name));
+        if matches!(self, Self::Starting) {
+            *self = Self::Restarting(failure.clone());
+        }
+        failure
     }
 
     /// Notes the failure of a run that began after `pause`. Returns the pause before the next one,
@@ -60,7 +70,7 @@ impl FrontendState {
                 return None;
             }
             Self::Serving(_) => RESTART_PAUSE_MIN,
-            Self::Restarting(_) => (pause * 2).min(RESTART_PAUSE_MAX),
+            Self::Restarting(_) => (pause * 2).clamp(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX),
         };
         *self = Self::Restarting(failure);
         Some(next)
@@ -273,7 +283,12 @@ impl FrontendPlan {
                 if Clock::real().within(pause, stop.changed()).await.is_ok() {
                     return Ok(());
                 }
-                self.serve(config, share, state, stop).await
+
+                let served = AssertUnwindSafe(self.serve(config, share, state, stop));
+                served
+                    .catch_unwind()
+                    .await
+                    .unwrap_or_else(|_| Err(state.lock().note_panic(name)))
             };
             let runtime = crate::serve::runtime_with(self.role.port().1.threads);
             let Err(failure) = runtime.and_then(|it| it.block_on(run)) else {
@@ -346,11 +361,15 @@ impl FrontendPlan {
         let opened = tokio::select! {
             biased;
             () = stopped.clone() => return Ok(()),
+            panic = log.host().tasks.until_panic() => return Err(state.lock().note_panic(panic.0)),
             opened = self.role.start(log, config, share) => opened?,
         };
 
         tracing::info!("{}", opened.greeting);
         *state.lock() = FrontendState::Serving(opened.check.clone());
-        opened.run(stopped.boxed()).await
+        opened.run(log.clone(), stopped.boxed()).await
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -92,6 +92,8 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let outcome = tokio::select! {
         biased;
         _ = shutdown.requested(&host.tasks) => Ok(()),
+        // NODE-2. Like a crash, without a drain: a server's memory may be half changed.
+        panic = host.tasks.until_panic() => return Err(panic.into()),
         () = machine.servers.until_set_aside() => {
             return Err(set_aside::start_again(machine.directory.path()));
         }

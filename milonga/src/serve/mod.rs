@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::quic::ServerHandle;
-use milonga_host::{BoxFuture, DiskThread, InlineJobs, Runtime, SettingsReader, Shutdown};
+use milonga_host::{BoxFuture, DiskThread, InlineJobs, Runtime, SettingsReader, Shutdown, Tasks};
 use milonga_wire::ServerName;
 
 use self::node::Node;
@@ -122,6 +122,16 @@ impl RunningServer {
         // Close outgoing connections, so that no other server waits for this one.
         self.node.transport.close().await;
         tracing::info!(name = %self.name, "ended");
+    }
+}
+
+/// Runs `work` unless an essential one of `tasks` panics (NODE-2). Its role must not be drained
+/// then, since its memory may be half changed.
+pub(crate) async fn unless_panic<T>(tasks: &Tasks, work: impl Future<Output = T>) -> Outcome<T> {
+    tokio::select! {
+        biased;
+        panic = tasks.until_panic() => Err(panic.into()),
+        done = work => Ok(done),
     }
 }
 

@@ -57,7 +57,7 @@ impl Node {
     /// use.
     pub(crate) fn reload_certificates(&self, files: CredentialFiles) {
         let tasks = &self.host.tasks;
-        tasks.spawn(self.credentials.clone().run_reloads(files));
+        tasks.spawn_essential("certificates", self.credentials.clone().run_reloads(files));
         reload_at_hangup(self.credentials.clone(), tasks);
     }
 }

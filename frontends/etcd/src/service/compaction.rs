@@ -137,13 +137,16 @@ impl Compactor {
     pub(super) fn compact_at_age(self: &Arc<Self>, age: Duration) {
         let weak = Arc::downgrade(self);
         let clock = self.replica.host().clock.clone();
-        self.replica.host().tasks.spawn(async move {
-            let mut revisions = VecDeque::new();
-            while let Some(compactor) = weak.upgrade() {
-                compactor.compact_oldest(&mut revisions).await;
-                clock.sleep(age / COMPACTIONS_PER_AGE).await;
-            }
-        });
+        self.replica
+            .host()
+            .tasks
+            .spawn_essential("compaction by age", async move {
+                let mut revisions = VecDeque::new();
+                while let Some(compactor) = weak.upgrade() {
+                    compactor.compact_oldest(&mut revisions).await;
+                    clock.sleep(age / COMPACTIONS_PER_AGE).await;
+                }
+            });
     }
 
     /// One round of automatic compaction: notes the present revision among the `revisions` of

@@ -106,16 +106,22 @@ impl Frontend {
             health,
             stopping,
         };
-        log.host().tasks.spawn(run_periodic_checks(
-            log.host().clone(),
-            Arc::downgrade(&front.leases),
-            Arc::downgrade(&front.quota),
-        ));
-        log.host().tasks.spawn(drop_compacted_history(
-            log.host().clone(),
-            Arc::downgrade(&front.replica),
-            Arc::downgrade(&front.quota),
-        ));
+        log.host().tasks.spawn_essential(
+            "periodic checks",
+            run_periodic_checks(
+                log.host().clone(),
+                Arc::downgrade(&front.leases),
+                Arc::downgrade(&front.quota),
+            ),
+        );
+        log.host().tasks.spawn_essential(
+            "compaction",
+            drop_compacted_history(
+                log.host().clone(),
+                Arc::downgrade(&front.replica),
+                Arc::downgrade(&front.quota),
+            ),
+        );
         log.host().tasks.spawn(report_gauges(
             log.host().clock.clone(),
             Arc::downgrade(&front.replica),

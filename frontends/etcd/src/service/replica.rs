@@ -84,9 +84,9 @@ impl Replica {
             _until_dropped: dropped.clone().drop_guard(),
         });
         let tasks = &log.host().tasks;
-        tasks.spawn(keep_contact(Arc::downgrade(&replica)));
+        tasks.spawn_essential("replica", keep_contact(Arc::downgrade(&replica)));
         let waking = wake_waiters(replica.view.clone(), Arc::clone(&replica.waiters));
-        tasks.spawn(async move {
+        tasks.spawn_essential("waiters", async move {
             dropped.run_until_cancelled(waking).await;
         });
         Ok(replica)

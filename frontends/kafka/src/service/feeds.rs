@@ -104,23 +104,27 @@ impl Feeds {
             running.insert(key, ended.clone().drop_guard());
             let owner = Arc::downgrade(self);
             let host = self.namespace.log().host().clone();
-            self.namespace.log().host().tasks.spawn(async move {
-                let feeds = async {
-                    let mut last = String::new();
-                    let mut failures = 0;
-                    while let Err(why) = feed(&owner, &name, &topic, &source).await {
-                        failures = if why == last { failures + 1 } else { 1 };
-                        if failures % FAILURES_PER_WARNING == 2 {
-                            tracing::warn!(name, why, "a change feed keeps failing");
-                        } else {
-                            tracing::info!(name, why, "a change feed failed; retrying");
+            self.namespace
+                .log()
+                .host()
+                .tasks
+                .spawn_essential("change feed", async move {
+                    let feeds = async {
+                        let mut last = String::new();
+                        let mut failures = 0;
+                        while let Err(why) = feed(&owner, &name, &topic, &source).await {
+                            failures = if why == last { failures + 1 } else { 1 };
+                            if failures % FAILURES_PER_WARNING == 2 {
+                                tracing::warn!(name, why, "a change feed keeps failing");
+                            } else {
+                                tracing::info!(name, why, "a change feed failed; retrying");
+                            }
+                            last = why;
+                            host.clock.sleep(host.random.jittered(PAUSE)).await;
                         }
-                        last = why;
-                        host.clock.sleep(host.random.jittered(PAUSE)).await;
-                    }
-                };
-                ended.run_until_cancelled(feeds).await;
-            });
+                    };
+                    ended.run_until_cancelled(feeds).await;
+                });
         }
     }
 

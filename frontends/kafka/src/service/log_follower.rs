@@ -53,19 +53,23 @@ impl LogFollower {
         let clock = self.namespace.clock().clone();
         *self.synced.lock() = Some(clock.now());
         let mut requests = self.watch_requests();
-        self.namespace.log().host().tasks.spawn(async move {
-            let mut has_contact = true;
-            while let Some(follower) = weak.upgrade() {
-                let checked = follower.check_contact().await;
-                if let (Err(error), true) = (&checked, has_contact) {
-                    tracing::warn!(%error, "the log cannot be followed; clients are sent away");
+        self.namespace
+            .log()
+            .host()
+            .tasks
+            .spawn_essential("log follower", async move {
+                let mut has_contact = true;
+                while let Some(follower) = weak.upgrade() {
+                    let checked = follower.check_contact().await;
+                    if let (Err(error), true) = (&checked, has_contact) {
+                        tracing::warn!(%error, "the log cannot be followed; clients are sent away");
+                    }
+                    has_contact = checked.is_ok();
+                    drop(follower);
+                    let longest = if has_contact { QUIET_PAUSE } else { PAUSE };
+                    pause_while_quiet(&clock, &mut requests, PAUSE, longest).await;
                 }
-                has_contact = checked.is_ok();
-                drop(follower);
-                let longest = if has_contact { QUIET_PAUSE } else { PAUSE };
-                pause_while_quiet(&clock, &mut requests, PAUSE, longest).await;
-            }
-        });
+            });
     }
 
     /// Number of the present period between outages; `None` during one. A request of an earlier

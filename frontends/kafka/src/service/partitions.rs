@@ -272,7 +272,9 @@ impl Partitions {
             let namespace = self.namespace.clone();
             let partition = partition.clone();
             host.tasks
-                .spawn(async move { write_waiting(&namespace, &partition).await });
+                .spawn_essential("writes of a partition", async move {
+                    write_waiting(&namespace, &partition).await
+                });
         }
         Ok(answered)
     }

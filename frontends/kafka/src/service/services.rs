@@ -187,15 +187,19 @@ impl Services {
         let weak = Arc::downgrade(self);
         let mut requests = self.follower.watch_requests();
         let host = self.namespace.log().host().clone();
-        self.namespace.log().host().tasks.spawn(async move {
-            loop {
-                let shortest = host.random.jittered(pause);
-                pause_while_quiet(&host.clock, &mut requests, shortest, longest).await;
-                let Some(services) = weak.upgrade() else {
-                    return;
-                };
-                work(services).await;
-            }
-        });
+        self.namespace
+            .log()
+            .host()
+            .tasks
+            .spawn_essential("periodic work", async move {
+                loop {
+                    let shortest = host.random.jittered(pause);
+                    pause_while_quiet(&host.clock, &mut requests, shortest, longest).await;
+                    let Some(services) = weak.upgrade() else {
+                        return;
+                    };
+                    work(services).await;
+                }
+            });
     }
 }

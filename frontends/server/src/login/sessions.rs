@@ -39,19 +39,23 @@ impl SessionTracker {
         });
         let weak = Arc::downgrade(&tracker);
         let clock = users.log().host().clock.clone();
-        users.log().host().tasks.spawn(async move {
-            loop {
-                clock.sleep(MARK_EVERY).await;
-                let Some(tracker) = weak.upgrade() else {
-                    return;
-                };
-                let ended = clock.within(MARK_EVERY, Box::pin(tracker.end_unused()));
-                if let Ok(Err(error)) = ended.await {
-                    tracing::debug!(%error, "unused sessions are ended later");
+        users
+            .log()
+            .host()
+            .tasks
+            .spawn_essential("expiry of sessions", async move {
+                loop {
+                    clock.sleep(MARK_EVERY).await;
+                    let Some(tracker) = weak.upgrade() else {
+                        return;
+                    };
+                    let ended = clock.within(MARK_EVERY, Box::pin(tracker.end_unused()));
+                    if let Ok(Err(error)) = ended.await {
+                        tracing::debug!(%error, "unused sessions are ended later");
+                    }
+                    tracker.publish(&tracker.ages.lock());
                 }
-                tracker.publish(&tracker.ages.lock());
-            }
-        });
+            });
         tracker
     }
 

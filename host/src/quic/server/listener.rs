@@ -46,7 +46,7 @@ impl ServerHandle {
             stop,
             end,
         };
-        tasks.spawn(async move {
+        tasks.spawn_essential("connections", async move {
             accept_connections(endpoint, state, stopped).await;
             let _ = ended.send(());
         });

@@ -67,7 +67,7 @@ impl FrontendRole for HttpOptions {
             let url = server.url();
             Ok(OpenFrontend::new(
                 format!("the log is served at {url}/v1/log"),
-                json!({ "url": url }),
+                json!({ "url": url, "admin": null }),
                 |stop| server.run(stop).map(Ok),
             ))
         })

@@ -70,6 +70,10 @@ impl FrontendRole for KafkaOptions {
         self.admin
     }
 
+    fn must_hand_over(&self) -> bool {
+        true
+    }
+
     fn check_flags(&self) -> Outcome {
         check_advertised(self.listen, self.advertise.as_deref(), "HOST:PORT")
     }
@@ -89,7 +93,7 @@ impl FrontendRole for KafkaOptions {
             let address = server.address();
             let mut opened = OpenFrontend::new(
                 format!("Kafka's clients are served at {address}"),
-                json!({ "address": address }),
+                json!({ "address": address, "admin": null }),
                 |stop| server.run(stop).map_err(Failure::failed),
             );
             let log = log.clone();

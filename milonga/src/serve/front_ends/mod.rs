@@ -10,7 +10,7 @@ pub(crate) mod etcd;
 pub(crate) mod http;
 #[cfg(feature = "kafka")]
 pub(crate) mod kafka;
-mod port;
+pub(crate) mod port;
 mod port_files;
 pub(crate) mod restore;
 pub(crate) mod role;

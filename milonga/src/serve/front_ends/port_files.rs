@@ -50,7 +50,7 @@ impl CertificateFiles {
         let config = config.clone();
         let port = loaded.clone();
         let clock = host.clock.clone();
-        host.tasks.spawn(async move {
+        host.tasks.spawn_essential("certificates", async move {
             while !matches!(clock.within(READ_EVERY, hangups.recv()).await, Ok(None)) {
                 files.reload(&config, &port);
                 files.report_expiry(&port);

@@ -36,6 +36,12 @@ pub(crate) trait FrontendRole: Send + Sync {
         SpaceClass::Bulk
     }
 
+    /// True if others send clients to it from its start on. A signal then lets it finish its start
+    /// and hand those over, instead of ending the command at once.
+    fn must_hand_over(&self) -> bool {
+        false
+    }
+
     /// Refuses flags with which its own command could not serve.
     fn check_flags(&self) -> Outcome {
         Ok(())
@@ -102,8 +108,13 @@ impl OpenFrontend {
         }
     }
 
-    /// Serves clients until `stop`, and then finishes the requests in flight.
-    pub(crate) async fn run(self, stop: StopSignal) -> Outcome {
-        (self.serve)(stop).await
+    /// Serves clients until `stop`, and then finishes the requests in flight. Fails at once if an
+    /// essential task of its `log` panics.
+    pub(crate) async fn run(self, log: Log, stop: StopSignal) -> Outcome {
+        tokio::select! {
+            biased;
+            panic = log.host().tasks.until_panic() => Err(panic.into()),
+            served = (self.serve)(stop) => served,
+        }
     }
 }

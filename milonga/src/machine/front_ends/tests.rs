@@ -1,0 +1,105 @@
+//! The supervision of a front end with planted panics (NODE-2).
+
+use clap::{Args, Command, FromArgMatches};
+use futures_util::future::LocalBoxFuture;
+use milonga_frontend_server::listener::ClientListener;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::serve::front_ends::port::PortOptions;
+use crate::serve::front_ends::role::OpenFrontend;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum PanicPlace {
+    Start,
+    Task,
+    MainLoop,
+}
+
+/// At each start, it asks the test where to panic.
+struct FaultyFrontend(mpsc::UnboundedSender<oneshot::Sender<PanicPlace>>);
+
+impl FrontendRole for FaultyFrontend {
+    fn name(&self) -> &'static str {
+        "faulty"
+    }
+
+    fn port(&self) -> (SocketAddr, PortOptions) {
+        let flags = PortOptions::augment_args(Command::new("port")).get_matches_from(["port"]);
+        (
+            ([127, 0, 0, 1], 0).into(),
+            PortOptions::from_arg_matches(&flags).unwrap(),
+        )
+    }
+
+    fn advertise_by_default(&mut self, address: String) -> String {
+        address
+    }
+
+    fn open<'a>(
+        &'a self,
+        log: &'a Log,
+        _: ClientListener,
+    ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
+        Box::pin(async move {
+            let (question, answer) = oneshot::channel();
+            self.0.send(question).unwrap();
+            let place = answer.await.unwrap();
+
+            assert_ne!(place, PanicPlace::Start);
+            log.host().tasks.spawn_essential("planted", async move {
+                assert_ne!(place, PanicPlace::Task);
+            });
+            Ok(OpenFrontend::new(
+                String::new(),
+                ().into(),
+                move |stop| async move {
+                    assert_ne!(place, PanicPlace::MainLoop);
+                    stop.await;
+                    Ok(())
+                },
+            ))
+        })
+    }
+}
+
+#[tokio::test]
+async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
+    let cluster = crate::DevCluster::start().await.unwrap();
+    let (questions, mut starts) = mpsc::unbounded_channel();
+    let plan = FrontendPlan {
+        role: Arc::new(FaultyFrontend(questions)),
+        advertised: String::new(),
+    };
+    let mut threads = FrontendThreads {
+        planned: vec![(plan, Arc::default())],
+        stop: watch::Sender::new(false),
+        ended: vec![],
+    };
+    threads
+        .start(&ClusterConfig::load(&cluster.config_path()).unwrap())
+        .unwrap();
+    let clock = Clock::real();
+    let mut next_start = async || {
+        clock
+            .within(Duration::from_secs(60), starts.recv())
+            .await
+            .unwrap()
+            .unwrap()
+    };
+
+    let mut start = next_start().await;
+    for (place, task) in [
+        (PanicPlace::Start, "faulty"),
+        (PanicPlace::Task, "planted"),
+        (PanicPlace::MainLoop, "faulty"),
+    ] {
+        start.send(place).unwrap();
+        start = next_start().await;
+
+        let why = threads.check()().unwrap_err();
+        assert!(why.contains(&format!("`{task}` panicked")), "{why}");
+        threads.check_started().unwrap();
+    }
+    threads.stop().await;
+}
