@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
 use milonga_wire::{
     Layout, Position, Segment, ServerEntry, Span, StreamId, StreamUsage, Stripes, UnitReply,
     UnitRequest,
@@ -16,6 +15,9 @@ use crate::chain::ChainClient;
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
+
+/// Streams in one answer. A unit looks each up in all its files, and writes wait meanwhile.
+const PAGE_STREAMS: u32 = 512;
 
 impl Log {
     /// The records and bytes that each stream keeps, in the order of ids. Records without a stream
@@ -151,7 +153,7 @@ async fn count_in_unit(
     unit: &ServerEntry,
     span: Span,
 ) -> Result<Vec<StreamUsage>, Interruption> {
-    let count_max = STREAM_TAILS_PAGE_MAX;
+    let count_max = PAGE_STREAMS;
     let mut from = StreamId([0; 16]);
     let mut found = vec![];
     loop {

@@ -498,7 +498,7 @@ async fn many_small_streams_are_freed() {
     };
     let log = cluster.objects.log();
     flood(async |name| {
-        log.append_to(vec![1; 4 << 10], &[StreamId::of_name(&name)])
+        log.append_to(vec![1; 1 << 10], &[StreamId::of_name(&name)])
             .await
     })
     .await;

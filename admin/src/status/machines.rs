@@ -149,7 +149,7 @@ fn fix_for_full_disk(layout: &Layout, rows: &[MachineRow], issues: &[ClusterIssu
         lacking => format!("{lacking} machines (fewer do not help)"),
     };
     format!(
-        "trim or delete one of the largest streams or topics (`milonga stream list`, `milonga stream delete NAME`), add space or inodes, or add {machines} with `milonga node token`"
+        "trim or delete one of the largest streams or topics (`milonga stream list`, `milonga stream delete NAME`), stop other programs that fill the disk, add space or inodes, or add {machines} with `milonga node token`"
     )
 }
 

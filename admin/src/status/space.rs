@@ -108,14 +108,14 @@ fn small_streams(streams: &[StreamSummary], total_bytes: u64) -> Vec<ClusterIssu
     for ((kind, fix), streams) in kinds {
         let bytes = streams.iter().copied().map(stored_bytes).sum();
         if bytes > total_bytes / 5 {
-            let largest = streams[0];
+            let typical = streams[streams.len() / 2];
             let text = format!(
-                "{} like {} have {} together",
+                "({}, such as {}) have {} together",
                 streams.len(),
-                largest.label(),
+                typical.label(),
                 mebibytes(bytes)
             );
-            let mut steps = ways_to_release(largest);
+            let mut steps = ways_to_release(typical);
             steps.push(fix.to_owned());
             advice.push(issue("many-streams", kind, text, steps.join("; then ")));
         }

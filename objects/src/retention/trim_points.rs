@@ -54,12 +54,25 @@ impl RetentionPolicy {
                     return Ok(0);
                 }
                 let holds = txn.read(self, |it| StreamHolds::new(&cursors, it))?;
+
                 let mut count = 0;
+                let mut trims = vec![];
                 for proposal in proposals {
                     if holds.limit(&proposal.lineage, proposal.limit) == proposal.limit {
-                        txn.update(self, &proposal.update);
+                        match &proposal.update {
+                            RetentionUpdate::Trim(own) => trims.extend_from_slice(own),
+                            other => txn.update(self, other),
+                        }
                         count += 1;
                     }
+                }
+
+                // All caretakers propose the same, and a full disk has room for it only once.
+                txn.read(self, |policy| {
+                    trims.retain(|trim| trim.to > policy.trim_point(trim.stream))
+                })?;
+                if !trims.is_empty() {
+                    txn.update(self, &RetentionUpdate::Trim(trims));
                 }
                 Ok::<_, PlayError>(count)
             };
