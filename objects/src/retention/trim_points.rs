@@ -69,7 +69,7 @@ impl RetentionPolicy {
 
                 // All caretakers propose the same, and a full disk has room for it only once.
                 txn.read(self, |policy| {
-                    trims.retain(|trim| trim.to > policy.trim_point(trim.stream))
+                    trims.retain(|trim| trim.to > policy.trim_point(trim.stream));
                 })?;
                 if !trims.is_empty() {
                     txn.update(self, &RetentionUpdate::Trim(trims));

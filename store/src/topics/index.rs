@@ -288,7 +288,7 @@ impl BatchIndex {
         paged + self.trim_tail(start)
     }
 
-    /// Applies the result of [`BatchIndex::narrowed_page`], unless it is outdated. Returns the
+    /// Applies the result of `BatchIndex::narrowed_page`, unless it is outdated. Returns the
     /// bytes of the dropped batches.
     pub fn narrow(&mut self, rest: PageRef) -> u64 {
         match self.pages.front_mut() {

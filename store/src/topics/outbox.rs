@@ -17,7 +17,7 @@ use crate::topics::settings::CHANGES;
 ///
 /// ```no_run
 /// # async fn sell(objects: milonga_objects::Objects) -> Result<(), Box<dyn std::error::Error>> {
-/// use milonga_kafka::{Topic, TopicRecord};
+/// use milonga_store::{Topic, TopicRecord};
 /// use milonga_objects::Map;
 ///
 /// let stock = Map::open(&objects, "stock").await?;

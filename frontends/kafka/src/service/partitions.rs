@@ -273,7 +273,7 @@ impl Partitions {
             let partition = partition.clone();
             host.tasks
                 .spawn_essential("writes of a partition", async move {
-                    write_waiting(&namespace, &partition).await
+                    write_waiting(&namespace, &partition).await;
                 });
         }
         Ok(answered)
