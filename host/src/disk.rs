@@ -38,6 +38,13 @@ pub trait Disk: Send + Sync + 'static {
     /// [`io::ErrorKind::StorageFull`], leaving no file behind; [`io::ErrorKind::AlreadyExists`].
     fn create(&self, name: &str, size: u64) -> io::Result<Arc<dyn File>>;
 
+    /// Cuts a file down to `size` bytes, and opens it. The new size is durable after its next sync.
+    /// Earlier handles of the file must not be used any more.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    fn truncate(&self, name: &str, size: u64) -> io::Result<Arc<dyn File>>;
+
     /// Renames a file, replacing any file of the new name.
     ///
     /// # Errors

@@ -124,6 +124,12 @@ impl Disk for FsDisk {
         }
     }
 
+    fn truncate(&self, name: &str, size: u64) -> io::Result<Arc<dyn File>> {
+        let fd = self.open_at(name, OFlags::empty())?;
+        rustix::fs::ftruncate(&fd, size)?;
+        Ok(Arc::new(FsFile { fd, size }))
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         Ok(rustix::fs::renameat(
             &self.directory,

@@ -158,6 +158,10 @@ impl Disk for Handle {
         self.open(name)
     }
 
+    fn truncate(&self, _: &str, _: u64) -> io::Result<Arc<dyn File>> {
+        unreachable!("a layout server truncates no file")
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.0.changing()?;
         let number = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;

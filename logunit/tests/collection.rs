@@ -554,6 +554,41 @@ fn the_last_spare_file_is_enough_to_collect() {
     check_survivors(&mut open(&disk), 10, end);
 }
 
+/// FILE-11, FILE-13. With every other record kept, no two files fit into one.
+#[test]
+fn collection_ends_although_another_program_takes_all_that_it_frees() {
+    for period in [2, 10] {
+        let disk = MemoryDisk::new(1 << 20);
+        let take_free_space = || {
+            let sizes = disk
+                .names()
+                .into_iter()
+                .map(|name| disk.bytes(&name).unwrap().len() as u64);
+            disk.set_capacity(sizes.sum::<u64>() + 100);
+        };
+        let mut store = open_sized(&disk, FILE_BYTES);
+        while append(&mut store, period, 900) < 200 {}
+        tidy(&mut store);
+        take_free_space();
+        tidy(&mut store);
+        while store.room() >= FreeSpace::Reserve {
+            append(&mut store, period, 900);
+            tidy(&mut store);
+        }
+        let end = store.durable().end.0;
+
+        store.commit(&[trim_stream(BUSY, end)]).unwrap();
+        while store.housekeep() {
+            take_free_space();
+        }
+
+        let dead = store.collection().dead_bytes;
+        assert!(dead < FILE_BYTES, "{dead} with one of {period} kept");
+        disk.kill();
+        check_survivors(&mut open(&disk), period, end);
+    }
+}
+
 /// A full disk has no room for a second move.
 #[test]
 fn junk_is_not_moved_again_after_a_crash() {

@@ -2,10 +2,13 @@
 //! data, follows the advice of the status, and sees writes return. They need root.
 
 use std::fmt::Display;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use futures_util::future::join_all;
+use milonga_client::{Log, SpaceClass};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::users::{PolicyChange, Users};
 use milonga_objects::{Cursors, Map, Objects, Queue, Register, Set};
@@ -28,7 +31,7 @@ const WRITERS: usize = 64;
 struct SmallCluster {
     objects: Objects,
     fleet: Fleet,
-    _volumes: Vec<Volume>,
+    volumes: Vec<Volume>,
 }
 
 impl SmallCluster {
@@ -52,7 +55,7 @@ impl SmallCluster {
         Some(Self {
             objects: Objects::new(&connect(&fleet.dir(1).join("milonga.toml"))),
             fleet,
-            _volumes: volumes,
+            volumes,
         })
     }
 
@@ -576,4 +579,43 @@ async fn many_leases_without_keys_leave_room_to_free_the_keys() {
     cluster.delete_keys(count - cluster.advised_values("etcd").await);
 
     cluster.await_writes().await;
+}
+
+/// Regression: units removed their spare files to make room for survivors, and lost the room.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_deletion_frees_disks_on_which_another_program_takes_all_free_space() {
+    let Some(mut cluster) = SmallCluster::start() else {
+        return;
+    };
+    let log = cluster.objects.log().clone();
+    let write = async |log: &Log, number: usize| {
+        let name = if number.is_multiple_of(10) {
+            "kept"
+        } else {
+            "flood"
+        };
+        log.append_to(value(number), &[StreamId::of_name(name)])
+            .await
+    };
+    fill(async |number| write(&log, number).await).await;
+
+    let volumes = std::mem::take(&mut cluster.volumes);
+    volumes.iter().for_each(Volume::take_all);
+    let (stop, stopped) = mpsc::channel::<()>();
+    let other_program = std::thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
+            volumes.iter().for_each(Volume::take_all);
+        }
+        volumes
+    });
+    let reserve = log.with_space(SpaceClass::Reserve);
+    fill(async |number| write(&reserve, number).await).await;
+
+    cluster.fleet.run(1, &["stream", "delete", "flood"]).done();
+
+    cluster.await_writes().await;
+    cluster.fleet.run(1, &["cluster", "verify"]).done();
+    drop(stop);
+    cluster.volumes = other_program.join().unwrap();
 }

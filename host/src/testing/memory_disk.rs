@@ -52,7 +52,7 @@ pub enum DiskOperation<'a> {
         /// Length in bytes.
         len: u64,
     },
-    /// Writes into a file.
+    /// Writes into a file. A truncation is a write of no bytes at the new end.
     Write {
         /// Name of the file.
         name: &'a str,
@@ -168,6 +168,16 @@ impl FileContent {
             self.bytes[at..at + len].copy_from_slice(&bytes[..len]);
             bytes = &bytes[len..];
             offset += len as u64;
+        }
+    }
+
+    fn truncate(&mut self, size: u64) {
+        self.bytes.truncate(size as usize);
+        for sectors in [&mut self.dirty, &mut self.lost] {
+            sectors.retain(|number, old| {
+                old.truncate(size.saturating_sub(number * SECTOR_BYTES) as usize);
+                !old.is_empty()
+            });
         }
     }
 
@@ -452,6 +462,17 @@ impl Disk for AttachedDisk {
             lost: BTreeMap::new(),
         }));
         medium.change(NameChange::Create(name.to_owned(), Arc::clone(&content)));
+        Ok(self.handle(content))
+    }
+
+    fn truncate(&self, name: &str, size: u64) -> io::Result<Arc<dyn File>> {
+        let (medium, _) = self.admit(&DiskOperation::Write {
+            name,
+            offset: size,
+            len: 0,
+        })?;
+        let content = medium.find(name)?;
+        content.lock().truncate(size);
         Ok(self.handle(content))
     }
 

@@ -186,6 +186,11 @@ impl CheckpointFiles {
         Ok(Self { exists, spare })
     }
 
+    /// True if only the second file exists, as before the first checkpoint.
+    pub(super) fn lacks_first(&self) -> bool {
+        !self.exists && self.spare.is_some()
+    }
+
     pub(super) fn spare_bytes(&self) -> u64 {
         self.spare.as_ref().map_or(0, |file| file.size())
     }

@@ -10,6 +10,9 @@
 //!   held into a durable file, and after a checkpoint that lists that file and not this one. So a
 //!   restart notices if any is missing. Counts of live bytes only guide the choice. A file stays
 //!   while it has a live record that is damaged.
+//! - FILE-13 Without free space, survivors go into an unused file, which is then cut to size. If
+//!   that file were removed to make room, another program could take the room first, and with it
+//!   the unit's means to free anything.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +20,7 @@ use std::io;
 use milonga_wire::{Position, Span};
 
 use super::UnitStore;
-use super::file::SpareFile;
+
 use super::format::{BATCH_HEAD, LISTED_BYTES, ListedFile, PAGE, RECORD_HEAD};
 use super::index::FileIndex;
 use super::selection::{FileUsage, SpacePressure, choose};
@@ -138,13 +141,14 @@ impl UnitStore {
         };
         let junk = self.index.junk_of(file, Position::FIRST).count() as u64;
         let rank = file.rank;
-        let Some(spare) = self.take_space(PAGE + moved_bytes_max(file, junk))? else {
+        let size = PAGE + moved_bytes_max(file, junk);
+        let Some(spare) = self.take_space(size)? else {
             return Ok(false);
         };
         let key = self.new_key().with_rank(rank);
         self.collection.job = Some(CollectionJob {
             sources: vec![number],
-            target: Some(SurvivorFile::new(spare, key, self.state)),
+            target: Some(SurvivorFile::new(spare, size, key, self.state)),
             cut: Some(cut),
             ..CollectionJob::default()
         });
@@ -241,7 +245,8 @@ impl UnitStore {
         let chosen = choose(
             files.collect(),
             pressure,
-            self.space.size,
+            // So that the survivors fit into a spare file, behind its header.
+            self.space.size - PAGE,
             room.saturating_sub(2 * PAGE),
             |number| self.expiring_bytes(number),
         );
@@ -261,17 +266,20 @@ impl UnitStore {
             .sort_by_key(|number| self.index.file(*number).map(|file| file.start));
         let live: u64 = chosen.iter().map(|usage| usage.live).sum();
         if live > 0 {
-            // Without free space, a spare file serves as it is, if that still gains space.
-            let sizes = PAGE + live..chosen.iter().map(|usage| usage.bytes).sum();
-            let gains_space = |spare: &mut SpareFile| sizes.contains(&spare.file.size());
-            let exact = self.take_space(PAGE + live)?;
-            let Some(spare) = exact.or_else(|| self.space.spares.pop_if(gains_space)) else {
+            // Merging small files gains no space, so it is not worth an unused file.
+            let size = PAGE + live;
+            let spare = if chosen[0].is_sparse(pressure, |_| 0) {
+                self.take_space(size)?
+            } else {
+                self.take_free_space(size)?
+            };
+            let Some(spare) = spare else {
                 self.collection.chosen_with = None;
                 return Ok(false);
             };
             self.space.lent = spare.file.size();
             let key = self.new_key().with_rank(rank);
-            job.target = Some(SurvivorFile::new(spare, key, self.state));
+            job.target = Some(SurvivorFile::new(spare, size, key, self.state));
         }
         self.collection.job = Some(job);
         Ok(true)
@@ -388,6 +396,7 @@ impl UnitStore {
                 }
                 let (file, index) = target.finish(&*self.disk, self.owner)?;
                 self.collection.status.moved_bytes += file.summary.data_end - PAGE;
+                self.space.lent = self.space.lent.min(file.file.size());
                 self.index.add(file.key, index);
                 self.files.insert(file.key.number, file);
             }
@@ -404,10 +413,17 @@ impl UnitStore {
         Ok(())
     }
 
-    fn discard(&self, target: SurvivorFile) -> io::Result<()> {
-        let name = target.name.clone();
-        drop(target);
-        self.remove_file(&name)
+    fn discard(&mut self, target: SurvivorFile) -> io::Result<()> {
+        let size = target.size;
+        let spare = target.into_spare();
+        let was_unused = spare.file.size() > size || size == self.space.size;
+        if was_unused {
+            self.space.spares.push(spare);
+            return Ok(());
+        }
+
+        drop(spare.file);
+        self.remove_file(&spare.name)
     }
 }
 

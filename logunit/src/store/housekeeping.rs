@@ -95,9 +95,20 @@ impl UnitStore {
         spare.begin(&*self.disk, self.owner, key).map(Some)
     }
 
-    /// Creates a file of `size`, if need be in place of unused ones; `None` if the disk is full.
+    /// Creates a file of `size`; `None` if the disk has too little free space.
+    pub(super) fn take_free_space(&mut self, size: u64) -> io::Result<Option<SpareFile>> {
+        let is_created = self.space.create(&*self.disk, size)?;
+        Ok(self.space.spares.pop_if(|_| is_created))
+    }
+
+    /// Provides a file of at least `size`: a new one, or else an unused one (FILE-13), or else a
+    /// new one in place of several that are too small. `None` if the disk is full.
     pub(super) fn take_space(&mut self, size: u64) -> io::Result<Option<SpareFile>> {
         while !self.space.create(&*self.disk, size)? {
+            if let Some(unused) = self.take_unused(size)? {
+                return Ok(Some(unused));
+            }
+
             let free = self.disk.free_bytes()?;
             let may_help =
                 free < size && free + self.space.unused_bytes() >= size && !self.space.is_overdrawn;
@@ -112,17 +123,26 @@ impl UnitStore {
         Ok(self.space.spares.pop())
     }
 
+    /// Takes an unused file of at least `size`, and the one for the next appends last.
+    fn take_unused(&mut self, size: u64) -> io::Result<Option<SpareFile>> {
+        let fits = |spare: &SpareFile| spare.file.size() >= size;
+        if let Some(index) = self.space.spares.iter().rposition(fits) {
+            return Ok(Some(self.space.spares.remove(index)));
+        }
+        if let Some(spare) = self.space.preparing.take_if(|spare| fits(spare)) {
+            return Ok(Some(spare));
+        }
+
+        let Some(next) = self.space.next.take_if(|next| next.file.size() >= size) else {
+            return Ok(None);
+        };
+        self.recycle(next)?;
+        Ok(self.space.spares.pop())
+    }
+
     /// Removes an unused file; false if there is none.
     fn remove_spare(&mut self) -> io::Result<bool> {
-        if self.space.spares.is_empty() {
-            self.space.spares.extend(self.space.preparing.take());
-        }
-        if self.space.spares.is_empty()
-            && let Some(ready) = self.space.next.take()
-        {
-            self.recycle(ready)?;
-        }
-        let Some(SpareFile { name, .. }) = self.space.spares.pop() else {
+        let Some(name) = self.take_unused(0)?.map(|spare| spare.name) else {
             return Ok(false);
         };
         self.remove_file(&name)?;
@@ -291,12 +311,19 @@ impl UnitStore {
     /// Keeps both files large enough while there is space: the disk may be full when they are
     /// needed (FILE-11).
     fn prepare_checkpoint(&mut self) -> io::Result<bool> {
-        let is_resized = self.checkpoint.is_none() && self.fit_second_file(0)?;
-        if is_resized {
-            // The copy is gone, and the first file can be resized only after a swap.
+        if self.checkpoint.is_some() {
+            return Ok(false);
+        }
+
+        // The first file is created and resized only by a swap. A resize also drops the copy.
+        let is_resized = self.fit_second_file(0)?;
+        let lacks_first = self.files.len() > 1
+            && self.checkpoint_files.lacks_first()
+            && self.space.free_bytes >= self.space.size;
+        if is_resized || lacks_first && self.collection.may_commit {
             self.renew_checkpoint();
         }
-        Ok(is_resized)
+        Ok(is_resized || self.checkpoint.is_some())
     }
 
     /// Replaces the second file, from free space only, unless it suits the next checkpoint and has
@@ -305,17 +332,26 @@ impl UnitStore {
         let bytes = checkpoint::estimate_bytes(&self.index, self.files.len());
         let size = (2 * bytes).max(bytes_min).next_multiple_of(PAGE);
         let fits = (bytes.max(bytes_min)..=8 * size).contains(&self.checkpoint_files.spare_bytes());
-        Ok(!fits && self.space.free_bytes >= size && self.resize_checkpoint(size)?)
-    }
+        if fits || self.space.free_bytes < size {
+            return Ok(false);
+        }
 
-    fn resize_checkpoint(&mut self, size: u64) -> io::Result<bool> {
-        let Some(spare) = self.take_space(size)? else {
+        let Some(spare) = self.take_free_space(size)? else {
             return Ok(false);
         };
+        self.replace_second_file(spare, size)?;
+        Ok(true)
+    }
+
+    fn replace_second_file(&mut self, mut spare: SpareFile, size: u64) -> io::Result<()> {
+        if spare.file.size() > size {
+            spare.file = self.disk.truncate(&spare.name, size)?;
+        }
+
         self.disk.rename(&spare.name, STREAMS_NEW)?;
         self.disk.sync_names()?;
         self.checkpoint_files.spare = Some(spare.file);
-        Ok(true)
+        Ok(())
     }
 
     /// Begins a checkpoint; false if the disk has no space for it.
@@ -388,6 +424,12 @@ impl UnitStore {
             .drop_oldest(self.state.trimmed, self.options.streams_kept);
         pending.encode_rest(self.owner, &summary, &self.index);
         let bytes = pending.bytes.len() as u64;
-        Ok(bytes <= self.checkpoint_files.spare_bytes() || self.resize_checkpoint(bytes)?)
+        if bytes > self.checkpoint_files.spare_bytes() {
+            let Some(spare) = self.take_space(bytes)? else {
+                return Ok(false);
+            };
+            self.replace_second_file(spare, bytes)?;
+        }
+        Ok(true)
     }
 }

@@ -1,6 +1,6 @@
 //! A file of survivors while it is written.
 //!
-//! It has the format of a data file, and usually just the size that it needs. Its batches are
+//! It has the format of a data file, and in the end just the size that it needs. Its batches are
 //! numbered by themselves and synced together, and the last one lists the files that it replaces.
 //! It gets its name once it is complete, so one without that list has lost its end.
 
@@ -17,8 +17,10 @@ use super::slots::RecordSlot;
 use crate::storage::StorageChange;
 
 pub(super) struct SurvivorFile {
-    /// Its name as a spare file, which a start removes.
-    pub(super) name: String,
+    /// Its name as a spare file, until it is complete.
+    name: String,
+    /// Its final size. The spare file may be larger.
+    pub(super) size: u64,
     file: DataFile,
     index: FileIndex,
     buffer: BatchBuffer,
@@ -26,9 +28,10 @@ pub(super) struct SurvivorFile {
 }
 
 impl SurvivorFile {
-    pub(super) fn new(spare: SpareFile, key: FileKey, state: StoreState) -> Self {
+    pub(super) fn new(spare: SpareFile, size: u64, key: FileKey, state: StoreState) -> Self {
         Self {
             name: spare.name,
+            size,
             file: DataFile::new(key, spare.file, FileSummary::empty()),
             index: FileIndex::default(),
             buffer: BatchBuffer::default(),
@@ -51,7 +54,7 @@ impl SurvivorFile {
         let last = self.file.summary.last;
         self.buffer.begin(&key, batch, replaced);
         let bytes = self.buffer.finish(&key, last + 1, last, self.state);
-        if at + bytes > self.file.file.size() {
+        if at + bytes > self.size {
             return Ok(false);
         }
         self.file.write_batch(&self.buffer, batch)?;
@@ -75,12 +78,27 @@ impl SurvivorFile {
         Ok(true)
     }
 
+    /// Gives up its content.
+    pub(super) fn into_spare(self) -> SpareFile {
+        SpareFile {
+            name: self.name,
+            file: self.file.file,
+            filled: 0,
+        }
+    }
+
     /// Turns it into a data file, durably: first the content, then the name.
     pub(super) fn finish(
         mut self,
         disk: &dyn Disk,
         owner: Owner,
     ) -> io::Result<(DataFile, FileIndex)> {
+        // As late as possible: until now, a crash leaves a whole spare file (FILE-13).
+        if self.file.file.size() > self.size {
+            self.file.file.sync()?;
+            self.file.file = disk.truncate(&self.name, self.size)?;
+        }
+
         let header = file_header(owner, &self.file.key, self.file.file.size());
         self.file.file.write_at(0, &[IoSlice::new(&header)])?;
         let index = self.index.freeze();

@@ -81,6 +81,26 @@ impl Volume {
         fallocate(&file, flags, 0, mebibytes << 20).unwrap();
     }
 
+    /// Extends that file over all space that is free now.
+    pub(crate) fn take_all(&self) {
+        let mut options = File::options();
+        let file = options
+            .create(true)
+            .append(true)
+            .open(self.path().join("other"))
+            .unwrap();
+        for step in [1 << 20, 1 << 10] {
+            while fallocate(
+                &file,
+                FallocateFlags::empty(),
+                file.metadata().unwrap().len(),
+                step,
+            )
+            .is_ok()
+            {}
+        }
+    }
+
     /// Frees that space.
     pub(crate) fn give_back(&self) {
         std::fs::remove_file(self.path().join("other")).unwrap();
