@@ -19,6 +19,7 @@ use milonga_frontend_server::entries::StartPositionError;
 use milonga_frontend_server::listener::ListenError;
 use milonga_frontend_server::refusal::RefusalClass;
 use milonga_host::CallError;
+use milonga_node::NodeError;
 use milonga_objects::lock::LockError;
 use milonga_objects::map::LeaseError;
 use milonga_objects::retention::{RetentionError, StreamTrimError};
@@ -163,6 +164,23 @@ fn code_of_server(failure: &ServerFailure) -> FailureKind {
 impl From<milonga_host::TaskPanic> for Failure {
     fn from(panic: milonga_host::TaskPanic) -> Self {
         Self::failed(panic)
+    }
+}
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::Membership(error) => error.into(),
+            NodeError::Platform(error) => error
+                .downcast_ref()
+                .cloned()
+                .unwrap_or_else(|| Self::failed(error)),
+            NodeError::Unreached(_) => Self::unavailable(error),
+            NodeError::LayoutDirectory(..)
+            | NodeError::UnitDirectory(..)
+            | NodeError::TooManyUnits
+            | NodeError::Incompatible(_) => Self::failed(error),
+        }
     }
 }
 

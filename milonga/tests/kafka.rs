@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::support::{Dev, SMALL, milonga, run};
@@ -456,9 +457,16 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     assert_eq!(trimmed.out, format!("trimmed to {end}"), "{}", trimmed.err);
 
     run(&["object", "remove", "kafka/transactions"]).refused(4, &["Kafka namespace `kafka`"]);
+
+    // Its front end would create a new namespace. The servers are other processes, and go on.
+    let dev = Pid::from_child(&kafka.process);
+    kill_process(dev, Signal::STOP).unwrap();
     run(&["object", "remove", "kafka", "--force"]).done();
     run(&["object", "remove", "kafka/transactions"]).refused(5, &["there is no object"]);
-    assert!(address("the topics or their").contains("the servers keep running"));
+    kill_process(dev, Signal::CONT).unwrap();
+
+    let restarted = address("Kafka's clients are served at ");
+    assert_eq!(Connection::open(&restarted).ask((18, 0), b"")[..2], [0, 0]);
     assert_eq!(
         kafka.client.stream.read(&mut [0]).unwrap(),
         0,

@@ -141,6 +141,20 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
+    // Without the front ends, too.
+    (
+        "node",
+        &[
+            "milonga-admin",
+            "milonga-certs",
+            "milonga-client",
+            "milonga-host",
+            "milonga-layout",
+            "milonga-logunit",
+            "milonga-sequencer",
+            "milonga-wire",
+        ],
+    ),
     (
         "milonga",
         &[
@@ -158,6 +172,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-kafka",
             "milonga-layout",
             "milonga-logunit",
+            "milonga-node",
             "milonga-objects",
             "milonga-sequencer",
             "milonga-store",
@@ -174,6 +189,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-host",
             "milonga-layout",
             "milonga-logunit",
+            "milonga-node",
             "milonga-objects",
             "milonga-sequencer",
             "milonga-wire",
@@ -226,7 +242,8 @@ const PURE: [&str; 3] = [
 ];
 
 /// Code that runs on simulated machines as well as on real ones.
-const SIMULATED: [&str; 11] = [
+const SIMULATED: [&str; 12] = [
+    "node/src/",
     "wire/src/",
     "sequencer/src/",
     "logunit/src/",

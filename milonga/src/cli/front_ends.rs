@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
 use milonga_client::Log;
+use milonga_node::{ServingCheck, check_front_end};
 use serde_json::json;
 
 use super::context::{CommandContext, block_on_threads};
@@ -12,8 +13,8 @@ use crate::failure::Outcome;
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
 use crate::serve::descriptors::PortShare;
-use crate::serve::front_ends::role::{FrontendRole, ServingCheck};
-use crate::serve::{catch_signals, front_ends, readiness};
+use crate::serve::front_ends::role::FrontendRole;
+use crate::serve::{catch_signals, front_ends};
 
 /// The readiness and the metrics of a front end, once it has started.
 type LateProbes = Arc<OnceLock<(ServingCheck, Arc<dyn Fn() + Send + Sync>)>>;
@@ -84,7 +85,11 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let stop = async move {
         shutdown.requested(&tasks).await;
     };
-    opened.run(log, stop.boxed()).await
+    tokio::select! {
+        biased;
+        panic = log.host().tasks.until_panic() => Err(panic.into()),
+        served = opened.run(stop.boxed()) => served,
+    }
 }
 
 /// Serves `/metrics` and `/readyz` if the flags ask for that, and returns the bound address.
@@ -100,12 +105,14 @@ async fn serve_admin(
 
     let (checked, scraped) = (probes.clone(), probes.clone());
     let metrics = metrics.with_transient(move || scraped.get().map_or((), |(_, report)| report()));
-    let own = move || {
-        checked
+    let writer = log.with_space(role.required_space());
+    let ready = Arc::new(move || {
+        let own = checked
             .get()
-            .map_or(Err("starting".to_owned()), |(check, _)| check())
-    };
-    let ready = readiness::of_front_end(log.with_space(role.required_space()), own);
+            .map_or(Err("starting".to_owned()), |(check, _)| check());
+        let log = writer.clone();
+        async move { check_front_end(&log, own).await }.boxed()
+    });
 
     let host = log.host();
     admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks)

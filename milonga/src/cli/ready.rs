@@ -10,7 +10,7 @@ use crate::output::line;
 use crate::serve::admin;
 use crate::serve::settings::parse_admin;
 
-const TIMEOUT: Duration = admin::READY_TIMEOUT.saturating_add(Duration::from_secs(1));
+const TIMEOUT: Duration = milonga_node::READY_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

@@ -139,7 +139,7 @@ async fn run_until_signal(
 ) -> Outcome {
     let shutdown = serve::catch_signals()?;
     let running = serve::start(role, settings, inline).await?;
-    let host = &running.node.host;
+    let host = &running.endpoint.host;
     // Stdout may be closed.
     let _ = writeln!(
         io::stdout(),
@@ -150,8 +150,8 @@ async fn run_until_signal(
     systemd::report_started(host);
     // A task, so that it goes on while a disk blocks this thread.
     let stopped = tokio::spawn(async move {
-        let tasks = &running.node.host.tasks;
-        let signal = serve::unless_panic(tasks, shutdown.requested(tasks)).await?;
+        let tasks = &running.endpoint.host.tasks;
+        let signal = running.run_until(shutdown.requested(tasks)).await?;
 
         systemd::notify(&[NotifyState::Stopping]);
         notice(format_args!("{}: {signal}, draining", running.name));

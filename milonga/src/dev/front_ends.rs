@@ -1,20 +1,19 @@
-//! The front ends of `milonga dev`, as tasks of its own process.
+//! The front ends of `milonga dev`, on threads of its own process.
 
-use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use clap::Parser;
 use milonga_client::ClusterConfig;
-use milonga_host::Transport;
-use tokio::task::JoinSet;
+use milonga_host::{Clock, Tasks, join_all};
+use milonga_node::SupervisedFrontend;
 
-use crate::failure::{Failure, Outcome};
-use crate::output::notice;
+use crate::failure::Outcome;
 use crate::serve::admin::MetricsRegistry;
-use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends;
 use crate::serve::front_ends::role::FrontendRole;
+use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct FrontendAddresses {
@@ -37,7 +36,7 @@ pub(super) struct FrontendAddresses {
 }
 
 impl FrontendAddresses {
-    fn roles(&self) -> Vec<Box<dyn FrontendRole>> {
+    fn roles(&self) -> Vec<Arc<dyn FrontendRole>> {
         let asked: Vec<Option<_>> = vec![
             #[cfg(feature = "etcd")]
             self.etcd
@@ -56,18 +55,19 @@ impl FrontendAddresses {
     }
 }
 
-fn with_defaults<R: FrontendRole + Parser + 'static>(listen: SocketAddr) -> Box<dyn FrontendRole> {
-    Box::new(R::parse_from(["dev", "--listen", &listen.to_string()]))
+fn with_defaults<R: FrontendRole + Parser + 'static>(listen: SocketAddr) -> Arc<dyn FrontendRole> {
+    Arc::new(R::parse_from(["dev", "--listen", &listen.to_string()]))
 }
 
 /// The front ends that run, if there are any.
 #[derive(Default)]
-pub(super) struct FrontendTasks {
-    running: JoinSet<Outcome>,
-    transport: Option<Transport>,
+pub(super) struct DevFrontends {
+    running: Vec<SupervisedFrontend>,
+    tasks: Tasks,
 }
 
-impl FrontendTasks {
+impl DevFrontends {
+    /// Starts them one after the other, until one fails.
     pub(super) async fn start(
         &mut self,
         asked: &FrontendAddresses,
@@ -81,33 +81,16 @@ impl FrontendTasks {
         // Before the client is made, so that its metrics are collected.
         MetricsRegistry::install()?;
         let config = ClusterConfig::load(cluster_file)?;
-        let (log, transport) = config.connect_with_transport()?;
-        self.transport = Some(transport);
-
-        let share = PortShare::beside_servers(roles.len());
-        for role in &roles {
-            let opened = role.start(&log, &config, share).await?;
-            notice(&opened.greeting);
-            self.running
-                .spawn(opened.run(log.clone(), Box::pin(pending())));
+        for thread in FrontendThread::for_all(roles, &config, FrontendOwner::Dev) {
+            let front_end = SupervisedFrontend::start(thread, &Clock::real(), &self.tasks);
+            front_end.until_started().await?;
+            self.running.push(front_end);
         }
         Ok(())
     }
 
-    /// Waits until a front end fails.
-    pub(super) async fn ended(&mut self) -> Failure {
-        match self.running.join_next().await {
-            Some(Ok(Err(failure))) => failure,
-            Some(Ok(Ok(())) | Err(_)) => Failure::failed("a front end has ended"),
-            None => pending().await,
-        }
-    }
-
     /// Closes their connections, for which draining servers would wait.
-    pub(super) async fn stop(mut self) {
-        self.running.abort_all();
-        if let Some(transport) = self.transport {
-            transport.close().await;
-        }
+    pub(super) async fn stop(self) {
+        join_all(self.running.iter().map(SupervisedFrontend::stop)).await;
     }
 }

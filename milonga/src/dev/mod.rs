@@ -24,7 +24,7 @@ pub(crate) use self::folder::CLUSTER_FILE;
 
 use self::control::{ControlReply, ControlSocket};
 use self::files::CaretakerOptions;
-use self::front_ends::{FrontendAddresses, FrontendTasks};
+use self::front_ends::{DevFrontends, FrontendAddresses};
 use self::plan::ClusterShape;
 use self::supervisor::DevSupervisor;
 use self::write_mode::write_mode;
@@ -90,7 +90,7 @@ impl DevOptions {
                 log.is_mirror()
             }
         };
-        let mut frontends = FrontendTasks::default();
+        let mut frontends = DevFrontends::default();
         match frontends
             .start(&self.front_ends, &supervisor.cluster_file())
             .await
@@ -108,8 +108,6 @@ impl DevOptions {
                     frontends.stop().await;
                     return supervisor.stop_all().await;
                 }
-                // A forced trim ends front ends, and needs the servers to finish.
-                failure = frontends.ended() => report_front_end(&failure),
                 request = socket.next() => {
                     let answer = handle_request(&mut supervisor, &request.asked).await;
                     request.answer(&answer).await;

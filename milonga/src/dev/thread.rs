@@ -94,7 +94,7 @@ fn run(
         match serve::start(role, settings, None).await {
             Ok(running) => {
                 let _ = report.send(Ok(running.address));
-                if let Ok(Ok(())) = serve::unless_panic(&running.node.host.tasks, stopped).await {
+                if let Ok(Ok(())) = running.run_until(stopped).await {
                     running.drain().await;
                 }
             }

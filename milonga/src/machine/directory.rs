@@ -18,9 +18,7 @@ use milonga_client::ClusterConfig;
 use milonga_host::disk::replace_file;
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Credentials, Disk, Moment};
-use milonga_wire::{
-    Address, Caller, ClusterId, Layout, MachineServer, MachineState, ServerName, WriteMode,
-};
+use milonga_wire::{Address, Caller, ClusterId, MachineServer, ServerName, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{ADMIN, OwnCertificates};
@@ -29,8 +27,6 @@ use crate::failure::{Failure, Outcome};
 
 const STATE_FILE: &str = "machine.json";
 const CERTS: &str = "certs";
-/// Other machines that are remembered, and that the cluster file names.
-const PEERS_MAX: usize = 5;
 /// Interval at which certificates are checked for a renewal.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -172,15 +168,14 @@ impl MachineDirectory {
         }
     }
 
-    /// Remembers other machines of `layout`, those that vote first. With `has_admin`, they are
-    /// named in the cluster file, too, after this machine at `own`.
+    /// Remembers other machines. With `has_admin`, they are named in the cluster file, too, after
+    /// this machine at `own`.
     pub(super) fn save_peers(
         &mut self,
-        layout: &Layout,
+        peers: Vec<Address>,
         own: &Address,
         has_admin: bool,
     ) -> Outcome {
-        let peers = entry_points(layout, own);
         let all = [std::slice::from_ref(own), &peers].concat();
         self.update(|state| state.peers = peers)?;
         if !has_admin || self.written == all {
@@ -235,25 +230,6 @@ impl MachineDirectory {
             self.reported = Some(text);
         }
     }
-}
-
-/// A few machines of `layout` besides the one at `own`, those that vote first.
-pub(super) fn entry_points(layout: &Layout, own: &Address) -> Vec<Address> {
-    let table = &layout.machines;
-    let voting = layout
-        .layout_servers
-        .iter()
-        .filter_map(|it| table.host_of(it));
-    let active = table
-        .members()
-        .filter(|it| it.state == MachineState::Active);
-    let mut peers: Vec<Address> = vec![];
-    for machine in voting.chain(active) {
-        if machine.address != *own && !peers.contains(&machine.address) && peers.len() < PEERS_MAX {
-            peers.push(machine.address.clone());
-        }
-    }
-    peers
 }
 
 /// Refuses a directory with `names` that another command has made, or that has lost its

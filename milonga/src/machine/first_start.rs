@@ -16,6 +16,7 @@ use milonga_client::{Log, Options, ServerFailure};
 use milonga_host::quic::{BindError, Transport, TransportOptions};
 use milonga_host::tls::{CredentialTexts, CredentialsError};
 use milonga_host::{CallError, Clock, CredentialFiles, Credentials, Host, Random, Tasks, join_all};
+use milonga_node::JoinToken;
 use milonga_wire::{
     Address, ClusterId, Identity, JoinRequest, MachineReply, MachineRequest, Refusal, SecretText,
     ServerName,
@@ -24,9 +25,8 @@ use tokio::net::UdpSocket;
 
 use super::certificates::{ADMIN, OwnCertificates};
 use super::directory::{MachineDirectory, Stage};
-use super::front_ends::FrontendThreads;
+use super::front_ends::PlannedFrontends;
 use super::settings::{MachineSettings, bare_host};
-use super::token::JoinToken;
 use crate::dev::write_mode::DEFAULT_WRITES;
 use crate::failure::{Failure, Outcome};
 use crate::serve::front_ends::restore::RestorePlan;
@@ -48,7 +48,7 @@ const JOIN_ROUNDS: u32 = 2;
 pub(super) async fn prepare(
     settings: &MachineSettings,
     address: &Address,
-    front_ends: &FrontendThreads,
+    front_ends: &PlannedFrontends,
     directory: &mut MachineDirectory,
 ) -> Outcome<CredentialFiles> {
     let outside = settings.outside_files();

@@ -14,6 +14,7 @@ use axum::routing::get;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Clock, Tasks};
+use milonga_node::READY_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -34,9 +35,6 @@ const ANSWER_MAX: u64 = 4 << 20;
 
 /// Beginning of the CPU time's type line.
 const CPU: &str = "# TYPE process_cpu_seconds_total";
-
-/// Time for a readiness check, which may ask other servers.
-pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A check that returns the reason for not being ready. Each request for `/readyz` runs it.
 pub(crate) type ReadinessCheck =

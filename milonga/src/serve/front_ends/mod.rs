@@ -16,3 +16,4 @@ pub(crate) mod restore;
 pub(crate) mod role;
 #[cfg(feature = "kafka")]
 mod sasl;
+pub(crate) mod thread;

@@ -8,6 +8,7 @@ use futures_util::future::LocalBoxFuture;
 use milonga_client::{ClusterConfig, Log, SpaceClass};
 use milonga_frontend_server::listener::ClientListener;
 use milonga_host::BoxFuture;
+use milonga_node::ServingCheck;
 use serde_json::Value;
 
 use super::port::{PortOptions, listen};
@@ -69,8 +70,6 @@ impl dyn FrontendRole + '_ {
     }
 }
 
-/// Returns the reason why a running front end does not serve.
-pub(crate) type ServingCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 /// Completes when a front end must stop.
 type StopSignal = BoxFuture<'static, ()>;
 
@@ -108,13 +107,8 @@ impl OpenFrontend {
         }
     }
 
-    /// Serves clients until `stop`, and then finishes the requests in flight. Fails at once if an
-    /// essential task of its `log` panics.
-    pub(crate) async fn run(self, log: Log, stop: StopSignal) -> Outcome {
-        tokio::select! {
-            biased;
-            panic = log.host().tasks.until_panic() => Err(panic.into()),
-            served = (self.serve)(stop) => served,
-        }
+    /// Serves clients until `stop`, and then finishes the requests in flight.
+    pub(crate) async fn run(self, stop: StopSignal) -> Outcome {
+        (self.serve)(stop).await
     }
 }

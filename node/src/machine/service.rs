@@ -1,6 +1,5 @@
 //! Answers the requests to the machine itself, and leads other connections to its servers.
 
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,22 +11,24 @@ use milonga_host::net::NetworkRequest;
 use milonga_host::{Responder, Service};
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
-    Address, Caller, DecidedLayout, Identity, JoinRequest, LayoutReply, LayoutRequest,
-    MachineDescription, MachineReply, MachineRequest, MachineServer, Refusal, Reply, Request, Role,
-    SecretText, TermProgress, admit,
+    Address, Caller, DecidedLayout, Identity, JoinRequest, Layout, LayoutReply, LayoutRequest,
+    MachineDescription, MachineReply, MachineRequest, MachineServer, MachineState, Refusal, Reply,
+    Request, Role, SecretText, TermProgress, admit,
 };
 use tokio::sync::Semaphore;
 
-use super::directory::entry_points;
 use super::servers::MachineServers;
 use super::token::JoinToken;
-use crate::failure::Outcome;
-use crate::serve::audit::AuditedService;
+use crate::config::MachineConfig;
+use crate::error::NodeError;
+use crate::platform::{MachineFiles, Platform};
 
 /// Deadline of the term that admits a machine.
 const ADMISSION_DEADLINE: Duration = Duration::from_secs(8);
 /// Requests that may wait for the disk or for a term.
 const WAITING_MAX: usize = 64;
+/// Other machines that are remembered, and that the cluster file names.
+const PEERS_MAX: usize = 5;
 
 pub(super) struct MachineService {
     /// Weak reference to this service, for its tasks.
@@ -35,8 +36,7 @@ pub(super) struct MachineService {
     log: Log,
     address: Address,
     servers: Arc<MachineServers>,
-    /// The directory of the cluster's authority, unless certificates come from outside.
-    authority: Option<PathBuf>,
+    files: Arc<dyn MachineFiles>,
     is_new: AtomicBool,
     is_serving: AtomicBool,
     was_reached: AtomicBool,
@@ -62,18 +62,16 @@ impl Service for MachinePort {
 impl MachineService {
     pub(super) fn new(
         log: &Log,
-        address: &Address,
+        config: &MachineConfig,
         servers: &Arc<MachineServers>,
-        authority: Option<PathBuf>,
-        is_new: bool,
     ) -> Arc<Self> {
         Arc::new_cyclic(|service| Self {
             service: Weak::clone(service),
             log: log.with_deadline(ADMISSION_DEADLINE),
-            address: address.clone(),
+            address: config.address.clone(),
             servers: Arc::clone(servers),
-            authority,
-            is_new: is_new.into(),
+            files: Arc::clone(&config.files),
+            is_new: config.files.is_new().into(),
             is_serving: false.into(),
             was_reached: false.into(),
             room: Arc::new(Semaphore::new(WAITING_MAX)),
@@ -81,13 +79,11 @@ impl MachineService {
     }
 
     /// The service for the machine's port.
-    pub(super) fn port(self: &Arc<Self>, audit: Option<&Path>) -> Outcome<Arc<dyn Service>> {
-        let mut machine: Arc<dyn Service> = self.clone();
-        if let Some(path) = audit {
-            let name = self.log.caller().name.clone();
-            let clock = self.log.host().clock.clone();
-            machine = Arc::new(AuditedService::open(machine, name, path, clock)?);
-        }
+    pub(super) fn port(
+        self: &Arc<Self>,
+        platform: &dyn Platform,
+    ) -> Result<Arc<dyn Service>, NodeError> {
+        let machine = platform.observe(&self.log.caller().name, self.clone())?;
         let servers = Arc::clone(&self.servers);
         Ok(Arc::new(MachinePort { machine, servers }))
     }
@@ -106,7 +102,7 @@ impl MachineService {
         self.was_reached.load(Ordering::Relaxed)
     }
 
-    fn describe(&self) -> MachineDescription {
+    pub(super) fn describe(&self) -> MachineDescription {
         let (units, next_unit) = self.servers.units();
         MachineDescription {
             name: self.log.caller().name.clone(),
@@ -152,18 +148,18 @@ impl MachineService {
             MachineRequest::IssueToken { valid_seconds } => self.issue_token(valid_seconds),
             MachineRequest::Join(request) => self.admit(caller, &request).await,
             MachineRequest::FindSetAside => {
-                Ok(MachineReply::HasSetAside(self.servers.has_set_aside()))
+                Ok(MachineReply::HasSetAside(self.files.has_set_aside()))
             }
         }
     }
 
     fn authority(&self) -> Result<milonga_certs::CertificatePair, Refusal> {
-        let dir = self.authority.as_ref().ok_or_else(|| {
+        let loaded = self.files.authority().ok_or_else(|| {
             Refusal::declined(
                 "this machine has a certificate from outside, and no tokens; issue a certificate with `--role machine`, and start the new machine with `--certs` and `--peers`",
             )
         })?;
-        milonga_certs::load_authority(dir).map_err(Refusal::declined)
+        loaded.map_err(Refusal::declined)
     }
 
     fn issue_token(&self, valid_seconds: u32) -> Result<MachineReply, Refusal> {
@@ -238,4 +234,23 @@ impl Service for MachineService {
             drop(room);
         });
     }
+}
+
+/// A few machines of `layout` besides the one at `own`, those that vote first.
+pub(super) fn entry_points(layout: &Layout, own: &Address) -> Vec<Address> {
+    let table = &layout.machines;
+    let voting = layout
+        .layout_servers
+        .iter()
+        .filter_map(|it| table.host_of(it));
+    let active = table
+        .members()
+        .filter(|it| it.state == MachineState::Active);
+    let mut peers: Vec<Address> = vec![];
+    for machine in voting.chain(active) {
+        if machine.address != *own && !peers.contains(&machine.address) && peers.len() < PEERS_MAX {
+            peers.push(machine.address.clone());
+        }
+    }
+    peers
 }

@@ -14,12 +14,13 @@ const PREFIX: &str = "milonga1_";
 
 /// The contents of a token.
 #[derive(Clone, Debug)]
-pub(super) struct JoinToken {
+pub struct JoinToken {
     /// Machines of the cluster.
-    pub(super) addresses: Vec<Address>,
+    pub addresses: Vec<Address>,
     /// The certificates of its authority, as PEM.
-    pub(super) authorities: String,
-    pub(super) pair: CertificatePair,
+    pub authorities: String,
+    /// The certificate and the key with which the new machine calls them.
+    pub pair: CertificatePair,
 }
 
 /// A text that is no token.
@@ -27,7 +28,7 @@ pub(super) struct JoinToken {
 #[error(
     "the value of `--join` is not a whole token; expected the one line that `milonga node token` prints"
 )]
-pub(super) struct InvalidToken;
+pub struct InvalidToken;
 
 /// A token as it is encoded, before its checksum. Certificates and the key are DER.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +56,11 @@ impl JoinToken {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    pub(super) fn decode(text: &str) -> Result<Self, InvalidToken> {
+    /// Reads the line that `milonga node token` prints.
+    ///
+    /// # Errors
+    /// [`InvalidToken`].
+    pub fn decode(text: &str) -> Result<Self, InvalidToken> {
         let text = text.trim().strip_prefix(PREFIX).ok_or(InvalidToken)?;
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidToken)?;
         let (bytes, sum) = bytes.split_last_chunk().ok_or(InvalidToken)?;

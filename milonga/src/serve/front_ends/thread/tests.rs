@@ -1,8 +1,13 @@
 //! The supervision of a front end with planted panics (NODE-2).
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use clap::{Args, Command, FromArgMatches};
 use futures_util::future::LocalBoxFuture;
 use milonga_frontend_server::listener::ClientListener;
+use milonga_host::{Clock, Tasks};
+use milonga_node::SupervisedFrontend;
 use tokio::sync::mpsc;
 
 use super::*;
@@ -67,19 +72,14 @@ impl FrontendRole for FaultyFrontend {
 async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
     let cluster = crate::DevCluster::start().await.unwrap();
     let (questions, mut starts) = mpsc::unbounded_channel();
-    let plan = FrontendPlan {
-        role: Arc::new(FaultyFrontend(questions)),
-        advertised: String::new(),
-    };
-    let mut threads = FrontendThreads {
-        planned: vec![(plan, Arc::default())],
-        stop: watch::Sender::new(false),
-        ended: vec![],
-    };
-    threads
-        .start(&ClusterConfig::load(&cluster.config_path()).unwrap())
-        .unwrap();
-    let clock = Clock::real();
+    let config = ClusterConfig::load(&cluster.config_path()).unwrap();
+    let mut threads = FrontendThread::for_all(
+        vec![Arc::new(FaultyFrontend(questions))],
+        &config,
+        FrontendOwner::Machine,
+    );
+    let (clock, tasks) = (Clock::real(), Tasks::new());
+    let supervised = SupervisedFrontend::start(threads.remove(0), &clock, &tasks);
     let mut next_start = async || {
         clock
             .within(Duration::from_secs(60), starts.recv())
@@ -97,9 +97,9 @@ async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
         start.send(place).unwrap();
         start = next_start().await;
 
-        let why = threads.check()().unwrap_err();
+        let why = supervised.check_ready().unwrap_err();
         assert!(why.contains(&format!("`{task}` panicked")), "{why}");
-        threads.check_started().unwrap();
+        supervised.check_alive().unwrap();
     }
-    threads.stop().await;
+    supervised.stop().await;
 }

@@ -10,14 +10,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::failure::Failure;
 
 /// A member of a cluster. Its background work ends when the last clone of `host.tasks` is dropped.
-pub(crate) struct Node {
+pub(crate) struct Endpoint {
     pub(crate) host: Host,
     pub(crate) caller: Caller,
     pub(crate) transport: Transport,
     pub(crate) credentials: Credentials,
 }
 
-impl Node {
+impl Endpoint {
     /// Loads credentials and opens a socket for calls. A server accepts at most
     /// `client_connections` of each client name. Requires a runtime.
     pub(crate) fn open(

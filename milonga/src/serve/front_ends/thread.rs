@@ -1,0 +1,152 @@
+//! A front end beside servers. Each run has its own thread, runtime and client of the log, so that
+//! nothing outlives it.
+
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use milonga_client::{ClusterConfig, Log, Options};
+use milonga_host::{BoxFuture, Runtime, TaskPanic};
+use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
+use tokio::sync::oneshot;
+
+use super::role::FrontendRole;
+use crate::failure::{Failure, FailureKind, Outcome};
+use crate::output::notice;
+use crate::serve::descriptors::PortShare;
+
+/// The command that runs a front end beside servers.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum FrontendOwner {
+    /// `milonga start`, whose caretakers maintain the cluster.
+    Machine,
+    /// `milonga dev`. It stops with its whole cluster, so there is nowhere to send clients to.
+    Dev,
+}
+
+pub(crate) struct FrontendThread {
+    role: Arc<dyn FrontendRole>,
+    config: ClusterConfig,
+    share: PortShare,
+    owner: FrontendOwner,
+}
+
+impl FrontendThread {
+    /// Prepares all front ends of this process, and divides its open files among them (NODE-1).
+    pub(crate) fn for_all(
+        roles: Vec<Arc<dyn FrontendRole>>,
+        config: &ClusterConfig,
+        owner: FrontendOwner,
+    ) -> Vec<Arc<dyn Frontend>> {
+        let share = PortShare::beside_servers(roles.len());
+        let thread = |role| -> Arc<dyn Frontend> {
+            let config = config.clone();
+            Arc::new(Self {
+                role,
+                config,
+                share,
+                owner,
+            })
+        };
+        roles.into_iter().map(thread).collect()
+    }
+
+    async fn connect_and_serve(&self, run: &FrontendRun) -> Result<(), FrontendFailure> {
+        let (log, transport) = self
+            .config
+            .connect_with_transport()
+            .map_err(|error| classify(error.into()))?;
+        let log = log.with_options(Options {
+            maintain: self.owner == FrontendOwner::Dev,
+            ..log.options().clone()
+        });
+
+        let serving = AssertUnwindSafe(self.serve(&log, run)).catch_unwind();
+        let served = tokio::select! {
+            biased;
+            panic = log.host().tasks.until_panic() => Err(panic),
+            served = serving => served.map_err(|_| TaskPanic(self.role.name())),
+        };
+
+        // Servers that drain would wait for this client.
+        transport.close().await;
+        served.map_err(after_panic)?.map_err(classify)
+    }
+
+    async fn serve(&self, log: &Log, run: &FrontendRun) -> Outcome {
+        let opened = tokio::select! {
+            biased;
+            () = run.stopped() => return Ok(()),
+            opened = self.role.start(log, &self.config, self.share) => opened?,
+        };
+
+        if self.owner == FrontendOwner::Machine {
+            tracing::info!("{}", opened.greeting);
+            run.report_serving(opened.check.clone());
+            return opened.run(run.stopped()).await;
+        }
+
+        notice(&opened.greeting);
+        run.report_serving(opened.check.clone());
+        tokio::select! {
+            biased;
+            () = run.stopped() => Ok(()),
+            served = opened.run(pending().boxed()) => served,
+        }
+    }
+}
+
+impl Frontend for FrontendThread {
+    fn name(&self) -> &'static str {
+        self.role.name()
+    }
+
+    fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {
+        let name = self.role.name();
+        let no_thread =
+            move |why| classify(Failure::failed(format!("no thread for {name}: {why}")));
+        let (report, ended) = oneshot::channel();
+        let work = move || {
+            let runtime =
+                Runtime::with_threads(self.role.port().1.threads.into()).map_err(no_thread);
+            let served = runtime.and_then(|runtime| runtime.block_on(self.connect_and_serve(&run)));
+            let _ = report.send(served);
+        };
+
+        Box::pin(async move {
+            std::thread::Builder::new()
+                .name(name.to_owned())
+                .spawn(work)
+                .map_err(no_thread)?;
+            ended.await.map_err(|_| after_panic(TaskPanic(name)))?
+        })
+    }
+}
+
+fn classify(failure: Failure) -> FrontendFailure {
+    let fault = if matches!(
+        failure.code,
+        FailureKind::Unavailable | FailureKind::Unknown
+    ) {
+        FrontendFault::Unavailable
+    } else if failure.is_disk_full || failure.code == FailureKind::Damage {
+        FrontendFault::Blocked
+    } else {
+        FrontendFault::Other
+    };
+    FrontendFailure {
+        fault,
+        error: Arc::new(failure),
+    }
+}
+
+fn after_panic(panic: TaskPanic) -> FrontendFailure {
+    FrontendFailure {
+        fault: FrontendFault::Panic,
+        error: Arc::new(panic),
+    }
+}
+
+#[cfg(test)]
+mod tests;

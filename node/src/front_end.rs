@@ -1,0 +1,236 @@
+//! Supervision of a front end: it starts again whenever it fails, while the servers go on (NODE-2).
+//!
+//! Only a failure of its first start that waiting cannot cure is final, such as a wrong flag.
+
+use std::error::Error;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_host::{BoxFuture, Clock, Tasks, run_blocking};
+use tokio::sync::watch;
+
+use crate::error::NodeError;
+
+/// Pause before a front end tries again to read its state from the log.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a front end tries again to start on a full disk, or on a damaged log.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
+/// Pause before a front end that has ended starts again. It doubles with each failed start.
+const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the reason why a running front end does not serve. It must not block.
+pub type ServingCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// A front end that can be run any number of times, one after the other.
+pub trait Frontend: Send + Sync + 'static {
+    /// Its name in messages, such as `etcd`.
+    fn name(&self) -> &'static str;
+
+    /// Reads its state from the log, reports to `run` that it serves, and serves until that tells
+    /// it to stop. No task, port or connection of it may outlive the result.
+    fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>>;
+}
+
+/// The end of a run that was not asked to stop.
+#[derive(Clone, Debug)]
+pub struct FrontendFailure {
+    /// Decides whether and when the next run begins.
+    pub fault: FrontendFault,
+    /// The reason, for operators.
+    pub error: Arc<dyn Error + Send + Sync>,
+}
+
+/// The kinds of a [`FrontendFailure`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum FrontendFault {
+    /// The log did not answer.
+    Unavailable,
+    /// The log is full or damaged. Freeing or repairing it needs the machine's servers.
+    Blocked,
+    /// The front end has a bug.
+    Panic,
+    /// Any other reason.
+    Other,
+}
+
+/// The link from one run of a front end to its supervisor.
+pub struct FrontendRun {
+    state: watch::Sender<FrontendState>,
+    stop: watch::Receiver<bool>,
+}
+
+impl FrontendRun {
+    /// Reports that the front end has its port and its state. `check` now decides its readiness.
+    pub fn report_serving(&self, check: ServingCheck) {
+        self.state.send_replace(FrontendState::Serving(check));
+    }
+
+    /// Completes when the front end must stop.
+    pub fn stopped(&self) -> BoxFuture<'static, ()> {
+        let mut stop = self.stop.clone();
+        Box::pin(async move { drop(stop.wait_for(|stops| *stops).await) })
+    }
+}
+
+enum FrontendState {
+    Starting,
+    /// It has never served, and waits for the log.
+    Waiting(FrontendFailure),
+    /// Its first start has failed permanently.
+    Failed(FrontendFailure),
+    Serving(ServingCheck),
+    /// It has served and ended, or has panicked.
+    Restarting(FrontendFailure),
+}
+
+impl FrontendState {
+    /// The state after the failure of a run that began after `pause`, and the pause before the
+    /// next run, if there is to be one.
+    fn after(&self, failure: FrontendFailure, pause: Duration) -> (Self, Option<Duration>) {
+        let waiting = match failure.fault {
+            FrontendFault::Unavailable => Some(RETRY_PAUSE),
+            FrontendFault::Blocked => Some(BLOCKED_PAUSE),
+            FrontendFault::Panic | FrontendFault::Other => None,
+        };
+        let backoff = (pause * 2).clamp(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX);
+
+        match self {
+            Self::Serving(_) => (Self::Restarting(failure), Some(RESTART_PAUSE_MIN)),
+            Self::Restarting(_) => (Self::Restarting(failure), waiting.or(Some(backoff))),
+            Self::Starting | Self::Waiting(_) | Self::Failed(_) => match failure.fault {
+                FrontendFault::Unavailable | FrontendFault::Blocked => {
+                    (Self::Waiting(failure), waiting)
+                }
+                FrontendFault::Panic => (Self::Restarting(failure), Some(backoff)),
+                FrontendFault::Other => (Self::Failed(failure), None),
+            },
+        }
+    }
+}
+
+/// A front end that is kept running. A drop tells it to stop.
+pub struct SupervisedFrontend {
+    name: &'static str,
+    /// Closed once the last run has ended.
+    state: watch::Receiver<FrontendState>,
+    stop: watch::Sender<bool>,
+}
+
+impl SupervisedFrontend {
+    /// Starts `front_end`, with its supervisor as one of `tasks`.
+    pub fn start(front_end: Arc<dyn Frontend>, clock: &Clock, tasks: &Tasks) -> Self {
+        let name = front_end.name();
+        let (reported, state) = watch::channel(FrontendState::Starting);
+        let (stop, stopped) = watch::channel(false);
+
+        tasks.spawn_essential(
+            "supervision",
+            keep_serving(front_end, clock.clone(), reported, stopped),
+        );
+        Self { name, state, stop }
+    }
+
+    /// Waits until its first run serves, or has failed.
+    ///
+    /// # Errors
+    /// The failure of that run, even if there will be another.
+    pub async fn until_started(&self) -> Result<(), NodeError> {
+        let mut state = self.state.clone();
+        drop(
+            state
+                .wait_for(|state| !matches!(state, FrontendState::Starting))
+                .await,
+        );
+
+        match &*self.state.borrow() {
+            FrontendState::Starting | FrontendState::Serving(_) => Ok(()),
+            FrontendState::Waiting(failure)
+            | FrontendState::Failed(failure)
+            | FrontendState::Restarting(failure) => Err(NodeError::Platform(failure.error.clone())),
+        }
+    }
+
+    /// Succeeds unless it will never serve.
+    ///
+    /// # Errors
+    /// The failure of its first start.
+    pub fn check_alive(&self) -> Result<(), NodeError> {
+        if let FrontendState::Failed(failure) = &*self.state.borrow() {
+            return Err(NodeError::Platform(failure.error.clone()));
+        }
+        Ok(())
+    }
+
+    /// Succeeds if it serves.
+    ///
+    /// # Errors
+    /// The reason why it does not, for operators.
+    pub fn check_ready(&self) -> Result<(), String> {
+        let trouble = match &*self.state.borrow() {
+            FrontendState::Starting => "is starting".to_owned(),
+            FrontendState::Waiting(failure) => format!("is starting: {}", failure.error),
+            FrontendState::Failed(failure) => format!("has ended: {}", failure.error),
+            FrontendState::Restarting(failure) => format!("is starting again: {}", failure.error),
+            FrontendState::Serving(check) => match check() {
+                Ok(()) => return Ok(()),
+                Err(why) => format!("does not serve: {why}"),
+            },
+        };
+        Err(format!("the front end for {} {trouble}", self.name))
+    }
+
+    /// Tells it to stop, and waits for its end.
+    pub async fn stop(&self) {
+        self.stop.send_replace(true);
+
+        let mut state = self.state.clone();
+        while state.changed().await.is_ok() {}
+    }
+}
+
+async fn keep_serving(
+    front_end: Arc<dyn Frontend>,
+    clock: Clock,
+    state: watch::Sender<FrontendState>,
+    stop: watch::Receiver<bool>,
+) {
+    let name = front_end.name();
+    let link = || FrontendRun {
+        state: state.clone(),
+        stop: stop.clone(),
+    };
+
+    let mut pause = Duration::ZERO;
+    while let Err(failure) = Arc::clone(&front_end).run(link()).await {
+        let error = &failure.error;
+        match failure.fault {
+            FrontendFault::Unavailable => {
+                tracing::info!(%error, "the front end for {name} waits for the log");
+            }
+            FrontendFault::Blocked => {
+                tracing::warn!(%error, "the front end for {name} waits for space or a repair");
+            }
+            FrontendFault::Panic | FrontendFault::Other => {
+                tracing::error!(%error, "the front end for {name} has ended");
+            }
+        }
+
+        // The old check may be the last owner of a million keys, and servers share this thread.
+        let (next, next_pause) = state.borrow().after(failure, pause);
+        let old = state.send_replace(next);
+        run_blocking(&clock, move || {
+            drop(catch_unwind(AssertUnwindSafe(|| drop(old))));
+        })
+        .await;
+
+        let Some(next_pause) = next_pause else {
+            return;
+        };
+        pause = next_pause;
+        if clock.within(pause, link().stopped()).await.is_ok() {
+            return;
+        }
+    }
+}

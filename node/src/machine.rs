@@ -1,0 +1,319 @@
+//! A machine: a node with all kinds of servers, which enters its cluster and follows the layout.
+//!
+//! ```text
+//! start:  servers ─▶ layout ─▶ enrol ─▶ front ends ─▶ ready
+//! stop:   front ends ─▶ caretaker ─▶ hand-over ─▶ servers
+//! ```
+//! The machine runs what it is asked to, and places nothing itself: caretakers do that, as clients
+//! (`milonga-client`, `control/machines/`).
+//!
+//! - `servers.rs` runs the servers, and `service.rs` answers for the machine.
+//! - `token.rs` encodes the tokens with which others join.
+//! - `local_calls.rs` spares the servers the way through QUIC to their own layout server.
+
+mod local_calls;
+mod servers;
+mod service;
+pub(crate) mod token;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use milonga_client::control::{self, MembershipError, NotReady};
+use milonga_client::{Log, Options, SpaceClass, Unavailable};
+use milonga_host::{Clock, Host, Moment, Service, join_all};
+use milonga_layout::LayoutService;
+use milonga_wire::{DecidedLayout, Layout, MachineDescription, MachineServer, MachineState};
+
+use self::servers::MachineServers;
+use self::service::{MachineService, entry_points};
+use crate::assembly::Assembly;
+use crate::config::{CaretakerPlan, MachineConfig};
+use crate::error::NodeError;
+use crate::front_end::SupervisedFrontend;
+use crate::platform::Platform;
+use crate::readiness::check_front_end;
+
+/// Pause between two polls of the cluster until the machine is ready.
+const START_PAUSE: Duration = Duration::from_millis(100);
+/// Pause between two polls once it is ready.
+const WATCH_PAUSE: Duration = Duration::from_secs(1);
+/// Polls between two reads of the layout from a majority.
+const READ_EVERY: u32 = 3;
+/// Deadline of one attempt to read or change the layout.
+const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
+/// Time within which a caretaker must call a machine that has joined.
+const REACHED_WITHIN: Duration = Duration::from_secs(15);
+/// Interval of messages that say what the machine waits for.
+const WAITING_NOTICE: Duration = Duration::from_secs(5);
+/// Time for a hand-over, which may wait for a copy to end.
+const HAND_OVER_DEADLINE: Duration = Duration::from_secs(15);
+
+pub(crate) struct Machine {
+    config: MachineConfig,
+    platform: Arc<dyn Platform>,
+    /// A client that changes nothing by itself.
+    log: Log,
+    servers: Arc<MachineServers>,
+    service: Arc<MachineService>,
+    port: Arc<dyn Service>,
+    /// Set once the machine has entered its cluster.
+    front_ends: OnceLock<Vec<SupervisedFrontend>>,
+    /// Set once the machine has held its share, since this start.
+    has_caught_up: AtomicBool,
+}
+
+impl Machine {
+    pub(crate) fn start(assembly: &Assembly, config: MachineConfig) -> Result<Self, NodeError> {
+        let servers = MachineServers::start(assembly, &config)?;
+
+        let mut seeds = vec![MachineServer::Layout.address_on(&config.address)];
+        seeds.extend(
+            config
+                .peers
+                .iter()
+                .filter(|peer| **peer != config.address)
+                .cloned(),
+        );
+        let log = assembly.passive_client(seeds, ATTEMPT_DEADLINE);
+
+        let service = MachineService::new(&log, &config, &servers);
+        Ok(Self {
+            port: service.port(&*assembly.platform)?,
+            config,
+            platform: Arc::clone(&assembly.platform),
+            log,
+            servers,
+            service,
+            front_ends: OnceLock::new(),
+            has_caught_up: false.into(),
+        })
+    }
+
+    pub(crate) fn port(&self) -> Arc<dyn Service> {
+        Arc::clone(&self.port)
+    }
+
+    pub(crate) fn layout_server(&self) -> &Arc<LayoutService> {
+        &self.servers.layout_server.service
+    }
+
+    pub(crate) fn describe(&self) -> MachineDescription {
+        self.service.describe()
+    }
+
+    /// Takes part in the cluster until that removes this machine.
+    pub(crate) async fn serve(&self, on_ready: &(dyn Fn() + Sync)) -> Result<(), NodeError> {
+        self.enter_cluster().await?;
+
+        let Host { clock, tasks, .. } = self.log.host();
+        self.front_ends.get_or_init(|| {
+            let planned = self.config.front_ends.iter().cloned();
+            planned
+                .map(|front_end| SupervisedFrontend::start(front_end, clock, tasks))
+                .collect()
+        });
+
+        let began = clock.now();
+        let mut waiting = WaitingNotice::new(&self.log);
+        loop {
+            if !self.poll_cluster(true).await? {
+                return Ok(());
+            }
+            match self.check_caught_up().await {
+                Ok(()) => break,
+                Err(Waiting::Cluster(why @ NotReady::Unreached(_)))
+                    if !self.service.was_reached() && clock.now().since(began) > REACHED_WITHIN =>
+                {
+                    return Err(NodeError::Unreached(why));
+                }
+                Err(why) => waiting.note(&why),
+            }
+            clock.sleep(START_PAUSE).await;
+        }
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        on_ready();
+
+        // The first poll comes at once: the layout that made it ready may be newer than the last.
+        for round in (0..READ_EVERY).cycle() {
+            if !self.poll_cluster(round == 0).await? {
+                break;
+            }
+            clock.sleep(WATCH_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the cluster lists this machine at its address.
+    async fn enter_cluster(&self) -> Result<(), NodeError> {
+        let files = &self.config.files;
+        let mut waiting = WaitingNotice::new(&self.log);
+        let newest = loop {
+            match self.enrol().await {
+                Ok(newest) => break newest,
+                Err(error @ MembershipError::Unavailable(_))
+                    if files.is_new() && files.authority().is_none() =>
+                {
+                    waiting.note(&format!(
+                        "no cluster answers at `--peers`; a new one begins with `milonga node init` ({error})"
+                    ));
+                }
+                Err(MembershipError::Unavailable(Unavailable::Protocol(why))) if files.is_new() => {
+                    return Err(NodeError::Incompatible(why));
+                }
+                Err(error) if error.is_retryable() => waiting.note(&error),
+                Err(error) => return Err(error.into()),
+            }
+            self.log.host().clock.sleep(START_PAUSE).await;
+        };
+
+        self.servers.note_layout(newest);
+        self.service.set_serving(true);
+        Ok(files.save_membership()?)
+    }
+
+    async fn enrol(&self) -> Result<Arc<DecidedLayout>, MembershipError> {
+        let MachineConfig { address, files, .. } = &self.config;
+
+        // A layout server that has moved may be needed for the majority that notes its move.
+        if let Some(own) = self.servers.layout()
+            && let Some(listed) = own.layout.machines.get(&self.log.caller().name)
+            && listed.address != *address
+            && self.log.newest_layout().await.is_err()
+        {
+            control::relocate_machine(&self.log, &own.layout, address).await?;
+        }
+
+        self.servers.note_layout(self.log.newest_layout().await?);
+        control::enrol_machine(&self.log, address, files.is_new()).await?;
+        Ok(self.log.newest_layout().await?)
+    }
+
+    /// Follows the newest layout that it knows, or that a majority has if it `must_read`. False if
+    /// the machine is no member any more.
+    async fn poll_cluster(&self, must_read: bool) -> Result<bool, NodeError> {
+        if must_read && let Ok(newest) = self.log.newest_layout().await {
+            self.servers.note_layout(newest);
+        }
+        let newest = self.servers.layout().expect("it entered with a layout");
+
+        let listed = newest.layout.machines.get(&self.log.caller().name);
+        if listed.is_none_or(|machine| machine.state == MachineState::Removed) {
+            tracing::info!(
+                "this machine was removed from its cluster; delete its directory, which has keys of the cluster"
+            );
+            return Ok(false);
+        }
+
+        self.follow(&newest.layout).await?;
+        self.front_ends()
+            .try_for_each(SupervisedFrontend::check_alive)?;
+        Ok(true)
+    }
+
+    /// Does what `layout` asks of this machine.
+    async fn follow(&self, layout: &Layout) -> Result<(), NodeError> {
+        let MachineConfig { address, files, .. } = &self.config;
+        self.servers.require_level(layout.level).await;
+
+        let server = &self.servers.layout_server;
+        if self.servers.votes_in(layout) {
+            let plan = CaretakerPlan {
+                layout: vec![address.clone()],
+                return_after: Options::default().return_after,
+            };
+            server.start_caretaker(&*self.platform, plan)?;
+        } else {
+            server.stop_caretaker().await;
+        }
+
+        files.refresh(entry_points(layout, address));
+        Ok(())
+    }
+
+    fn front_ends(&self) -> impl Iterator<Item = &SupervisedFrontend> {
+        self.front_ends.get().map_or(&[][..], Vec::as_slice).iter()
+    }
+
+    async fn check_caught_up(&self) -> Result<(), Waiting> {
+        control::check_machine_ready(&self.log).await?;
+        self.front_ends()
+            .try_for_each(SupervisedFrontend::check_ready)
+            .map_err(Waiting::FrontEnd)
+    }
+
+    /// Copies for other machines do not make this one unready: all would be at once, and leave no
+    /// front end behind a load balancer.
+    pub(crate) async fn check_ready(&self) -> Result<(), String> {
+        check_front_end(
+            &self.log.with_space(SpaceClass::Essential),
+            self.check_own_roles(),
+        )
+        .await
+    }
+
+    fn check_own_roles(&self) -> Result<(), String> {
+        if !self.has_caught_up.load(Ordering::Relaxed) || !self.service.is_serving() {
+            return Err("starting, catching up or stopping; see its log".to_owned());
+        }
+
+        self.servers.check_disks()?;
+        self.front_ends()
+            .try_for_each(SupervisedFrontend::check_ready)
+    }
+
+    /// Sends its clients and its work to the other machines. True if those go on without it.
+    pub(crate) async fn hand_over(&self) -> bool {
+        self.has_caught_up.store(false, Ordering::Relaxed);
+        join_all(self.front_ends().map(SupervisedFrontend::stop)).await;
+        self.servers.layout_server.stop_caretaker().await;
+        if !self.service.is_serving() {
+            return false;
+        }
+
+        self.service.set_serving(false);
+        let handed = control::hand_over(&self.log.with_deadline(HAND_OVER_DEADLINE)).await;
+        match &handed {
+            Ok(()) => tracing::info!("the other machines go on without this one"),
+            Err(error) => tracing::warn!(%error, "stopping without a hand-over"),
+        }
+        handed.is_ok()
+    }
+
+    /// Finishes the requests that the servers have accepted.
+    pub(crate) async fn finish(&self) {
+        self.servers.finish().await;
+    }
+}
+
+/// The reason why a machine that has started is not ready.
+#[derive(Debug, thiserror::Error)]
+enum Waiting {
+    #[error(transparent)]
+    Cluster(#[from] NotReady),
+    #[error("{0}")]
+    FrontEnd(String),
+}
+
+/// Says from time to time what the machine waits for.
+struct WaitingNotice {
+    clock: Clock,
+    last: Moment,
+}
+
+impl WaitingNotice {
+    fn new(log: &Log) -> Self {
+        let clock = log.host().clock.clone();
+        let last = clock.now();
+        Self { clock, last }
+    }
+
+    fn note(&mut self, why: &dyn std::fmt::Display) {
+        let now = self.clock.now();
+        if now.since(self.last) >= WAITING_NOTICE {
+            self.last = now;
+            tracing::warn!("not ready: {why}");
+        }
+    }
+}

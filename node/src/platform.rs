@@ -1,0 +1,84 @@
+//! All that a node gets from its process, or from the simulator, beyond a [`Host`].
+
+use std::sync::Arc;
+
+use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
+use milonga_certs::CertificatePair;
+use milonga_host::{BoxFuture, Credentials, Disk, DiskThread, Host, Service};
+use milonga_wire::{Address, Caller, ServerName};
+
+use crate::error::PlatformError;
+
+/// Makes a caretaker on the host and with the certificate that the platform gives it.
+pub type CaretakerFactory = Box<
+    dyn FnOnce(Host, Caller, Option<Credentials>) -> Result<Caretaker, CaretakerRoleError> + Send,
+>;
+
+/// Stops a caretaker, and waits for its end. A drop stops it without waiting.
+pub type RunningCaretaker = BoxFuture<'static, ()>;
+
+/// The disks and threads of a node.
+pub trait Platform: Send + Sync + 'static {
+    /// The path of the directory of `server`, for messages.
+    fn path_of(&self, server: &ServerName) -> String;
+
+    /// Opens the directory of `server`. A missing one is created, durably. May block.
+    ///
+    /// # Errors
+    /// If the directory cannot be used.
+    fn open_disk(&self, server: &ServerName) -> Result<Arc<dyn Disk>, PlatformError>;
+
+    /// Starts the thread for the disk of a log unit; `None` if disks never block.
+    ///
+    /// # Errors
+    /// If there can be no more threads.
+    fn start_disk_thread(&self) -> Result<Option<DiskThread>, PlatformError>;
+
+    /// Puts an observer, such as the audit log, in front of the service of a server or a machine.
+    ///
+    /// # Errors
+    /// If the observer does not start.
+    fn observe(
+        &self,
+        name: &ServerName,
+        service: Arc<dyn Service>,
+    ) -> Result<Arc<dyn Service>, PlatformError>;
+
+    /// The node's certificate, if its network uses one.
+    fn credentials(&self) -> Option<Credentials>;
+
+    /// Runs a caretaker on a host of its own: its snapshots would hold up the servers.
+    ///
+    /// # Errors
+    /// If it has no usable certificate, socket or thread.
+    fn start_caretaker(&self, factory: CaretakerFactory)
+    -> Result<RunningCaretaker, PlatformError>;
+}
+
+/// The directory of a machine, apart from the files of its servers.
+pub trait MachineFiles: Send + Sync + 'static {
+    /// The numbers of the log units that have a directory.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    fn units(&self) -> Result<Vec<u16>, PlatformError>;
+
+    /// True until [`MachineFiles::save_membership`] is called, in this process or an earlier one.
+    fn is_new(&self) -> bool;
+
+    /// Records durably that a layout has listed the machine.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    fn save_membership(&self) -> Result<(), PlatformError>;
+
+    /// Remembers `peers` for the next start, and renews certificates that are due. It is called
+    /// about once a second. It returns no error, since a full disk must not stop the servers.
+    fn refresh(&self, peers: Vec<Address>);
+
+    /// True if it keeps data of another history than the cluster's.
+    fn has_set_aside(&self) -> bool;
+
+    /// Reads the cluster's authority with its key; `None` if certificates come from outside.
+    fn authority(&self) -> Option<Result<CertificatePair, PlatformError>>;
+}
