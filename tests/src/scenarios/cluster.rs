@@ -10,14 +10,12 @@ use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_layout::LayoutService;
-use milonga_wire::{
-    Address, Caller, ClusterId, MachineServer, Role, ServerName, Spread, WriteMode,
-};
+use milonga_node::Roles;
+use milonga_wire::{Address, Caller, Role, ServerName, Spread, WriteMode};
 use tokio::sync::watch;
 
 use super::drive::Drive;
-use super::observed_unit::ObservedUnit;
-use crate::sim::copies::RecordCopies;
+use super::platform::Hardware;
 use crate::sim::faults::{flip, pick};
 use crate::sim::{ENTRY_BYTES_MAX, Machine, NodeId, Profile, World};
 
@@ -67,87 +65,31 @@ pub struct Cluster {
     layout_processes: Vec<LayoutProcess>,
 }
 
-/// The servers of one machine.
-pub(super) struct MachineNodes {
-    pub(super) layout: NodeId,
-    pub(super) sequencer: NodeId,
-    pub(super) units: Vec<NodeId>,
-    pub(super) reports: LayoutProcess,
-}
-
 /// The service of a layout server, which is another one after each start.
 pub type LayoutProcess = watch::Receiver<Weak<LayoutService>>;
 
 type Drives = BTreeMap<NodeId, Arc<Drive>>;
 
-struct LayoutMachine {
-    cluster: ClusterId,
-    config: milonga_layout::LayoutConfig,
-    drive: Arc<Drive>,
-    process: watch::Sender<Weak<LayoutService>>,
+/// A node with one server.
+struct SeparateServer {
+    hardware: Arc<Hardware>,
+    roles: Roles,
+    layout_server: watch::Sender<Weak<LayoutService>>,
 }
 
-impl Machine for LayoutMachine {
+impl Machine for SeparateServer {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
         Box::pin(async move {
-            let server = self.drive.open(&host.random, |disk| {
-                LayoutService::start(&host, disk, self.cluster, &self.config)
-            })?;
-            self.process.send_replace(Arc::downgrade(&server));
-            Ok(server as Arc<dyn Service>)
+            let node = self.hardware.start(&host, &self.roles)?;
+            if let Some(server) = node.layout_server() {
+                self.layout_server.send_replace(Arc::downgrade(server));
+            }
+            Ok(node.service())
         })
     }
 
     fn crashed(&self, random: &Random) {
-        self.drive.crashed(random);
-    }
-}
-
-struct SequencerMachine {
-    cluster: ClusterId,
-    config: milonga_sequencer::SequencerConfig,
-}
-
-impl Machine for SequencerMachine {
-    fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
-        let server = milonga_sequencer::Sequencer::start(host, self.cluster, &self.config);
-        Box::pin(std::future::ready(Ok(server as Arc<dyn Service>)))
-    }
-
-    fn crashed(&self, _: &Random) {}
-}
-
-struct UnitMachine {
-    cluster: ClusterId,
-    config: milonga_logunit::UnitConfig,
-    copies: Arc<Mutex<RecordCopies>>,
-    drive: Arc<Drive>,
-}
-
-impl Machine for UnitMachine {
-    fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
-        Box::pin(async move {
-            let cluster = self.cluster;
-            let config = self.config.clone();
-            let store = self.drive.open(&host.random, |disk| {
-                let options = config.store(cluster);
-                milonga_logunit::store::UnitStore::open(disk, options, &host.random)
-            })?;
-            let server =
-                milonga_logunit::UnitService::start(&host, None, Box::new(store), cluster, config);
-            let observed = ObservedUnit {
-                unit: server,
-                drive: Arc::clone(&self.drive),
-                copies: Arc::clone(&self.copies),
-                clock: host.clock.clone(),
-                tasks: host.tasks.downgrade(),
-            };
-            Ok(Arc::new(observed) as Arc<dyn Service>)
-        })
-    }
-
-    fn crashed(&self, random: &Random) {
-        self.drive.crashed(random);
+        self.hardware.crashed(random);
     }
 }
 
@@ -258,7 +200,7 @@ impl Cluster {
         Ok((cluster, genesis))
     }
 
-    /// A cluster whose machines are still to be added, and will listen at `machines`.
+    /// A cluster of the machines at these addresses, which have no separate servers.
     pub(super) fn without_servers(machines: Vec<Address>) -> Self {
         Self {
             servers: vec![vec![]; 3],
@@ -266,39 +208,6 @@ impl Cluster {
             prefix: "",
             drives: Drives::new(),
             layout_processes: vec![],
-        }
-    }
-
-    /// Adds the servers of the machine `name`, with so many `units`. None is started.
-    pub(super) fn add_machine(
-        &mut self,
-        world: &World,
-        profile: &Profile,
-        name: &ServerName,
-        units: u16,
-    ) -> MachineNodes {
-        let address = World::address_of(name.as_str());
-        let builder = Builder {
-            world,
-            profile,
-            random: world.random(name.as_str()),
-            layout: vec![MachineServer::Layout.address_on(&address), address],
-        };
-        let named = |server: MachineServer| server.name_on(name).to_string();
-        let (layout, drives, mut reports) =
-            builder.add_layout_servers(&[named(MachineServer::Layout)]);
-        let sequencers = builder.add_sequencers(&[named(MachineServer::Sequencer)]);
-        let names: Vec<String> = (1..=units).map(MachineServer::Unit).map(named).collect();
-        let (units, more) = builder.add_units(&names, 1);
-        self.drives.extend(drives.into_iter().chain(more));
-        for (all, new) in self.servers.iter_mut().zip([&layout, &sequencers, &units]) {
-            all.extend(new);
-        }
-        MachineNodes {
-            layout: layout[0],
-            sequencer: sequencers[0],
-            units,
-            reports: reports.swap_remove(0),
         }
     }
 
@@ -361,85 +270,74 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Draws the clock skew of a machine.
-    fn skew(&self) -> i32 {
-        let most = self.profile.skew_ppm_max;
-        let range = 2 * u64::from(most.unsigned_abs()) + 1;
-        self.random.below(range) as i32 - most
+    /// Adds a server, which crashes when its `drive` loses power.
+    fn add(
+        &self,
+        text: &str,
+        role: Role,
+        roles: Roles,
+        drive: Option<&Arc<Drive>>,
+    ) -> (NodeId, LayoutProcess) {
+        let hardware = Arc::new(Hardware {
+            world: self.world.clone(),
+            caller: Caller::new(self.world.cluster_of(text), role, name(text)),
+            drives: drive
+                .map(|drive| (name(text), Arc::clone(drive)))
+                .into_iter()
+                .collect(),
+            directories: Mutex::default(),
+            is_quiet: Arc::default(),
+        });
+        let (layout_server, process) = watch::channel(Weak::new());
+        let server = Arc::new(SeparateServer {
+            hardware,
+            roles,
+            layout_server,
+        });
+
+        let id = self
+            .world
+            .add_server(text, role, draw_skew(self.profile, &self.random), server);
+        if let Some(drive) = drive {
+            drive.supply(id);
+        }
+        (id, process)
     }
 
     fn add_layout_servers(&self, names: &[String]) -> (Vec<NodeId>, Drives, Vec<LayoutProcess>) {
         let add = |text: &String| {
             let drive = Arc::new(Drive::new(self.world, text, self.profile.torn, false));
-            let (sender, process) = watch::channel(Weak::new());
-            let machine = LayoutMachine {
-                process: sender,
-                cluster: self.world.cluster_of(text),
-                config: layout_config(text),
-                drive: Arc::clone(&drive),
-            };
-            let id = add(self.world, text, Role::Layout, self.skew(), machine, &drive);
+            let roles = Roles::Layout(layout_config(text), None);
+            let (id, process) = self.add(text, Role::Layout, roles, Some(&drive));
             (id, (id, drive), process)
         };
         names.iter().map(add).collect()
     }
 
     fn add_sequencers(&self, names: &[String]) -> Vec<NodeId> {
-        let end_lease = *pick(&self.world.random("leases"), &[0, 100, 500, 1_000]);
-        let end_lease = Duration::from_millis(end_lease);
         let add = |text: &String| {
-            let machine = Arc::new(SequencerMachine {
-                cluster: self.world.cluster_of(text),
-                config: sequencer_config(text, &self.layout, end_lease),
-            });
-            self.world
-                .add_server(text, Role::Sequencer, self.skew(), machine)
+            let roles = Roles::Sequencer(sequencer_config(self.world, text, &self.layout));
+            self.add(text, Role::Sequencer, roles, None).0
         };
         names.iter().map(add).collect()
     }
 
     fn add_units(&self, names: &[String], replicas: usize) -> (Vec<NodeId>, Drives) {
-        let file_bytes = *pick(&self.random, &[64 << 10, 256 << 10, 1 << 20]);
-        let file_bytes = self.profile.file_bytes.unwrap_or(file_bytes);
+        let file_bytes = draw_file_bytes(self.profile, &self.random);
         // One lying disk per chain, and none in chains of one unit.
         let liar = self.random.below(replicas as u64) as usize;
+
         let add = |(number, text): (usize, &String)| {
             let lies = self.profile.lying && replicas > 1 && number % replicas == liar;
             // The machines beside a lying disk keep their power.
             let torn = self.profile.torn && (lies || !self.profile.lying || replicas == 1);
             let drive = Arc::new(Drive::new(self.world, text, torn, lies));
-            let machine = UnitMachine {
-                cluster: self.world.cluster_of(text),
-                config: self.unit_config(text, file_bytes),
-                copies: Arc::clone(self.world.copies()),
-                drive: Arc::clone(&drive),
-            };
-            let id = add(
-                self.world,
-                text,
-                Role::LogUnit,
-                self.skew(),
-                machine,
-                &drive,
-            );
+
+            let roles = Roles::LogUnit(unit_config(self.profile, text, &self.layout, file_bytes));
+            let (id, _) = self.add(text, Role::LogUnit, roles, Some(&drive));
             (id, (id, drive))
         };
         names.iter().enumerate().map(add).unzip()
-    }
-
-    fn unit_config(&self, text: &str, file_bytes: u64) -> milonga_logunit::UnitConfig {
-        milonga_logunit::UnitConfig {
-            name: name(text),
-            file_bytes,
-            entry_bytes_max: self
-                .profile
-                .entry_bytes_max
-                .unwrap_or(ENTRY_BYTES_MAX as u32),
-            queue_bytes_max: 16 << 20,
-            layout_servers: self.layout.clone(),
-            scrub: None,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        }
     }
 }
 
@@ -447,38 +345,16 @@ fn addresses(names: &[String]) -> Vec<Address> {
     names.iter().map(|name| World::address_of(name)).collect()
 }
 
-/// Adds a server that crashes when its machine loses power.
-fn add<M: Machine>(
-    world: &World,
-    name: &str,
-    role: Role,
-    skew_ppm: i32,
-    machine: M,
-    drive: &Arc<Drive>,
-) -> NodeId {
-    let id = world.add_server(name, role, skew_ppm, Arc::new(machine));
-    let random = world.random(&format!("power of {name}"));
-    let watching = world.clone();
-    let clock = world.clock().clone();
-    let drive = Arc::clone(drive);
-    world.watch(async move {
-        loop {
-            drive.power_fails().await;
-            // The process may see its write fail before it ends.
-            clock
-                .sleep(Duration::from_millis(*pick(&random, &[0, 0, 5, 2_000])))
-                .await;
-            watching.count("power failed in a write");
-            if watching.is_up(id) {
-                watching.crash(id);
-            }
-            clock
-                .sleep(Duration::from_millis(random.below(3_000)))
-                .await;
-            drive.start(&watching, id).await;
-        }
-    });
-    id
+/// Draws the clock skew of a machine, in parts per million.
+pub(super) fn draw_skew(profile: &Profile, random: &Random) -> i32 {
+    let most = profile.skew_ppm_max;
+    let range = 2 * u64::from(most.unsigned_abs()) + 1;
+    random.below(range) as i32 - most
+}
+
+pub(super) fn draw_file_bytes(profile: &Profile, random: &Random) -> u64 {
+    let drawn = *pick(random, &[64 << 10, 256 << 10, 1 << 20]);
+    profile.file_bytes.unwrap_or(drawn)
 }
 
 /// A client library on node `id`.
@@ -488,7 +364,24 @@ pub fn log(world: &World, id: NodeId, role: Role, layout: &[Address], options: O
     Log::new(world.host(id), caller, layout.to_vec(), options)
 }
 
-fn layout_config(text: &str) -> milonga_layout::LayoutConfig {
+pub(super) fn unit_config(
+    profile: &Profile,
+    text: &str,
+    layout: &[Address],
+    file_bytes: u64,
+) -> milonga_logunit::UnitConfig {
+    milonga_logunit::UnitConfig {
+        name: name(text),
+        file_bytes,
+        entry_bytes_max: profile.entry_bytes_max.unwrap_or(ENTRY_BYTES_MAX as u32),
+        queue_bytes_max: 16 << 20,
+        layout_servers: layout.to_vec(),
+        scrub: None,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+pub(super) fn layout_config(text: &str) -> milonga_layout::LayoutConfig {
     milonga_layout::LayoutConfig {
         name: name(text),
         reports_max: milonga_layout::LayoutConfig::REPORTS_MAX,
@@ -496,11 +389,12 @@ fn layout_config(text: &str) -> milonga_layout::LayoutConfig {
     }
 }
 
-fn sequencer_config(
+pub(super) fn sequencer_config(
+    world: &World,
     text: &str,
     layout: &[Address],
-    end_lease: Duration,
 ) -> milonga_sequencer::SequencerConfig {
+    let end_lease = Duration::from_millis(*pick(&world.random("leases"), &[0, 100, 500, 1_000]));
     milonga_sequencer::SequencerConfig {
         name: name(text),
         layout: layout.to_vec(),

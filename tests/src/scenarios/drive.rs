@@ -1,7 +1,6 @@
 //! The disk of a simulated machine, with the faults of the run's profile and those that a scenario
 //! asks for.
 
-use std::fmt::Display;
 use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -242,9 +241,27 @@ impl Drive {
         })));
     }
 
-    /// Waits for a power failure.
-    pub async fn power_fails(&self) {
-        self.state.notice.notified().await;
+    /// From now on a power failure of this disk crashes node `id`, which then starts again.
+    pub fn supply(self: &Arc<Self>, id: NodeId) {
+        let drive = Arc::clone(self);
+        let random = self.world.random(&format!("power of {}", self.of));
+        self.world.watch(async move {
+            let world = &drive.world;
+            let sleep = |time_ms| world.clock().sleep(Duration::from_millis(time_ms));
+            loop {
+                drive.state.notice.notified().await;
+
+                // The process may see its write fail before it ends.
+                sleep(*pick(&random, &[0, 0, 5, 2_000])).await;
+                world.count("power failed in a write");
+                if world.is_up(id) {
+                    world.crash(id);
+                }
+
+                sleep(random.below(3_000)).await;
+                drive.start(world, id).await;
+            }
+        });
     }
 
     /// Restarts server `id`. A server may refuse a damaged or failing disk, and then stays down.
@@ -263,23 +280,9 @@ impl Drive {
         }
     }
 
-    /// Opens the contents with `open`. A power failure meanwhile is one more crash, and `open` is
-    /// repeated.
-    ///
-    /// # Errors
-    /// The reason why the server refuses the contents.
-    pub fn open<T, E: Display>(
-        &self,
-        random: &Random,
-        open: impl Fn(Arc<dyn Disk>) -> Result<T, E>,
-    ) -> Result<T, String> {
-        loop {
-            match open(self.disk().attach()) {
-                Ok(opened) => return Ok(opened),
-                Err(_) if self.state.powerless.load(Ordering::Relaxed) => self.crashed(random),
-                Err(error) => return Err(error.to_string()),
-            }
-        }
+    /// The disk as the next process sees it.
+    pub fn attach(&self) -> Arc<dyn Disk> {
+        self.disk().attach()
     }
 
     /// Applies a crash of the process, or a power failure: each unsynced sector then has its old or

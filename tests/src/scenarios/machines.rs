@@ -23,7 +23,7 @@ use super::simulated_machine::SimulatedMachine;
 use super::workload::Workload;
 use crate::sim::faults::{flip, pick};
 use crate::sim::nemesis::{Nemesis, Targets};
-use crate::sim::{Level, Profile, World};
+use crate::sim::{Profile, World};
 
 const MACHINES: usize = 7;
 /// The cluster's `rebuild-after`.
@@ -38,10 +38,6 @@ const QUIET: Duration = Duration::from_secs(130);
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // Here the servers of a machine are separate nodes, which no real transport could route to.
-        if world.level() == Level::Packets {
-            return;
-        }
         let random = world.random("scenario");
         let loses_machines = flip(&random);
         let mut profile = Profile {
@@ -64,11 +60,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             return world.violation(format!("the cluster does not start: {why}"));
         }
         world.start_faults(profile.network.clone());
-        let nodes = operator
-            .machines
-            .iter()
-            .flat_map(|it| it.nodes().into_iter().take(5));
-        let nodes: Vec<_> = nodes.collect();
+        let nodes: Vec<_> = operator.machines.iter().map(|it| it.node).collect();
         let targets = Targets {
             spared: if loses_machines {
                 nodes.clone()
@@ -81,7 +73,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let nemesis = Nemesis::start(&world, &profile, &targets);
         for _ in 0..4 + random.below(6) {
-            operator.act(&cluster, loses_machines).await;
+            operator.act(loses_machines).await;
         }
         nemesis.stop().await;
         operator.finish(cluster, &workload).await;
@@ -107,11 +99,18 @@ impl Operator {
         random: &Random,
         names: &[String],
     ) -> (Self, Cluster, Workload) {
-        let mut cluster =
+        let cluster =
             Cluster::without_servers(names.iter().map(|it| World::address_of(it)).collect());
         let workload = Workload::new(world, &cluster.layout, random.below(4) == 0);
         let add = |name: &String| {
-            SimulatedMachine::add(world, profile, &mut cluster, name, &workload.stop)
+            SimulatedMachine::add(
+                world,
+                profile,
+                name,
+                &cluster.layout,
+                &workload.stop,
+                Box::new(|_| vec![]),
+            )
         };
         let machines = names.iter().map(add).collect();
 
@@ -177,7 +176,7 @@ impl Operator {
     }
 
     /// Makes one event, and gives the cluster some time.
-    async fn act(&mut self, cluster: &Cluster, loses_machines: bool) {
+    async fn act(&mut self, loses_machines: bool) {
         self.pause(1_500).await;
         let has_converged = self.converge(CONVERGENCE).await.is_some();
         let members = self.members();
@@ -217,7 +216,7 @@ impl Operator {
             4..=6 if may_lose => {
                 self.world.count("machine lost its disk");
                 machine.cut_power();
-                machine.wipe(cluster);
+                machine.wipe();
                 self.pause(3_000).await;
                 machine.start().await;
             }
@@ -262,8 +261,8 @@ impl Operator {
             return Some(why);
         }
         for machine in members {
-            if !machine.is_on() || !machine.is_ready().await {
-                return Some(format!("{} is not ready", machine.name));
+            if let Err(why) = machine.check_ready().await {
+                return Some(format!("{} is not ready: {why}", machine.name));
             }
         }
         None

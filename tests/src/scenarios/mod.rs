@@ -30,6 +30,7 @@ pub mod mirrored;
 pub mod moved_segments;
 mod observed_unit;
 pub mod outages;
+mod platform;
 pub mod rebooted_units;
 pub mod records;
 pub mod replaced_sequencer;

@@ -1,373 +1,339 @@
-//! A machine of `milonga start` in the simulator. Each of its servers is a node of its own, and so
-//! is the machine itself, with its caretaker. So they may also fail one by one.
+//! A machine of `milonga start` in the simulator: the real node, which a scenario starts and stops.
+//!
+//! Its certificate comes from outside, so it joins without a token.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use milonga_certs::CertificatePair;
 use milonga_client::control::{self, MembershipError};
 use milonga_client::{Log, Options};
-use milonga_host::net::NetworkRequest;
 use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Host, MemoryDisk, Random, Responder, Service, WeakTasks};
-use milonga_wire::{
-    Address, Caller, DecidedLayout, LayoutReply, LayoutRequest, MachineDescription, MachineReply,
-    MachineRequest, MachineServer, Refusal, Reply, Request, Role, ServerName, TermProgress,
+use milonga_host::{BoxFuture, Host, MemoryDisk, Random, Service};
+use milonga_node::{
+    Ending, Frontend, MachineConfig, MachineFiles, Node, NodeError, PlatformError, Roles,
 };
+use milonga_wire::{Address, Caller, MachineServer, Role, ServerName};
+use tokio::sync::oneshot;
 
-use super::caretaker::take_care;
-use super::cluster::{Cluster, MachineNodes};
+use super::cluster::{draw_file_bytes, draw_skew, layout_config, sequencer_config, unit_config};
 use super::drive::Drive;
+use super::platform::Hardware;
 use crate::sim::{Machine, NodeId, Profile, World};
 
 /// Units that a machine can open.
 const UNITS: u16 = 24;
-/// Pause between two reads of the layout.
-const WATCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// Makes the front ends of one process, which has this host.
+pub(super) type FrontendFactory = Box<dyn Fn(&Host) -> Vec<Arc<dyn Frontend>> + Send + Sync>;
 
 /// A machine, whether or not it runs.
 pub(super) struct SimulatedMachine {
     pub(super) name: ServerName,
-    /// The node that answers for the machine.
     pub(super) node: NodeId,
     state: Arc<MachineState>,
 }
 
 /// The directory of a machine at one moment.
 pub(super) struct DirectoryCopy {
-    disks: Vec<(NodeId, MemoryDisk)>,
-    opened: BTreeSet<u16>,
+    disks: Vec<MemoryDisk>,
+    directories: BTreeSet<ServerName>,
     is_new: bool,
 }
 
-/// All that outlasts the machine's process.
 struct MachineState {
-    world: World,
-    name: ServerName,
-    servers: MachineNodes,
-    peers: Vec<Address>,
-    /// The units that have a directory.
-    opened: Mutex<BTreeSet<u16>>,
-    is_new: AtomicBool,
+    id: OnceLock<NodeId>,
+    files: Arc<SimulatedFiles>,
+    config: MachineConfig,
+    front_ends: FrontendFactory,
+    /// True from a start with an old directory on. Nothing else may get its data set aside.
+    was_put_back: AtomicBool,
     /// The newest process.
-    process: Mutex<Option<Arc<MachineProcess>>>,
-    /// Ends the caretaker.
-    stop: Arc<AtomicBool>,
+    process: Mutex<Weak<Node>>,
+    /// Stops that process gracefully. It answers whether it has handed its work over.
+    signal: Mutex<Option<oneshot::Sender<oneshot::Sender<bool>>>>,
 }
 
-struct MachineProcess {
-    state: std::sync::Weak<MachineState>,
-    tasks: WeakTasks,
-    newest: Mutex<Option<Arc<DecidedLayout>>>,
-    is_serving: AtomicBool,
+struct SimulatedFiles {
+    hardware: Arc<Hardware>,
+    is_new: AtomicBool,
 }
 
 impl SimulatedMachine {
-    /// Adds a machine that finds its cluster through `peers`. It is not started.
+    /// Adds a machine that finds its cluster through `peers`. It is not started. Its caretaker
+    /// rests once `is_quiet` is set.
     pub(super) fn add(
         world: &World,
         profile: &Profile,
-        cluster: &mut Cluster,
-        name: &str,
-        stop: &Arc<AtomicBool>,
+        text: &str,
+        peers: &[Address],
+        is_quiet: &Arc<AtomicBool>,
+        front_ends: FrontendFactory,
     ) -> Self {
-        let parsed: ServerName = name.parse().expect("a name");
-        let state = Arc::new(MachineState {
-            world: world.clone(),
-            servers: cluster.add_machine(world, profile, &parsed, UNITS),
-            name: parsed.clone(),
-            peers: cluster.layout.clone(),
-            opened: Mutex::default(),
-            is_new: true.into(),
-            process: Mutex::default(),
-            stop: Arc::clone(stop),
+        let name: ServerName = text.parse().expect("a name");
+        let servers = (1..=UNITS)
+            .map(MachineServer::Unit)
+            .chain([MachineServer::Layout]);
+        let drives = servers.map(|server| {
+            let server = server.name_on(&name);
+            let drive = Drive::new(world, server.as_str(), profile.torn, false);
+            (server, Arc::new(drive))
         });
-        let node = world.add_server(name, Role::Machine, 0, Arc::new(Arc::clone(&state)));
-        let machine = Self {
-            name: parsed,
-            node,
-            state,
-        };
-        machine.cut_power();
-        machine
+        let hardware = Arc::new(Hardware {
+            world: world.clone(),
+            caller: Caller::new(world.cluster(), Role::Machine, name.clone()),
+            drives: drives.collect(),
+            directories: Mutex::default(),
+            is_quiet: Arc::clone(is_quiet),
+        });
+
+        let random = world.random(&format!("hardware of {text}"));
+        let files = Arc::new(SimulatedFiles {
+            hardware: Arc::clone(&hardware),
+            is_new: true.into(),
+        });
+        let state = Arc::new(MachineState {
+            id: OnceLock::new(),
+            config: MachineConfig {
+                address: World::address_of(text),
+                peers: peers.to_vec(),
+                layout: layout_config(text),
+                sequencer: sequencer_config(world, text, &[]),
+                unit: unit_config(profile, text, &[], draw_file_bytes(profile, &random)),
+                front_ends: vec![],
+                files: files.clone(),
+            },
+            files,
+            front_ends,
+            was_put_back: false.into(),
+            process: Mutex::default(),
+            signal: Mutex::default(),
+        });
+
+        let node = world.add_server(
+            text,
+            Role::Machine,
+            draw_skew(profile, &random),
+            Arc::new(Arc::clone(&state)),
+        );
+        state.id.get_or_init(|| node);
+        hardware
+            .drives
+            .values()
+            .for_each(|drive| drive.supply(node));
+        world.bury(node);
+        Self { name, node, state }
+    }
+
+    fn hardware(&self) -> &Hardware {
+        &self.state.files.hardware
     }
 
     pub(super) fn address(&self) -> Address {
-        World::address_of(self.name.as_str())
-    }
-
-    /// The machine's node, and those of all its servers.
-    pub(super) fn nodes(&self) -> Vec<NodeId> {
-        let MachineNodes {
-            layout,
-            sequencer,
-            units,
-            ..
-        } = &self.state.servers;
-        [&[self.node, *layout, *sequencer], &units[..]].concat()
-    }
-
-    pub(super) fn is_on(&self) -> bool {
-        !self.state.world.is_buried(self.node)
+        self.state.config.address.clone()
     }
 
     pub(super) async fn start(&self) {
-        let world = &self.state.world;
-        let servers = &self.state.servers;
-        for node in [servers.layout, servers.sequencer, self.node] {
-            world.exhume(node);
-            if let Err(why) = world.start(node).await {
-                world.violation(format!("{} does not start: {why}", world.name(node)));
-            }
-        }
+        self.hardware().world.exhume(self.node);
+        start_process(&self.hardware().world, self.node).await;
     }
 
     pub(super) fn cut_power(&self) {
-        self.nodes()
-            .into_iter()
-            .for_each(|node| self.state.world.bury(node));
+        self.hardware().world.bury(self.node);
     }
 
     /// Stops gracefully. Returns false if that took no hand-over.
     pub(super) async fn stop(&self) -> bool {
-        if let Some(process) = &*self.state.process.lock() {
-            process.is_serving.store(false, Ordering::Relaxed);
-        }
-        let world = &self.state.world;
-        let log = self.state.client(world.host(self.node));
-        let handed = world
-            .clock()
-            .within(Duration::from_secs(20), control::hand_over(&log))
-            .await;
+        let (answer, answered) = oneshot::channel();
+        let signal = self.state.signal.lock().take();
+        let is_sent = signal.is_some_and(|signal| signal.send(answer).is_ok());
+
+        let is_handed_over = is_sent && answered.await.unwrap_or(false);
         self.cut_power();
-        matches!(handed, Ok(Ok(())))
+        is_handed_over
     }
 
-    /// True if the machine would print `ready` now.
-    pub(super) async fn is_ready(&self) -> bool {
-        let log = self.state.client(self.state.world.host(self.node));
-        let checked = control::check_machine_ready(&log);
-        let checked = self
-            .state
-            .world
-            .clock()
-            .within(Duration::from_secs(5), checked)
-            .await;
-        matches!(checked, Ok(Ok(())))
+    /// Succeeds if `/readyz` does, and the machine holds its share of the newest layout.
+    pub(super) async fn check_ready(&self) -> Result<(), String> {
+        let node = self.state.process.lock().upgrade().ok_or("it is off")?;
+        node.check_ready().await?;
+
+        let log = self.client(false);
+        control::check_machine_ready(&log)
+            .await
+            .map_err(|why| why.to_string())
     }
 
     /// A client that runs on the machine, and finds the cluster through it, like its front ends.
-    pub(super) fn front_end(&self) -> Log {
+    pub(super) fn client(&self, reconfigure: bool) -> Log {
         let options = Options {
             deadline: Duration::from_secs(3),
+            reconfigure,
             maintain: false,
             ..Options::default()
         };
-        super::cluster::log(
-            &self.state.world,
-            self.node,
-            Role::Machine,
-            &[self.address()],
-            options,
-        )
+        let Hardware { world, caller, .. } = self.hardware();
+        let host = Host {
+            random: world.random(&format!("{} at {}", self.name, world.now_us())),
+            ..world.host(self.node)
+        };
+        Log::new(host, caller.clone(), vec![self.address()], options)
     }
 
     /// The number of units that have a directory.
     pub(super) fn count_units(&self) -> usize {
-        self.state.opened.lock().len()
-    }
-
-    /// True if the binary would now move its data away, and start again.
-    pub(super) fn is_set_aside(&self) -> bool {
-        let server = self.state.servers.reports.borrow().upgrade();
-        server.is_some_and(|server| server.is_set_aside())
+        self.state.files.unit_numbers().len()
     }
 
     /// Takes a snapshot of the machine's disk.
-    pub(super) fn copy(&self, cluster: &Cluster) -> DirectoryCopy {
-        let servers = &self.state.servers;
-        let with_disks = servers.units.iter().chain([&servers.layout]);
+    pub(super) fn copy(&self) -> DirectoryCopy {
+        let hardware = self.hardware();
         DirectoryCopy {
-            disks: with_disks
-                .map(|node| (*node, cluster.drive(*node).copy()))
-                .collect(),
-            opened: self.state.opened.lock().clone(),
-            is_new: self.state.is_new.load(Ordering::Relaxed),
+            disks: hardware.drives.values().map(|drive| drive.copy()).collect(),
+            directories: hardware.directories.lock().clone(),
+            is_new: self.state.files.is_new(),
         }
     }
 
     /// Puts a snapshot back. The machine must be off.
-    pub(super) fn put_back(&self, cluster: &Cluster, copy: DirectoryCopy) {
-        for (node, disk) in copy.disks {
-            cluster.drive(node).replace(disk);
+    pub(super) fn put_back(&self, copy: DirectoryCopy) {
+        for (drive, disk) in self.hardware().drives.values().zip(copy.disks) {
+            drive.replace(disk);
         }
-        *self.state.opened.lock() = copy.opened;
-        self.state.is_new.store(copy.is_new, Ordering::Relaxed);
+        *self.hardware().directories.lock() = copy.directories;
+        self.state.was_put_back.store(true, Ordering::Relaxed);
+        self.state
+            .files
+            .is_new
+            .store(copy.is_new, Ordering::Relaxed);
     }
 
     /// Gives the machine, which must be off, an empty disk.
-    pub(super) fn wipe(&self, cluster: &Cluster) {
-        let servers = &self.state.servers;
-        let with_disks = servers.units.iter().chain([&servers.layout]);
-        with_disks
-            .map(|node| cluster.drive(*node))
-            .for_each(Drive::wipe);
-        self.state.opened.lock().clear();
-        self.state.is_new.store(true, Ordering::Relaxed);
+    pub(super) fn wipe(&self) {
+        self.state.files.remove_servers();
+        self.state.files.is_new.store(true, Ordering::Relaxed);
+    }
+}
+
+async fn start_process(world: &World, id: NodeId) {
+    if let Err(why) = world.start(id).await {
+        world.violation(format!("{} does not start: {why}", world.name(id)));
     }
 }
 
 impl MachineState {
-    fn address(&self) -> Address {
-        World::address_of(self.name.as_str())
-    }
+    /// Does what the program and its service manager do when the node ends.
+    async fn handle_end(&self, node: &Node, ended: Result<Ending, NodeError>) {
+        let world = self.files.hardware.world.clone();
+        let id = *self.id.get().expect("it was added");
 
-    fn client(&self, host: Host) -> Log {
-        let caller = Caller::new(self.world.cluster(), Role::Machine, self.name.clone());
-        let mut seeds = vec![MachineServer::Layout.address_on(&self.address())];
-        seeds.extend(
-            self.peers
-                .iter()
-                .filter(|it| **it != self.address())
-                .cloned(),
-        );
-        let options = Options {
-            deadline: Duration::from_secs(5),
-            reconfigure: false,
-            ..Options::default()
-        };
-        Log::new(host, caller, seeds, options)
-    }
-
-    async fn start_unit(&self, number: u16) -> Result<(), String> {
-        let node = self.servers.units.get(usize::from(number) - 1);
-        let node = *node.ok_or("the machine has opened all its units")?;
-        self.world.exhume(node);
-        self.world.start(node).await?;
-        self.opened.lock().insert(number);
-        Ok(())
-    }
-
-    /// Enters the cluster, and runs a caretaker for as long as the layout server votes.
-    async fn run(&self, process: &MachineProcess, log: Log) {
-        let clock = &log.host().clock;
-        loop {
-            if let Ok(newest) = log.newest_layout().await {
-                *process.newest.lock() = Some(newest);
-                let opened = self.opened.lock().clone();
-                for number in opened {
-                    if let Err(why) = self.start_unit(number).await {
-                        self.world.violation(format!("{}: {why}", self.name));
-                    }
-                }
-                let is_new = self.is_new.load(Ordering::Relaxed);
-                match control::enrol_machine(&log, &self.address(), is_new).await {
-                    Ok(()) => break,
-                    Err(MembershipError::Removed(_) | MembershipError::Forgotten(_)) => return,
-                    Err(error) => self.world.note(&format!("{}: {error}", self.name)),
-                }
+        match ended {
+            Ok(Ending::Removed)
+            | Err(NodeError::Membership(
+                MembershipError::Removed(_) | MembershipError::Forgotten(_),
+            )) => {
+                node.drain().await;
+                return world.bury(id);
             }
-            clock.sleep(WATCH_PAUSE / 4).await;
+            Ok(Ending::SetAside) if !self.was_put_back.load(Ordering::Relaxed) => {
+                return world.violation(format!("{} is set aside without cause", world.name(id)));
+            }
+            Ok(Ending::SetAside) => {
+                world.count("history set aside");
+                world.crash(id);
+                self.files.remove_servers();
+            }
+            Err(NodeError::Unreached(_)) if world.faults() > 0 || world.has_faults() => {
+                world.count("machine was not reached");
+                node.drain().await;
+                world.crash(id);
+            }
+            Ok(Ending::Panic(panic)) => return world.violation(panic.to_string()),
+            Err(error) => return world.violation(format!("{} ends: {error}", world.name(id))),
         }
-        self.is_new.store(false, Ordering::Relaxed);
-        process.is_serving.store(true, Ordering::Relaxed);
-        let takes_care = || {
-            let newest = process.newest.lock();
-            let mut voters = newest.iter().flat_map(|it| &it.layout.layout_servers);
-            voters.any(|voter| voter.name.is_on(&self.name))
-                && process.is_serving.load(Ordering::Relaxed)
-                && !self.stop.load(Ordering::Relaxed)
-        };
-        let watch = async {
-            loop {
-                // Its layout server may be the first to know that it votes.
-                let read = log.newest_layout().await.ok();
-                let own = self
-                    .servers
-                    .reports
-                    .borrow()
-                    .upgrade()
-                    .and_then(|it| it.newest());
-                let known = process.newest.lock().clone();
-                let all = [known, own, read].into_iter().flatten();
-                *process.newest.lock() = all.max_by_key(|it| it.layout.term);
-                clock.sleep(WATCH_PAUSE).await;
-            }
-        };
-        let care = async {
-            loop {
-                if takes_care() {
-                    let reports = Some(self.servers.reports.clone());
-                    let log = self.client(log.host().clone());
-                    take_care(&self.world, &log, reports, &takes_care).await;
-                }
-                clock.sleep(WATCH_PAUSE / 4).await;
-            }
-        };
-        tokio::join!(biased; watch, care);
+        world
+            .clone()
+            .watch(async move { start_process(&world, id).await });
     }
 }
 
 impl Machine for Arc<MachineState> {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
-        let process = Arc::new(MachineProcess {
-            state: Arc::downgrade(self),
-            tasks: host.tasks.downgrade(),
-            newest: Mutex::default(),
-            is_serving: false.into(),
-        });
-        *self.process.lock() = Some(Arc::clone(&process));
-        let tasks = host.tasks.clone();
-        let log = self.client(host);
-        let state = Arc::clone(self);
-        let running = Arc::clone(&process);
-        tasks.spawn(async move { state.run(&running, log).await });
-        Box::pin(std::future::ready(Ok(process as Arc<dyn Service>)))
+        Box::pin(async move {
+            let hardware = &self.files.hardware;
+            let config = MachineConfig {
+                front_ends: (self.front_ends)(&host),
+                ..self.config.clone()
+            };
+            let node = Arc::new(hardware.start(&host, &Roles::Machine(Box::new(config)))?);
+
+            // No disk is damaged here, so the machine has no reason to leave a unit out.
+            let running = node.describe_machine().expect("it is a machine").units;
+            if running.len() < self.files.unit_numbers().len() && !hardware.is_powerless() {
+                return Err(format!("only the units {running:?} start"));
+            }
+
+            let (signal, signalled) = oneshot::channel();
+            *self.signal.lock() = Some(signal);
+            *self.process.lock() = Arc::downgrade(&node);
+            let (state, service) = (Arc::clone(self), node.service());
+            host.tasks.spawn(async move {
+                tokio::select! {
+                    biased;
+                    Ok(answer) = signalled => drop(answer.send(node.drain().await)),
+                    ended = node.run(&|| ()) => state.handle_end(&node, ended).await,
+                }
+            });
+            Ok(service)
+        })
     }
 
-    fn crashed(&self, _: &Random) {
-        // Its units would ask a machine that knows no layout yet, which the binary prevents.
-        self.servers
-            .units
-            .iter()
-            .for_each(|unit| self.world.bury(*unit));
+    fn crashed(&self, random: &Random) {
+        self.files.hardware.crashed(random);
     }
 }
 
-impl Service for MachineProcess {
-    fn serve(&self, _: &Caller, request: NetworkRequest, respond: Responder) {
-        let Some(state) = self.state.upgrade() else {
-            return;
+impl SimulatedFiles {
+    fn unit_numbers(&self) -> Vec<u16> {
+        let directories = self.hardware.directories.lock();
+        let number = |name: &ServerName| match name.on_machine()?.1 {
+            MachineServer::Unit(number) => Some(number),
+            MachineServer::Layout | MachineServer::Sequencer => None,
         };
-        let reply = match (request.head.request, &*self.newest.lock()) {
-            (Request::Layout(LayoutRequest::Newest), Some(newest)) => {
-                Ok(Reply::Layout(LayoutReply::Newest {
-                    decided: Some(Box::new(DecidedLayout::clone(newest))),
-                    progress: TermProgress::default(),
-                }))
-            }
-            (Request::Machine(MachineRequest::Describe), _) => {
-                let units: Vec<u16> = state.opened.lock().iter().copied().collect();
-                Ok(Reply::Machine(MachineReply::Described(
-                    MachineDescription {
-                        name: state.name.clone(),
-                        is_new: state.is_new.load(Ordering::Relaxed),
-                        is_serving: self.is_serving.load(Ordering::Relaxed),
-                        space: milonga_wire::MachineSpace::Ample,
-                        next_unit: units.last().map_or(1, |last| last + 1),
-                        units,
-                    },
-                )))
-            }
-            (Request::Machine(MachineRequest::OpenUnit { number }), _) => {
-                return self.tasks.spawn(async move {
-                    let started = state.start_unit(number).await.map_err(Refusal::declined);
-                    respond.send(started.map(|()| Reply::Machine(MachineReply::Opened)));
-                });
-            }
-            _ => Err(Refusal::declined("this is the address of a machine")),
-        };
-        respond.send(reply);
+        directories.iter().filter_map(number).collect()
+    }
+
+    fn remove_servers(&self) {
+        self.hardware.drives.values().for_each(|drive| drive.wipe());
+        self.hardware.directories.lock().clear();
+    }
+}
+
+impl MachineFiles for SimulatedFiles {
+    fn units(&self) -> Result<Vec<u16>, PlatformError> {
+        Ok(self.unit_numbers())
+    }
+
+    fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::Relaxed)
+    }
+
+    fn save_membership(&self) -> Result<(), PlatformError> {
+        self.is_new.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Its settings name all machines.
+    fn refresh(&self, _: Vec<Address>) {}
+
+    /// Data that is set aside is deleted at once.
+    fn has_set_aside(&self) -> bool {
+        false
+    }
+
+    fn authority(&self) -> Option<Result<CertificatePair, PlatformError>> {
+        None
     }
 }

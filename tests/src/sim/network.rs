@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use milonga_host::{
-    BoxFuture, CallError, Clock, Network, Peer, Responder, net::NetworkRequest,
+    BoxFuture, CallError, Clock, Network, Peer, Responder, Service, net::NetworkRequest,
     net::NetworkResponse,
 };
 use milonga_wire::{
-    Caller, FeatureLevel, Frame, LayoutReply, Payload, ProposalPromise, ReadAnswer, Refusal, Reply,
-    ReplyHead, RequestHead, Role, SequencerReply, Term, UnitReply, WriteOutcome,
+    Caller, FeatureLevel, Frame, LayoutReply, MachineServer, Payload, ProposalPromise, ReadAnswer,
+    Refusal, Reply, ReplyHead, RequestHead, Role, SequencerReply, Term, UnitReply, WriteOutcome,
 };
 use tokio::sync::oneshot;
 
@@ -62,7 +62,7 @@ impl Network for SimNetwork {
 
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {
         let state = self.shared.lock();
-        let to = *state.addresses.get(&peer.address)?;
+        let to = state.node_at(&peer.address)?;
         Some(Duration::from_micros(2 * way_us(&state, self.from, to)))
     }
 
@@ -109,6 +109,10 @@ fn send(
     answer: oneshot::Sender<Result<NetworkResponse, CallFailure>>,
 ) -> u64 {
     let shared = &network.shared;
+    let server = peer.address.server();
+    let to = shared.lock().node_at(&peer.address);
+    let is_routed = server.is_none() || to.is_some_and(|to| route(shared, to, server).is_some());
+
     let now = shared.now_us();
     let mut state = shared.lock();
     let state = &mut *state;
@@ -126,7 +130,6 @@ fn send(
     if !gone {
         spend_request(state, now, from);
     }
-    let to = state.addresses.get(&peer.address).copied();
     let failure = match (&frame, to) {
         // A crashed process sends nothing (SIM-3), and its callers are dropped with it.
         _ if gone => Some(CallFailure::NotSent("this process has crashed".to_owned())),
@@ -135,7 +138,9 @@ fn send(
         (Ok(_), Some(to)) if peer.name.is_some() && is_port_closed(state, from, to) => {
             Some(CallFailure::PortClosed)
         }
-        (Ok(_), Some(to)) => refused(state, from, to, peer).map(CallFailure::NotSent),
+        (Ok(_), Some(to)) => refused(state, from, to, peer)
+            .or_else(|| (!is_routed).then(|| "the machine does not run this server".to_owned()))
+            .map(CallFailure::NotSent),
     };
     let to_id = to.unwrap_or(from);
     state.calls.insert(
@@ -146,12 +151,23 @@ fn send(
             answer,
         },
     );
-    let text = describe(state, from, to_id, verb);
+    let mut text = describe(state, from, to_id, verb);
+    if let Some(server) = server {
+        let _ = write!(text, " at {server}");
+    }
     match (frame, failure) {
         (Ok(frame), None) => {
             let boots = (network.boot, state.node(to_id).boot);
             trace(state, now, text, frame.wire_bytes(), "sent", &frame.head);
-            schedule_request(state, now, (from, to_id), boots, call, &wire(&frame));
+            schedule_request(
+                state,
+                now,
+                (from, to_id),
+                boots,
+                server,
+                call,
+                &wire(&frame),
+            );
         }
         (_, Some(failure)) => {
             trace(state, now, text, 0, "not sent", &[]);
@@ -169,6 +185,15 @@ fn send(
     }
     shared.rescheduled();
     call
+}
+
+/// The service of node `to`, or of its `server`. A machine is asked outside the world's lock.
+fn route(shared: &Shared, to: NodeId, server: Option<MachineServer>) -> Option<Arc<dyn Service>> {
+    let service = shared.lock().node(to).service.clone()?;
+    match server {
+        Some(server) => service.route(server),
+        None => Some(service),
+    }
 }
 
 /// Counts a request of node `from` and schedules the node's crash if it was the last one allowed.
@@ -225,6 +250,7 @@ fn schedule_request(
     now: u64,
     (from, to): (NodeId, NodeId),
     (from_boot, to_boot): (u64, u64),
+    server: Option<MachineServer>,
     call: u64,
     bytes: &Payload,
 ) {
@@ -239,7 +265,7 @@ fn schedule_request(
     }
     let lane = state.random.below(state.faults.lanes);
     let soonest = leaves + latency(state) + way_us(state, from, to);
-    let last = state.lanes.entry((from, to, lane)).or_default();
+    let last = state.lanes.entry((from, to, server, lane)).or_default();
     *last = soonest.max(*last + 1);
     let at_us = *last;
     state.schedule(
@@ -253,6 +279,7 @@ fn schedule_request(
             bytes: bytes.clone(),
             copy: false,
             lane: Some(lane),
+            server,
         }),
     );
 }
@@ -296,6 +323,7 @@ pub(super) fn deliver_request(shared: &Arc<Shared>, now: u64, in_flight: FrameIn
     let head: RequestHead = frame
         .decode()
         .expect("a head that was encoded is decoded (W1)");
+    let service = route(shared, in_flight.to, in_flight.server);
     let ready = {
         let mut state = shared.lock();
         let state = &mut *state;
@@ -310,7 +338,7 @@ pub(super) fn deliver_request(shared: &Arc<Shared>, now: u64, in_flight: FrameIn
         };
         let node = state.node(to);
         let same = node.boot == arrived.to_boot || arrived.copy;
-        match &node.service {
+        match &service {
             Some(service) if same => {
                 let service = Arc::clone(service);
                 let caller = state.node(from).caller.clone();
@@ -357,7 +385,7 @@ pub(super) fn note_arrival(state: &mut State, request: &milonga_wire::Request) {
 /// Hands a request to the service, outside the world's lock.
 fn serve(
     shared: &Arc<Shared>,
-    service: &dyn milonga_host::Service,
+    service: &dyn Service,
     caller: &Caller,
     boot: u64,
     arrived: &FrameInFlight,
@@ -407,6 +435,7 @@ fn serve(
                 bytes: wire(&frame),
                 copy: false,
                 lane: None,
+                server: None,
             }),
         );
         shared.rescheduled();
@@ -497,7 +526,7 @@ fn pass(
     again: fn(FrameInFlight) -> Event,
 ) -> Option<FrameInFlight> {
     let FrameInFlight { from, to, lane, .. } = in_flight;
-    let lane = lane.map(|lane| (from, to, lane));
+    let lane = lane.map(|lane| (from, to, in_flight.server, lane));
     let behind = lane.and_then(|lane| state.held_until.get(&lane).copied());
     let thaws = state.node(to).frozen_until_us;
     // Requests that were sent earlier go first, even if the freeze lasts longer.

@@ -19,7 +19,7 @@ use milonga_host::{
     BoxFuture, CallError, Clock, DatagramSocket, Moment, Network, Peer, Random, Responder, Service,
     Tasks, Transport, TransportOptions,
 };
-use milonga_wire::{Address, Caller};
+use milonga_wire::{Address, Caller, MachineServer};
 
 use super::authority::Authority;
 use super::faults::chance;
@@ -208,8 +208,11 @@ pub(super) fn packet_network(
 impl PacketNetwork {
     /// Translates `peer` into the simulated address of its node.
     fn found(&self, peer: &Peer) -> Option<(NodeId, Peer)> {
-        let to = *self.shared.lock().addresses.get(&peer.address)?;
-        let address: Address = socket_address(to).to_string().parse().ok()?;
+        let to = self.shared.lock().node_at(&peer.address)?;
+        let mut address: Address = socket_address(to).to_string().parse().ok()?;
+        if let Some(server) = peer.address.server() {
+            address = server.address_on(&address);
+        }
         Some((
             to,
             Peer {
@@ -307,5 +310,13 @@ impl Service for TracedService {
             }
         });
         self.service.serve(caller, request, watched);
+    }
+
+    fn route(&self, server: MachineServer) -> Option<Arc<dyn Service>> {
+        Some(Arc::new(Self {
+            shared: Arc::clone(&self.shared),
+            service: self.service.route(server)?,
+            ..*self
+        }))
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use milonga_host::net::NetworkResponse;
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{Clock, Moment, Random, Tasks};
-use milonga_wire::{Address, Payload, Position, Request, Term};
+use milonga_wire::{Address, MachineServer, Payload, Position, Request, Term};
 use tokio::sync::{Notify, oneshot};
 
 use super::authority::Authority;
@@ -30,6 +30,9 @@ pub(super) struct Shared {
     pub(super) copies: Arc<Mutex<RecordCopies>>,
 }
 
+/// The caller, the node and its server, and the number of a lane of their connection.
+type Lane = (NodeId, NodeId, Option<MachineServer>, u64);
+
 pub(super) struct State {
     pub(super) random: Random,
     pub(super) faults: NetworkFaults,
@@ -39,9 +42,9 @@ pub(super) struct State {
     pub(super) calls: BTreeMap<u64, PendingCall>,
     pub(super) calls_made: u64,
     /// Arrival of the last request of each lane. The next one is not earlier (N3).
-    pub(super) lanes: BTreeMap<(NodeId, NodeId, u64), u64>,
+    pub(super) lanes: BTreeMap<Lane, u64>,
     /// Time until which a lane is blocked, because a request on it is held.
-    pub(super) held_until: BTreeMap<(NodeId, NodeId, u64), u64>,
+    pub(super) held_until: BTreeMap<Lane, u64>,
     pub(super) trace: Trace,
     /// The end returned by the first seal of each term.
     pub(super) seals: BTreeMap<Term, Position>,
@@ -122,6 +125,14 @@ impl State {
         });
     }
 
+    /// The node that listens at `address`, whatever its path.
+    pub(super) fn node_at(&self, address: &Address) -> Option<NodeId> {
+        match address.server() {
+            Some(_) => self.addresses.get(&address.without_path()).copied(),
+            None => self.addresses.get(address).copied(),
+        }
+    }
+
     pub(super) fn node(&self, id: NodeId) -> &Node {
         &self.nodes[usize::from(id.0)]
     }
@@ -189,6 +200,8 @@ pub(super) struct FrameInFlight {
     pub(super) copy: bool,
     /// The lane of a request; replies have none, since they may overtake each other.
     pub(super) lane: Option<u64>,
+    /// The server that a request is for, if its address has a path.
+    pub(super) server: Option<MachineServer>,
 }
 
 /// A datagram on its way.

@@ -10,11 +10,11 @@ use milonga_client::control::{self, LayoutEdit};
 use milonga_host::BoxFuture;
 
 use super::Operator;
-use crate::scenarios::cluster::Cluster;
+
 use crate::scenarios::lost_unit::writers;
 use crate::scenarios::simulated_machine::{DirectoryCopy, SimulatedMachine};
 use crate::sim::faults::{flip, pick};
-use crate::sim::{Level, NodeId, Profile, World};
+use crate::sim::{NodeId, Profile, World};
 
 /// Time for the cluster to get all its copies back. A unit that keeps failing has to wait.
 const RECOVERY: Duration = Duration::from_secs(600);
@@ -22,9 +22,6 @@ const RECOVERY: Duration = Duration::from_secs(600);
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        if world.level() == Level::Packets {
-            return;
-        }
         let random = world.random("scenario");
         let profile = Profile {
             lying: false,
@@ -42,7 +39,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         world.start_faults(profile.network.clone());
         let clients = writers(&world, &workload, &profile, &random).await;
 
-        let played = operator.play_old_directories(&cluster, &clients);
+        let played = operator.play_old_directories(&clients);
         match played.await {
             Ok(()) => operator.finish(cluster, &workload).await,
             Err(why) => world.violation(why),
@@ -51,56 +48,53 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
 }
 
 impl Operator {
-    async fn play_old_directories(
-        &mut self,
-        cluster: &Cluster,
-        clients: &[NodeId],
-    ) -> Result<(), String> {
-        let mut copies = vec![self.copy_any(cluster).await];
+    async fn play_old_directories(&mut self, clients: &[NodeId]) -> Result<(), String> {
+        let mut copies = vec![self.copy_any().await];
         while self.started < self.machines.len() {
             self.machines[self.started].start().await;
             self.started += 1;
-            copies.push(self.copy_any(cluster).await);
+            copies.push(self.copy_any().await);
         }
-        self.recover(cluster).await?;
+        self.recover().await?;
 
         for _ in 0..3 {
             if self.random.below(3) == 0 {
-                self.overlap_reboots(cluster).await?;
+                self.overlap_reboots().await?;
             } else {
                 let (number, copy) = copies.remove(self.random.below(copies.len() as u64) as usize);
-                self.start_from(cluster, &self.machines[number], copy, clients)
-                    .await;
-                self.recover(cluster).await?;
+                self.start_from(&self.machines[number], copy, clients).await;
+                self.recover().await?;
             }
-            copies.push(self.copy_any(cluster).await);
+            copies.push(self.copy_any().await);
         }
         Ok(())
     }
 
-    async fn copy_any(&self, cluster: &Cluster) -> (usize, DirectoryCopy) {
+    async fn copy_any(&self) -> (usize, DirectoryCopy) {
         self.pause(1_500).await;
         let number = *pick(&self.random, &self.members());
-        (number, self.machines[number].copy(cluster))
+        (number, self.machines[number].copy())
     }
 
     async fn start_from(
         &self,
-        cluster: &Cluster,
         machine: &SimulatedMachine,
         copy: DirectoryCopy,
         clients: &[NodeId],
     ) {
         self.world.count("machine started from an old directory");
         machine.cut_power();
-        machine.put_back(cluster, copy);
+        machine.put_back(copy);
         self.pause(*pick(&self.random, &[1, 3_000])).await;
 
-        let others = self.machines.iter().filter(|it| it.node != machine.node);
-        let running = |it: &SimulatedMachine| it.nodes().into_iter().take(3 + it.count_units());
-        let others: Vec<_> = others.flat_map(running).chain(clients.to_vec()).collect();
-        let links = running(machine)
-            .flat_map(|own| others.iter().flat_map(move |it| [(own, *it), (*it, own)]));
+        let others = self
+            .machines
+            .iter()
+            .map(|it| it.node)
+            .chain(clients.iter().copied());
+        let links = others
+            .filter(|other| *other != machine.node)
+            .flat_map(|other| [(machine.node, other), (other, machine.node)]);
         let is_cut_off = self.random.below(4) > 0;
         let links: Vec<_> = links.filter(|_| is_cut_off).collect();
 
@@ -120,7 +114,7 @@ impl Operator {
 
     async fn use_alone(&self, machine: &SimulatedMachine) {
         self.world.clock().sleep(Duration::from_secs(3)).await;
-        let log = machine.front_end();
+        let log = machine.client(true);
         // With few terms its history looks like an earlier state of the cluster's.
         let makes_terms = flip(&self.random);
         for _ in 0..=self.random.below(*pick(&self.random, &[4, 60])) {
@@ -139,7 +133,7 @@ impl Operator {
     }
 
     /// One machine is back only after the next has gone (I25).
-    async fn overlap_reboots(&self, cluster: &Cluster) -> Result<(), String> {
+    async fn overlap_reboots(&self) -> Result<(), String> {
         self.world.count("reboots overlapped");
         let count_units = || {
             self.machines
@@ -159,7 +153,7 @@ impl Operator {
             self.machines[number].start().await;
             self.pause(6_000).await;
         }
-        self.recover(cluster).await?;
+        self.recover().await?;
 
         if count_units() > before {
             return Err("I25: a machine has a new unit beside its own copy".to_owned());
@@ -167,19 +161,13 @@ impl Operator {
         Ok(())
     }
 
-    /// Waits until all machines have their copies. One that is set aside restarts without its data.
-    async fn recover(&self, cluster: &Cluster) -> Result<(), String> {
+    /// Waits until all machines have their copies.
+    async fn recover(&self) -> Result<(), String> {
         let clock = self.world.clock();
         let began = clock.now();
         while let Some(why) = self.imbalance().await {
             if clock.now().since(began) > RECOVERY {
                 return Err(format!("I24: {why}"));
-            }
-            for machine in self.machines.iter().filter(|it| it.is_set_aside()) {
-                self.world.count("history set aside");
-                machine.cut_power();
-                machine.wipe(cluster);
-                machine.start().await;
             }
             self.pause(1_000).await;
         }
