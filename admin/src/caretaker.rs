@@ -25,13 +25,14 @@ use milonga_client::control::{
 };
 use milonga_client::verify::BackgroundComparison;
 use milonga_client::{Log, Options};
+use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::{DIVERGED_CURSOR, RetentionTask};
 use milonga_objects::{Cursors, Objects};
 use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, SpaceClass, Span};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use self::grants::answer_grants;
 use self::placement::SequencerPlacement;

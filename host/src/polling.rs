@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::Clock;
+use crate::sync::watch;
 
 /// The pause between rounds of polling. It doubles after each round that found nothing to do.
 ///

@@ -4,6 +4,8 @@
 //! lock and notification. Tests then see interleavings that are rare on real machines. Time does
 //! not advance there.
 
+pub mod watch;
+
 use std::sync::{PoisonError, TryLockError};
 
 #[cfg(shuttle)]

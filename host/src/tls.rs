@@ -39,9 +39,10 @@ use rustls::{
     CertificateError as Invalid, DigitallySignedStruct, DistinguishedName, OtherError,
     RootCertStore, SignatureScheme, SupportedProtocolVersion, version,
 };
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use crate::certificates::{self, Certificate, CertificateError, CertificateSubject};
+use crate::sync::watch;
 use crate::{Clock, Peer};
 
 /// Warnings start this long before a certificate expires.

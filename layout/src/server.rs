@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 use milonga_host::disk::CommitError;
-use milonga_host::sync::Mutex;
+use milonga_host::sync::{Mutex, watch};
 use milonga_host::{
     Clock, Disk, Host, Moment, Network, Responder, ServerMetrics, Service, WeakTasks, net,
     run_blocking,
@@ -24,7 +24,7 @@ use milonga_wire::{
     ServerKind, ServerName, ServerState, StreamAccess, StreamId, Term, admit,
 };
 
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc};
 
 use crate::acceptor::{Acceptor, AcceptorStep, DurableChange};
 use crate::lease::EndLeases;

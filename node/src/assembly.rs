@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
 use milonga_client::{Log, Options};
-use milonga_host::sync::Mutex;
+use milonga_host::sync::{Mutex, watch};
 use milonga_host::{DiskThread, Host, Service};
 use milonga_layout::{LayoutConfig, LayoutService};
 use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
 use milonga_sequencer::{Sequencer, SequencerConfig};
 use milonga_wire::{Address, Caller, CaretakerStatus, ServerName};
-use tokio::sync::watch;
 
 use crate::config::CaretakerPlan;
 use crate::described::DescribedService;

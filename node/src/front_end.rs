@@ -7,8 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Tasks, run_blocking};
-use tokio::sync::watch;
 
 use crate::error::NodeError;
 

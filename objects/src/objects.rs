@@ -23,10 +23,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use milonga_client::{End, Log, Subscription, Unavailable};
+use milonga_host::sync::watch;
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Backpointers, Position, SpaceClass, Span, StreamId, StreamLink};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Object;

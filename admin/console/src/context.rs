@@ -7,9 +7,9 @@ use milonga_client::Log;
 use milonga_explorer::Explorer;
 use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_host::Clock;
-use milonga_host::sync::Mutex;
+use milonga_host::sync::{Mutex, watch};
 use milonga_objects::Objects;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
 use crate::browser::SessionCookie;
 use crate::places::{AnswerMemory, RequestPlaces};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use milonga_host::sync::watch;
 use milonga_host::{Clock, Moment};
-use tokio::sync::watch;
 
 use super::outcome::{BackupError, BackupNotice, StoreError};
 use super::writer::BackupWriter;

@@ -26,9 +26,8 @@ use rustix::time::{
     timerfd_settime,
 };
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
 
-use crate::sync::Mutex;
+use crate::sync::{Mutex, watch};
 
 /// Far below the time after which clients suspect a silent server (QUIC-4).
 const TAKE_OVER_AFTER: Duration = Duration::from_millis(10);

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use milonga_host::sync::Mutex;
-use tokio::sync::watch;
+use milonga_host::sync::{Mutex, watch};
 
 use crate::error::PlayError;
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
 use milonga_client::control::{ChangeError, PlanError};
 use milonga_client::{Log, Options};
+use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_layout::{LayoutConfig, ReceivedReport, ReportList};
 use milonga_wire::{Caller, Role, ServerName};
-use tokio::sync::watch;
 
 use super::cluster::{Cluster, LayoutProcess};
 use super::workload::{NoService, Workload};

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use milonga_client::control::{self, Genesis};
 use milonga_client::{Log, Options};
-use milonga_host::sync::Mutex;
+use milonga_host::sync::{Mutex, watch};
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_layout::LayoutService;
 use milonga_node::Roles;
 use milonga_wire::{Address, Caller, Role, ServerName, Spread, WriteMode};
-use tokio::sync::watch;
 
 use super::drive::Drive;
 use super::platform::Hardware;

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use milonga_client::{Entry, EntryKind, Follower, Log, Position, Span, StreamId};
-use milonga_host::sync::Mutex;
-use tokio::sync::watch;
+use milonga_host::sync::{Mutex, watch};
 
 /// The last read at the end: all entries that a follower returns in `span`.
 struct NewestEntries {
@@ -146,8 +145,8 @@ impl TailFollower {
     /// The next step; `None` once the log could not be read.
     pub(super) async fn next(&mut self) -> Option<TailStep> {
         let next = self.next;
-        let newest = self.newest.wait_for(|it| next < it.span.end);
-        let shared = newest.await.ok()?.step_from(next);
+        self.newest.wait_for(|it| next < it.span.end).await.ok()?;
+        let shared = self.newest.borrow().step_from(next);
         let step = if let Some(step) = shared {
             self.own = None;
             step

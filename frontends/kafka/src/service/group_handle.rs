@@ -2,12 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use milonga_host::sync::Mutex;
+use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Clock, Moment};
 use milonga_store::topics::catalog::SavedGeneration;
 use milonga_store::topics::classic_group::ClassicGroup;
 use milonga_wire::Position;
-use tokio::sync::watch;
 
 /// A group that this front end coordinates.
 pub(crate) struct GroupHandle {

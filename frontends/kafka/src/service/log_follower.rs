@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_host::sync::Mutex;
+use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Moment, pause_while_quiet};
 use milonga_objects::{FollowGuard, PlayError};
 use milonga_store::topics::catalog::{BrokerAddress, Catalog};
-use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 

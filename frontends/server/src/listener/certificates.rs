@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
+use milonga_host::sync::watch;
 use milonga_host::tls::{CredentialTexts, CredentialsError, verified_member};
 use milonga_host::{Clock, Credentials};
 use milonga_wire::Caller;
-use tokio::sync::watch;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::crypto::ring::cipher_suite;
 use tokio_rustls::rustls::pki_types::pem::PemObject;

@@ -9,7 +9,6 @@ use milonga_wire::{Caller, FORMAT_VERSION, Payload, Refusal, Request, RequestHea
 use quinn::ConnectionError;
 use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::replies::ReplyStream;
@@ -19,6 +18,7 @@ use crate::quic::byte_streams;
 use crate::quic::close::{CLOSE_WITHIN, CloseReason};
 use crate::quic::frames::{CHUNKS_PER_READ, UnreadableHead, read_request};
 use crate::quic::options::is_loopback;
+use crate::sync::watch;
 use crate::{Moment, Service, tls};
 
 pub(crate) async fn serve_connection(
@@ -79,7 +79,7 @@ pub(crate) async fn serve_connection(
             tracing::info!(from = %remote, why, "connection closed");
             return CloseReason::Distrusted.close(&connection, &why);
         }
-        stopped = stop.wait_for(Option::is_some) => stopped.ok().and_then(|moment| *moment),
+        _ = stop.wait_for(Option::is_some) => *stop.borrow(),
     };
     let remaining = deadline.map_or(Duration::ZERO, |at| at.since(state.clock.now()));
     let _ = state.clock.within(remaining, served.finish()).await;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::connection::serve_connection;
 use super::state::ServerState;
 use crate::quic::close::{CLOSE_WITHIN, CloseReason};
 use crate::quic::sockets::BindError;
+use crate::sync::watch;
 use crate::{Moment, WeakTasks};
 
 /// Handle of a running server.
@@ -69,7 +70,7 @@ impl ServerHandle {
     pub async fn drain(self, within: Duration) {
         let deadline = self.state.clock.now().plus(within);
         self.state.draining.store(true, Ordering::Release);
-        let _ = self.stop.send(Some(deadline));
+        self.stop.send_replace(Some(deadline));
         let _ = self.end.await;
         if self.shared {
             self.endpoint.set_server_config(None);

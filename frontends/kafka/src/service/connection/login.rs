@@ -11,8 +11,8 @@ use std::time::Duration;
 use milonga_frontend_server::login::{Client, LoginError, Peer, Principal, Rights};
 use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::Moment;
+use milonga_host::sync::watch;
 use milonga_store::topics::error::KafkaError;
-use tokio::sync::watch;
 
 use super::ConnectionError;
 use super::sasl::{SaslFailure, SaslProgress, SaslStep, require_user};

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_host::sync::watch;
 use milonga_host::{Clock, Moment, Random, pause_while_quiet};
 use milonga_wire::{Role, SpaceClass, StreamId};
-use tokio::sync::watch;
 
 use crate::codec::{ObjectId, update};
 use crate::map::{MapState, MapUpdate};
