@@ -127,12 +127,10 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
-    // Its histories run the caretaker of `admin`.
     (
         "frontends/kafka",
         &[
             "miniature",
-            "milonga-admin",
             "milonga-client",
             "milonga-frontend-server",
             "milonga-host",

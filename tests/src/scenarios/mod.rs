@@ -39,6 +39,7 @@ mod simulated_machine;
 pub mod spoilt_disk;
 pub mod stopped_cluster;
 pub mod tape;
+pub mod three_machines;
 pub mod transactions;
 pub mod trimmed_objects;
 pub mod workload;

@@ -30,6 +30,6 @@ pub mod world;
 pub use faults::{NetworkFaults, Profile};
 pub use network::{ENTRY_BYTES_MAX, SimNetwork};
 pub use node::{Machine, NodeId};
-pub use run::{Outcome, Scenario, run};
+pub use run::{Outcome, Scenario, run, run_test};
 pub use trace::Trace;
 pub use world::{Level, MIRROR, World};

@@ -52,19 +52,46 @@ pub fn run(
     print: bool,
 ) -> Option<Outcome> {
     let profile = Profile::named(profile, &Random::seeded(seed))?;
+    Some(run_with(seed, level, print, |world| {
+        world.note(&format!("{profile:?}"));
+        // In a task of its own: a failed assertion is a violation, not the end of the program.
+        tokio::spawn(scenario(world, profile))
+    }))
+}
+
+/// Runs `play` in the world of `seed`, for a test. Returns its result, and the hash of the trace,
+/// which is printed if `SIM_TRACE` is 1.
+///
+/// # Panics
+/// If the run has a violation or a panic, or hangs.
+pub fn run_test<T>(seed: u64, play: impl AsyncFnOnce(World) -> T) -> (T, u64) {
+    let print = std::env::var("SIM_TRACE").is_ok_and(|value| value == "1");
+    let mut result = None;
+    let outcome = run_with(seed, Level::Calls, print, |world| {
+        Box::pin(async { result = Some(play(world).await) })
+    });
+
+    assert_eq!(outcome.violations, [""; 0], "seed {seed}");
+    (result.expect("a hang is a violation"), outcome.hash)
+}
+
+fn run_with<F: Future>(
+    seed: u64,
+    level: Level,
+    print: bool,
+    play: impl FnOnce(World) -> F,
+) -> Outcome {
     keep_panics();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime of one thread can be made");
-    let outcome = runtime.block_on(async move {
+
+    runtime.block_on(async move {
         let world = World::new(seed, level, print);
-        world.note(&format!("{profile:?}"));
-        let clock = world.clock().clone();
-        // In a task of its own: a failed assertion is a violation, not the end of the program.
-        let played = tokio::spawn(scenario(world.clone(), profile));
-        let in_time = clock.within(RUN_MAX, played).await;
+        let in_time = world.clock().within(RUN_MAX, play(world.clone())).await;
+
         let virtual_ms = world.now_us() / 1_000;
         let (mut violations, trace) = world.end();
         if in_time.is_err() {
@@ -83,8 +110,7 @@ pub fn run(
             violations,
             samples: trace.samples(),
         }
-    });
-    Some(outcome)
+    })
 }
 
 /// Records the panics of each thread from now on.

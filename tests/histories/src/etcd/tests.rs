@@ -1,62 +1,49 @@
-//! Histories on a cluster in memory, in virtual time.
+//! Histories on three simulated machines, from a seed.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body as HttpBody;
 use axum::http::Request as HttpRequest;
-use futures_util::stream::StreamExt;
-use milonga_client::{Log, Options};
+use futures_util::stream::{self, StreamExt};
+use milonga_client::Log;
 use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
-use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Random};
-use milonga_wire::Role;
-use miniature::{Cluster, Fault};
+use milonga_host::BoxFuture;
 use serde_json::Value;
+use tests::scenarios::three_machines::{SimulatedFrontend, ThreeMachines};
+use tests::sim::run_test;
+use tokio::sync::mpsc;
 use tower::ServiceExt;
 
 use super::{Answer, Body, Change, FrontEnds, History, Progress, Request, check, record};
 
-/// One message in so many is lost.
-const LOST_ONE_IN: u64 = 300;
 /// Average pause of a client between two requests.
 const PAUSE: Duration = Duration::from_millis(50);
 
-struct InMemory {
-    cluster: Cluster,
-    /// None: it has died.
-    front_ends: Mutex<Vec<Option<EtcdRoutes>>>,
-}
+#[derive(Clone)]
+struct EtcdOnMachine(EtcdRoutes);
 
-impl InMemory {
-    async fn start(&self, front_end: usize) {
-        let (host, caller) = self.cluster.connect(Role::Trusted);
-        let log = Log::new(
-            host,
-            caller,
-            vec![self.cluster.address()],
-            Options::default(),
-        );
+impl SimulatedFrontend for EtcdOnMachine {
+    fn open(log: &Log, number: usize) -> BoxFuture<'_, Result<Self, Box<dyn Error + Send + Sync>>> {
         let info = FrontendInfo {
-            name: format!("front end {front_end}"),
-            client_urls: vec![format!("http://127.0.0.1:{front_end}")],
+            name: format!("front end {number}"),
+            client_urls: vec![format!("http://127.0.0.1:{number}")],
             stale_max: None,
             history_max: None,
             limits: FrontendLimits::default(),
         };
-        let opened = loop {
-            if let Ok(opened) = Frontend::open(&log, "etcd", info.clone()).await {
-                break opened;
-            }
-        };
-        self.front_ends.lock()[front_end] = Some(opened.routes(Router::new()));
+        Box::pin(async move {
+            let opened = Frontend::open(log, "etcd", info).await?;
+            Ok(Self(opened.routes(Router::new())))
+        })
     }
 }
 
-impl FrontEnds for InMemory {
+impl FrontEnds for ThreeMachines<EtcdOnMachine> {
     fn count(&self) -> u64 {
-        self.front_ends.lock().len() as u64
+        3
     }
 
     fn send(
@@ -65,68 +52,78 @@ impl FrontEnds for InMemory {
         path: &'static str,
         request: &Value,
     ) -> BoxFuture<'static, Option<Body>> {
-        let routes = self.front_ends.lock()[front_end as usize].clone();
+        let Some((EtcdOnMachine(routes), tasks)) = self.front_end(front_end as usize) else {
+            return Box::pin(async { None });
+        };
         let request = HttpRequest::post(format!("/v3/{path}"))
             .body(HttpBody::from(request.to_string()))
             .unwrap();
-        Box::pin(async move {
-            let answer = routes?.oneshot(request).await.unwrap();
-            let chunks = answer.into_body().into_data_stream();
-            Some(chunks.map(Result::unwrap).boxed())
+
+        let (connection, mut received) = mpsc::unbounded_channel();
+        tasks.spawn(async move {
+            let answer = routes.oneshot(request).await.unwrap();
+            let mut chunks = answer.into_body().into_data_stream();
+            while let Some(chunk) = chunks.next().await
+                && connection.send(chunk.unwrap()).is_ok()
+            {}
+        });
+        Box::pin(async {
+            Some(stream::poll_fn(move |context| received.poll_recv(context)).boxed())
         })
     }
 }
 
-async fn history(seed: u64, time: Duration) -> History {
-    let random = Random::seeded(seed);
-    let cluster = Cluster::with_writes(2, 2, 8, 1, seed.is_multiple_of(2));
-    let clock = cluster.connect(Role::Trusted).0.clock;
-    let front_ends = Arc::new(InMemory {
-        cluster,
-        front_ends: Mutex::new(vec![None; 3]),
-    });
-    for front_end in 0..3 {
-        front_ends.start(front_end).await;
-    }
-    let losses = Random::seeded(random.next());
-    front_ends
-        .cluster
-        .rule(move |_, _| match losses.below(LOST_ONE_IN) {
-            0 => Some(Fault::LoseRequest),
-            1 => Some(Fault::LoseReply),
-            _ => None,
-        });
-    let progress = Progress::default();
-    let deaths = async {
-        let until = clock.now().plus(time);
-        while clock.now() < until {
-            clock.sleep(random.jittered(Duration::from_secs(3))).await;
-            let front_end = random.below(3) as usize;
-            front_ends.front_ends.lock()[front_end] = None;
-            clock.sleep(random.jittered(Duration::from_secs(2))).await;
-            front_ends.start(front_end).await;
-        }
-        front_ends.cluster.heal();
-        progress.stop();
-    };
-    let recorded = record(front_ends.clone(), &clock, &random, (9, PAUSE), &progress);
-    tokio::join!(recorded, deaths).0
+/// The history of clients during `seconds` of faults, and the hash of the run's trace.
+fn history(seed: u64, seconds: u64) -> (History, u64) {
+    run_test(seed, async |world| {
+        let machines = Arc::new(ThreeMachines::<EtcdOnMachine>::start(&world).await);
+        let (clock, time) = (world.clock(), Duration::from_secs(seconds));
+        let (random, progress) = (world.random("clients"), Progress::default());
+
+        let recorded = record(machines.clone(), clock, &random, (9, PAUSE), &progress);
+        let faults = machines.harm(time);
+        let end = async {
+            clock.sleep(time).await;
+            progress.stop();
+        };
+        tokio::join!(recorded, faults, end).0
+    })
 }
 
-/// ETCD-5 to ETCD-9, with lost messages and front ends that die.
-#[tokio::test(start_paused = true)]
-async fn histories_of_front_ends_that_die_are_sound() {
-    for seed in 1..4 {
-        let history = history(seed, Duration::from_secs(10)).await;
-        let violations = check(&history);
-        assert_eq!(violations, [""; 0], "seed {seed}");
-        assert!(history.operations.len() > 500 && history.renewals.len() > 3);
+fn check_seeds(seeds: std::ops::Range<u64>, seconds: u64) {
+    for seed in seeds {
+        let (history, _) = history(seed, seconds);
+        assert_eq!(check(&history), [""; 0], "seed {seed}");
+        assert!(
+            history.operations.len() > 500 && history.renewals.len() > 3,
+            "seed {seed}"
+        );
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn broken_promises_are_found() {
-    let sound = history(1, Duration::from_secs(5)).await;
+/// ETCD-5 to ETCD-9, with lost messages and machines that die, stop, freeze and are cut off.
+#[test]
+fn histories_of_front_ends_that_die_are_sound() {
+    check_seeds(1..4, 20);
+}
+
+#[test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+fn long_histories_of_keys_are_sound() {
+    let first = std::env::var("MILONGA_HISTORY_SEED").map_or(10, |it| it.parse().unwrap());
+    check_seeds(first..first + 12, 60);
+}
+
+/// SIM-1.
+#[test]
+fn a_history_of_keys_repeats_from_its_seed() {
+    assert_eq!(history(5, 5).1, history(5, 5).1);
+}
+
+#[test]
+fn broken_promises_are_found() {
+    // Long enough for clients to see leases end.
+    let (sound, _) = history(1, 20);
     assert_eq!(check(&sound), [""; 0]);
     let finds = |code: &str, breaks: &dyn Fn(&mut History)| {
         let mut broken = sound.clone();

@@ -1,6 +1,5 @@
-//! Histories of clients while front ends and servers are killed and paused, and messages are lost.
-//! They run in virtual time, from a seed. A failure may need several runs of its seed, since
-//! tokio's `watch` wakes tasks in a random order.
+//! Histories of clients on three machines in the simulator. Those are killed, stopped, frozen and
+//! cut off, and messages are lost. A seed repeats a history exactly.
 
 mod consumer_check;
 mod consumers;
@@ -22,51 +21,51 @@ use self::world::World;
 use super::*;
 
 /// KAFKA-85, and so KAFKA-3, KAFKA-5 and KAFKA-40.
-#[tokio::test(start_paused = true)]
-async fn what_is_acknowledged_is_there_once_and_transactions_are_whole() {
-    run_producers(1, SECOND * 20).await;
+#[test]
+fn what_is_acknowledged_is_there_once_and_transactions_are_whole() {
+    World::simulate(1, SECOND * 20, run_producers);
 }
 
-/// KAFKA-86, and so KAFKA-35, KAFKA-36 and KAFKA-38.
-#[tokio::test(start_paused = true)]
-async fn consumer_groups_skip_nothing_and_copy_each_record_once() {
-    run_consumers(2, SECOND * 30).await;
+/// KAFKA-86, and so KAFKA-35, KAFKA-36 and KAFKA-38. The second run checks SIM-1.
+#[test]
+fn consumer_groups_skip_nothing_and_copy_each_record_once() {
+    let run = || World::simulate(2, SECOND * 30, run_consumers);
+    assert_eq!(run(), run());
 }
 
 /// KAFKA-87, and so KAFKA-50 to KAFKA-52.
-#[tokio::test(start_paused = true)]
-async fn a_share_group_accepts_each_record_or_writes_one_dead_letter() {
-    run_shares(3, SECOND * 30).await;
+#[test]
+fn a_share_group_accepts_each_record_or_writes_one_dead_letter() {
+    World::simulate(3, SECOND * 30, run_shares);
 }
 
 #[test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 fn long_histories_of_producers_are_sound() {
-    for_many_seeds(|seed| run_producers(seed, SECOND * 40));
+    for_many_seeds(|seed| World::simulate(seed, SECOND * 40, run_producers));
 }
 
 #[test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 fn long_histories_of_consumer_groups_are_sound() {
-    for_many_seeds(|seed| run_consumers(seed, SECOND * 60));
+    for_many_seeds(|seed| World::simulate(seed, SECOND * 60, run_consumers));
 }
 
 #[test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 fn long_histories_of_share_groups_are_sound() {
-    for_many_seeds(|seed| run_shares(seed, SECOND * 40));
+    for_many_seeds(|seed| World::simulate(seed, SECOND * 40, run_shares));
 }
 
-/// Each seed gets a runtime, with which its front ends stop.
-fn for_many_seeds<F: Future>(run: fn(u64) -> F) {
+fn for_many_seeds(run: fn(u64) -> u64) {
     let first = std::env::var("MILONGA_HISTORY_SEED").map_or(10, |it| it.parse().unwrap());
     for seed in first..first + 12 {
-        paused_runtime().block_on(run(seed));
+        run(seed);
     }
 }
 
-async fn run_producers(seed: u64, time: Duration) {
-    let (world, history) = (&World::new(seed, time).await, &Mutex::default());
+async fn run_producers(world: &World) {
+    let history = &Mutex::default();
     world.create("t", &[]).await;
     let clients = async {
         tokio::join!(
@@ -83,8 +82,8 @@ async fn run_producers(seed: u64, time: Duration) {
     assert!(history.lock().acknowledged.len() > 50);
 }
 
-async fn run_consumers(seed: u64, time: Duration) {
-    let (world, history) = (&World::new(seed, time).await, &Mutex::default());
+async fn run_consumers(world: &World) {
+    let history = &Mutex::default();
     let topic = world.create("t", &[]).await;
     world.create("copies", &[]).await;
     let groups = [("plain", None), ("copying", Some("copies"))].map(|(name, output)| Group {
@@ -122,8 +121,8 @@ async fn run_consumers(seed: u64, time: Duration) {
     );
 }
 
-async fn run_shares(seed: u64, time: Duration) {
-    let (world, history) = (&World::new(seed, time).await, &Mutex::default());
+async fn run_shares(world: &World) {
+    let history = &Mutex::default();
     let queue = Queue::create(world).await;
     let clients = async {
         tokio::join!(

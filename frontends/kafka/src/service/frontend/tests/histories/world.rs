@@ -1,15 +1,12 @@
-//! Front ends and servers that are killed and paused, and the way of a client's requests to them.
+//! Three simulated machines that fail, and the way of a client's requests to their front ends.
 
-use std::sync::Weak;
+use std::error::Error;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
-use milonga_client::control::{self, LayoutEdit};
-use milonga_host::net::{NetworkRequest, NetworkResponse};
-use milonga_host::{CallError, Clock, Moment, Network, Peer, Random, Tasks};
+use milonga_host::{Clock, Moment, Random, Tasks};
 use milonga_store::topics::names::TopicId;
-use miniature::Gate;
-use tokio::sync::watch;
+use simulator::scenarios::three_machines::{SimulatedFrontend, ThreeMachines};
+use simulator::sim;
 
 use super::super::client::exchange_over;
 use super::super::*;
@@ -18,8 +15,6 @@ use crate::protocol::request::Request;
 
 pub(super) const PARTITIONS: i32 = 3;
 const FRONT_ENDS: u16 = 3;
-/// One message of the log in so many is lost, and one reply.
-const LOST_ONE_IN: u64 = 300;
 /// One response to a client in so many is lost.
 const UNANSWERED_ONE_IN: u64 = 30;
 /// A client gives up after this time. Its request goes on.
@@ -38,34 +33,33 @@ pub(super) enum Route<'a> {
 pub(super) struct World {
     pub(super) clock: Clock,
     pub(super) random: Random,
-    cluster: Cluster,
+    machines: ThreeMachines<Frontend>,
     /// The end of the faults.
     until: Moment,
-    /// The front ends that are alive, by port.
-    front_ends: Mutex<BTreeMap<u16, (Frontend, Arc<PausableNetwork>)>>,
-    /// Late requests, and the caretaker.
+    /// Late requests.
     background: Tasks,
     late_retries: AtomicU32,
 }
 
 impl World {
-    pub(super) async fn new(seed: u64, time: Duration) -> Self {
+    /// Runs `test` with faults for `time`. Returns the hash of the trace.
+    pub(super) fn simulate(seed: u64, time: Duration, test: impl AsyncFnOnce(&Self)) -> u64 {
         println!("seed {seed}");
-        let cluster = Cluster::with_writes(2, 2, 8, 1, seed.is_multiple_of(2));
-        let clock = cluster.connect(Role::Trusted).0.clock;
-        let world = Self {
-            until: clock.now().plus(time),
-            clock,
-            random: Random::seeded(seed),
-            cluster,
-            front_ends: Mutex::default(),
-            background: Tasks::new(),
-            late_retries: AtomicU32::new(0),
+        let play = async |simulated: sim::World| {
+            let clock = simulated
+                .host(simulated.add_client("clients", Role::Reader, 0))
+                .clock;
+            let world = Self {
+                machines: ThreeMachines::start(&simulated).await,
+                until: clock.now().plus(time),
+                clock,
+                random: simulated.random("requests"),
+                background: Tasks::new(),
+                late_retries: AtomicU32::new(0),
+            };
+            test(&world).await;
         };
-        for port in 0..FRONT_ENDS {
-            world.start(port).await;
-        }
-        world
+        sim::run_test(seed, play).1
     }
 
     /// Creates a topic that keeps its records.
@@ -79,18 +73,9 @@ impl World {
 
     /// Runs clients under faults until they end.
     pub(super) async fn run(&self, clients: impl Future) {
-        let losses = Random::seeded(self.random.next());
-        self.cluster
-            .rule(move |_, _| match losses.below(LOST_ONE_IN) {
-                0 => Some(Fault::LoseRequest),
-                1 => Some(Fault::LoseReply),
-                _ => None,
-            });
-        let all = async {
-            tokio::join!(clients, self.harm_front_ends(), self.harm_servers());
-        };
-        let time = self.until.since(self.clock.now()) + FINISH_MAX;
-        let ended = self.clock.within(time, Box::pin(all)).await;
+        let time = self.until.since(self.clock.now());
+        let clients = self.clock.within(time + FINISH_MAX, clients);
+        let (ended, ()) = tokio::join!(clients, Box::pin(self.machines.harm(time)));
         ended.expect("the clients make no progress");
     }
 
@@ -175,13 +160,12 @@ impl World {
     }
 
     pub(super) fn front_end(&self, port: u16) -> Option<Frontend> {
-        Some(self.front_ends.lock().get(&port)?.0.clone())
+        Some(self.machines.front_end(port.into())?.0)
     }
 
     /// Replaces a front end with one that has to read all from the log.
     pub(super) async fn restart(&self, port: u16) {
-        self.kill(port);
-        self.start(port).await;
+        self.machines.restart(port.into()).await;
     }
 
     /// Waits before a retry. Names the failure if it still occurs long after the faults.
@@ -194,42 +178,15 @@ impl World {
         self.idle(100).await;
     }
 
-    fn kill(&self, port: u16) {
-        let (front, network) = self.front_ends.lock().remove(&port).unwrap();
-        network.is_running.send_replace(false);
-        front.log().host().tasks.abort_all();
-    }
-
-    async fn start(&self, port: u16) {
-        loop {
-            let (mut host, caller) = self.cluster.connect(Role::Trusted);
-            let network = Arc::new(PausableNetwork {
-                inner: host.net,
-                is_running: watch::Sender::new(true),
-            });
-            host.net = network.clone();
-            let log = Log::new(
-                host,
-                caller,
-                vec![self.cluster.address()],
-                Options::default(),
-            );
-            if let Ok(front) = Frontend::open(&log, options(port, None)).await {
-                self.front_ends.lock().insert(port, (front, network));
-                return;
-            }
-        }
-    }
-
     pub(super) fn any_port(&self) -> u16 {
         self.random.below(FRONT_ENDS.into()) as u16
     }
 
     /// A connection that dies with its front end.
     pub(super) fn connect(&self, port: u16) -> Option<DuplexStream> {
-        let front = self.front_end(port)?;
+        let (front, tasks) = self.machines.front_end(port.into())?;
         let (client, server) = duplex(1 << 20);
-        let tasks = front.log().host().tasks.clone();
+
         tasks.spawn(async move { drop(front.serve(server, "h").await) });
         Some(client)
     }
@@ -242,95 +199,21 @@ impl World {
         let found = exchange_over(&mut self.connect(self.any_port())?, 3, &request).await;
         found.ok()?.port.try_into().ok()
     }
-
-    /// A front end is replaced in a long absence, and keeps its work in a short one.
-    async fn harm_front_ends(&self) {
-        while !self.is_over() {
-            self.idle(2_000).await;
-            let port = self.any_port();
-            let absence_ms = if self.one_in(3) { 14_000 } else { 2_000 };
-            if self.one_in(2) {
-                self.kill(port);
-                self.idle(absence_ms).await;
-                self.start(port).await;
-            } else {
-                let network = self.front_ends.lock()[&port].1.clone();
-                network.is_running.send_replace(false);
-                self.idle(absence_ms).await;
-                network.is_running.send_replace(true);
-            }
-        }
-    }
-
-    async fn harm_servers(&self) {
-        let control = connect_as(&self.cluster, Role::Control);
-        while !self.is_over() {
-            self.idle(6_000).await;
-            self.cluster.forget();
-            let name = ["q-0", "q-0", "u-00", "u-01", "u-11"][self.random.below(5) as usize];
-            if self.one_in(2) {
-                let gate = Arc::new(Gate::new());
-                let held = Arc::downgrade(&gate);
-                self.cluster.rule(move |to, _| {
-                    let gate = held.upgrade().filter(|_| to == name)?;
-                    Some(Fault::Hold(Gate::clone(&gate)))
-                });
-                self.idle(2_000).await;
-                gate.open();
-                continue;
-            }
-            match name {
-                "q-0" => self.cluster.restart_sequencer(name),
-                _ => self.cluster.restart_unit(name),
-            }
-            let edit = LayoutEdit::default();
-            while let Err(error) = control::change(&control, &edit, "a restart").await {
-                self.back_off(format!("the term after a restart of {name}: {error}"))
-                    .await;
-            }
-        }
-        self.cluster.heal();
-        self.start_caretaker(&control);
-    }
-
-    /// Lost messages may have left a term unfinished, or a restarted unit without its recovery.
-    /// Front ends can only report that.
-    fn start_caretaker(&self, control: &Log) {
-        let health = CaretakerHealth {
-            status: watch::Sender::default(),
-            server: Weak::new(),
-            credentials: None,
-        };
-        let reports = self.cluster.report_lists().remove(0);
-        let caretaker = Caretaker::new(control, reports, health).unwrap();
-        self.background.spawn(caretaker.run());
-    }
 }
 
-/// Holds the messages between a front end and the log, in both directions and beyond their
-/// deadlines. Clients still reach the front end.
-struct PausableNetwork {
-    inner: Arc<dyn Network>,
-    is_running: watch::Sender<bool>,
-}
-
-impl Network for PausableNetwork {
-    fn call<'a>(
-        &'a self,
-        peer: &'a Peer,
-        request: NetworkRequest,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<NetworkResponse, CallError>> {
+impl SimulatedFrontend for Frontend {
+    fn open(log: &Log, number: usize) -> BoxFuture<'_, Result<Self, Box<dyn Error + Send + Sync>>> {
         Box::pin(async move {
-            let mut is_running = self.is_running.subscribe();
-            is_running.wait_for(|it| *it).await.unwrap();
-            let response = self.inner.call(peer, request, within).await;
-            is_running.wait_for(|it| *it).await.unwrap();
-            response
+            let front = Self::open(log, options(number as u16, None)).await?;
+            let retained = front.clone();
+            log.host()
+                .tasks
+                .spawn(async move { retained.run_retention().await });
+            Ok(front)
         })
     }
 
-    fn round_trip(&self, peer: &Peer) -> Option<Duration> {
-        self.inner.round_trip(peer)
+    fn hand_over(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.hand_over())
     }
 }
