@@ -9,7 +9,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use milonga_admin::status::ClusterHealth;
-use milonga_frontend_server::strangers::StrangerCalls;
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -76,7 +76,7 @@ pub(crate) async fn log_in(
         return Err(ConsoleError::PlainSecret);
     }
     let (mut head, body) = request.into_parts();
-    let _place = StrangerCalls::take_from(&mut head.extensions)
+    let _place = UnauthenticatedCalls::take_from(&mut head.extensions)
         .enter()
         .ok_or(ConsoleError::Busy)?;
     let body = console

@@ -27,7 +27,7 @@ use tower::{Service, ServiceExt};
 
 use crate::listener::{ClientListener, ClientStream, serve_while_trusted};
 use crate::login::TokenCache;
-use crate::strangers::StrangerCalls;
+use crate::unauthenticated::UnauthenticatedCalls;
 
 /// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
 /// stream.
@@ -42,7 +42,7 @@ const DRAIN: Duration = Duration::from_secs(1);
 
 /// Serves `routes` until `stop`, and then gives the requests in flight a second to finish.
 ///
-/// Requests carry their connection's `Arc<Peer>`, [`StrangerCalls`] and [`TokenCache`].
+/// Requests carry their connection's `Arc<Peer>`, [`UnauthenticatedCalls`] and [`TokenCache`].
 /// `adapt` may wrap each connection before it is read. `axum::serve` would allow only 200 streams
 /// on each.
 ///
@@ -82,14 +82,14 @@ pub async fn serve<R, S>(
             client = listener.accept() => client,
         };
         let peer = client.peer;
-        let strangers = StrangerCalls::default();
+        let unauthenticated = UnauthenticatedCalls::default();
         let tokens = TokenCache::default();
         let routes = routes
             .clone()
             .map_request(move |request: http::Request<_>| {
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(peer.clone());
-                request.extensions_mut().insert(strangers.clone());
+                request.extensions_mut().insert(unauthenticated.clone());
                 request.extensions_mut().insert(tokens.clone());
                 request
             });

@@ -8,7 +8,7 @@
 //! - [`login`] checks passwords and tokens, and gives each request its rights.
 //! - [`roles`] refuses pages in a browser, and the certificates of servers.
 //! - [`quota`] and [`request_memory`] limit the bytes that clients send.
-//! - [`strangers`] limits the calls of clients without a login.
+//! - [`unauthenticated`] limits the calls of clients without a login.
 //! - [`registry`] lists the front ends that run.
 //! - [`entries`], [`refusal`] and [`terminal`] present the log alike over HTTP and in commands.
 //!
@@ -23,5 +23,5 @@ pub mod refusal;
 pub mod registry;
 pub mod request_memory;
 pub mod roles;
-pub mod strangers;
 pub mod terminal;
+pub mod unauthenticated;

@@ -35,7 +35,7 @@ use super::access::{Access, Admission};
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
 use super::replica::Answer;
 use super::request_stream::read_messages;
-use super::screening::{CallContext, IncomingCall, StrangerRule};
+use super::screening::{CallContext, IncomingCall, UnauthenticatedRule};
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
 use crate::protocol::error::GrpcError;
@@ -112,7 +112,7 @@ struct UnaryMethod<S> {
     counters: Arc<CallCounters>,
     /// True for locks and elections, whose refusals etcd sends as `UNKNOWN`.
     loses_codes: bool,
-    strangers: StrangerRule,
+    strangers: UnauthenticatedRule,
 }
 
 impl<S> UnaryMethod<S> {
@@ -198,7 +198,7 @@ type StreamHandler<Q, P> = Box<dyn Fn(Access, Messages<Q>) -> Messages<P> + Send
 struct StreamMethod<Q, P> {
     context: Arc<CallContext>,
     counters: Arc<CallCounters>,
-    strangers: StrangerRule,
+    strangers: UnauthenticatedRule,
     call: StreamHandler<Q, P>,
 }
 
@@ -281,9 +281,9 @@ impl Methods {
             counters: CallCounters::new(CallKind::Unary, name),
             loses_codes: name.starts_with("v3"),
             strangers: if matches!(rule(&Q::default()), Requirement::Nothing) {
-                StrangerRule::Serve
+                UnauthenticatedRule::Serve
             } else {
-                StrangerRule::RefuseCall
+                UnauthenticatedRule::RefuseCall
             },
         });
         let for_grpc = Arc::clone(&method);
@@ -359,9 +359,9 @@ impl Methods {
         let method = Arc::new(StreamMethod {
             context: Arc::clone(&self.context),
             strangers: if matches!(kind, CallKind::BidiStream) {
-                StrangerRule::RefuseMessages
+                UnauthenticatedRule::RefuseMessages
             } else {
-                StrangerRule::RefuseCall
+                UnauthenticatedRule::RefuseCall
             },
             counters: CallCounters::new(kind, name),
             call: Box::new(call),

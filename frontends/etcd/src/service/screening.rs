@@ -12,7 +12,7 @@ use axum::http::HeaderName;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use milonga_frontend_server::login::Logins;
 use milonga_frontend_server::request_memory::{BodyError, RequestMemory, SMALL_BYTES};
-use milonga_frontend_server::strangers::StrangerCalls;
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_host::{Clock, Moment};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::limits::DecodeLimits;
@@ -24,9 +24,9 @@ use super::replica::{Answer, Replica};
 use super::streams::{Messages, fail_after};
 use crate::state::rules::Requirement;
 
-const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
+const UNAUTHENTICATED_TIME_MAX: Duration = Duration::from_secs(10);
 /// Even in JSON, this takes none of the memory for large requests.
-const STRANGER_BYTES_MAX: usize = SMALL_BYTES / 2;
+const UNAUTHENTICATED_BYTES_MAX: usize = SMALL_BYTES / 2;
 /// Time for which a refused body is discarded. HTTP/2 closes a connection after many interrupted
 /// ones, and a client of HTTP/1.1 would miss that its token has ended.
 const DISCARD_MAX: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(super) struct CallContext {
 
 /// The way in which a method treats clients without a login.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum StrangerRule {
+pub(super) enum UnauthenticatedRule {
     RefuseCall,
     /// etcd's client for Go logs in again when a watcher is refused within its stream.
     RefuseMessages,
@@ -54,7 +54,7 @@ pub(super) struct IncomingCall {
     pub(super) access: Access,
     /// True if the client requires a leader.
     pub(super) needs_log: bool,
-    strangers: StrangerCalls,
+    unauthenticated: UnauthenticatedCalls,
     body: Body,
 }
 
@@ -64,11 +64,11 @@ pub(super) struct ScreenedCall {
     pub(super) limits: DecodeLimits,
     pub(super) admission: Admission,
     /// Keep it until the call ends.
-    pub(super) stranger: Option<Box<StrangerCall>>,
+    pub(super) stranger: Option<Box<UnauthenticatedCall>>,
 }
 
 /// The place and the time of a call without a login.
-pub(super) struct StrangerCall {
+pub(super) struct UnauthenticatedCall {
     place: OwnedSemaphorePermit,
     clock: Clock,
     deadline: Moment,
@@ -88,7 +88,7 @@ impl IncomingCall {
                 .headers()
                 .get(leader_flag)
                 .is_some_and(|it| it == "true"),
-            strangers: StrangerCalls::take_from(request.extensions_mut()),
+            unauthenticated: UnauthenticatedCalls::take_from(request.extensions_mut()),
             body: std::mem::take(request.body_mut()),
         }
     }
@@ -96,11 +96,11 @@ impl IncomingCall {
     pub(super) async fn screen(
         self,
         context: &CallContext,
-        rule: StrangerRule,
+        rule: UnauthenticatedRule,
     ) -> Answer<ScreenedCall> {
         let (login, is_served) = if self.needs_log && context.replica.is_cut_off() {
             (Err(EtcdError::LogLost), false)
-        } else if rule == StrangerRule::Serve {
+        } else if rule == UnauthenticatedRule::Serve {
             // A check of health must not wait for the log.
             let known = self.access.admit(&Requirement::Login).now_or_never();
             (
@@ -110,7 +110,10 @@ impl IncomingCall {
         } else {
             let login = self.access.admit(&Requirement::Login).await;
             let is_denied = login.as_ref().is_err_and(EtcdError::is_denial);
-            (login, is_denied && rule == StrangerRule::RefuseMessages)
+            (
+                login,
+                is_denied && rule == UnauthenticatedRule::RefuseMessages,
+            )
         };
         match login {
             Ok(admission) => Ok(ScreenedCall {
@@ -128,19 +131,19 @@ impl IncomingCall {
     }
 
     fn confine(self, context: &CallContext, refusal: EtcdError) -> Answer<ScreenedCall> {
-        let Some(place) = self.strangers.enter() else {
+        let Some(place) = self.unauthenticated.enter() else {
             return Err(refusal);
         };
         let clock = context.replica.host().clock.clone();
-        let deadline = clock.now().plus(STRANGER_TIME_MAX);
+        let deadline = clock.now().plus(UNAUTHENTICATED_TIME_MAX);
         Ok(ScreenedCall {
             body: with_deadline(self.body, clock.clone(), deadline),
             limits: DecodeLimits {
-                message_bytes_max: STRANGER_BYTES_MAX,
+                message_bytes_max: UNAUTHENTICATED_BYTES_MAX,
                 ..context.limits
             },
             admission: Admission::default(),
-            stranger: Some(Box::new(StrangerCall {
+            stranger: Some(Box::new(UnauthenticatedCall {
                 place,
                 clock,
                 deadline,
@@ -150,7 +153,7 @@ impl IncomingCall {
     }
 
     async fn discard(self, clock: &Clock) {
-        if let Some(_place) = self.strangers.enter() {
+        if let Some(_place) = self.unauthenticated.enter() {
             let parts = self.body.into_data_stream();
             let _ = clock
                 .within(DISCARD_MAX, parts.try_for_each(|_| async { Ok(()) }))
@@ -159,7 +162,7 @@ impl IncomingCall {
     }
 }
 
-impl StrangerCall {
+impl UnauthenticatedCall {
     /// Ends `answers` with the refusal when the time is up.
     pub(super) fn limit<P: Send + 'static>(self, answers: Messages<P>) -> Messages<P> {
         fail_after(answers, async move {

@@ -13,7 +13,7 @@ use milonga_client::{Log, Options, control};
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_frontend_server::request_memory::RequestMemory;
-use milonga_frontend_server::strangers::StrangerCalls;
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_objects::streams_of_object;
 use milonga_objects::users::Operation::{All, Read};
 use milonga_objects::users::{
@@ -450,7 +450,7 @@ async fn a_limited_certificate_sees_only_the_cursors_of_its_streams() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_has_few_passwords_checked_at_a_time() {
     let mut fixture = Fixture::new().await;
-    let calls = StrangerCalls::default();
+    let calls = UnauthenticatedCalls::default();
     let mut held: Vec<_> = std::iter::from_fn(|| calls.clone().enter()).collect();
     fixture.routes = fixture.routes.layer(axum::Extension(calls));
 

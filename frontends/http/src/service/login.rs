@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use milonga_frontend_server::login::{Client, Logins, Peer, Principal};
-use milonga_frontend_server::strangers::StrangerCalls;
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use serde_json::json;
 
 use super::access::ClientAccess;
@@ -30,8 +30,8 @@ pub(super) async fn identify(
     let address = peer.address;
     let principal = match Authorization::decode(value.as_bytes()).ok_or(ApiError::LoginRequired)? {
         Authorization::Basic(name, password) => {
-            let strangers = StrangerCalls::take_from(&mut head.extensions);
-            let _place = strangers.enter().ok_or(ApiError::TooManyLogins)?;
+            let unauthenticated = UnauthenticatedCalls::take_from(&mut head.extensions);
+            let _place = unauthenticated.enter().ok_or(ApiError::TooManyLogins)?;
             logins
                 .check_password(&name, password.as_bytes(), address)
                 .await

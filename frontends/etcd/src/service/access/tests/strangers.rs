@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use axum::http::Version;
 use futures_util::stream::pending;
 use http_body_util::BodyExt;
-use milonga_frontend_server::strangers::{CALLS_MAX, StrangerCalls};
+use milonga_frontend_server::unauthenticated::{CALLS_MAX, UnauthenticatedCalls};
 use miniature::Fault;
 use tonic::Status;
 
@@ -84,7 +84,7 @@ async fn a_stranger_sends_only_small_requests() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_has_few_calls_without_a_login() {
     let it = GuardedCluster::new().await;
-    let calls = StrangerCalls::default();
+    let calls = UnauthenticatedCalls::default();
     let request = |sender, path| {
         it.request(sender, path)
             .version(Version::HTTP_2)

@@ -10,15 +10,15 @@ pub const CALLS_MAX: usize = 128;
 
 /// The places for such calls. Each request has those of its connection as an extension.
 #[derive(Clone, Debug)]
-pub struct StrangerCalls(Arc<Semaphore>);
+pub struct UnauthenticatedCalls(Arc<Semaphore>);
 
-impl Default for StrangerCalls {
+impl Default for UnauthenticatedCalls {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(CALLS_MAX)))
     }
 }
 
-impl StrangerCalls {
+impl UnauthenticatedCalls {
     /// Takes the places out of a request. One that came without a connection has its own.
     pub fn take_from(extensions: &mut Extensions) -> Self {
         extensions.remove().unwrap_or_default()
