@@ -1,6 +1,6 @@
 //! `milonga start` and `milonga node`, as real processes.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 
 use rustix::process::Signal;
@@ -348,5 +348,55 @@ fn idle_connections_at_two_ports_stop_neither_appends_nor_a_third_port() {
         let answer = send(&http, "POST /v1/log HTTP/1.0", &"x".repeat(1_000_000));
         let answer = std::io::read_to_string(answer).unwrap();
         assert!(answer.starts_with("HTTP/1.0 200"), "{answer}");
+    }
+}
+
+/// AUTH-9.
+#[test]
+fn only_connections_with_an_admitted_request_stay_open() {
+    let mut fleet = Fleet::new();
+    let [etcd, http, console] = [2379, 8080, 9750].map(|port| fleet.port(1, port));
+    fleet.start(
+        1,
+        &[
+            "--new-cluster",
+            "--etcd",
+            &etcd,
+            "--http",
+            &http,
+            "--console",
+            &console,
+        ],
+    );
+    let connect = |port: &str, sent: &str| {
+        let mut stream = TcpStream::connect(port).unwrap();
+        stream.set_read_timeout(Some(2 * TIMEOUT)).unwrap();
+        stream.write_all(sent.as_bytes()).unwrap();
+        stream
+    };
+    let request = |line: &str, connection: &str| {
+        format!("{line} HTTP/1.1\r\nConnection: {connection}\r\nContent-Length: 2\r\n\r\n{{}}")
+    };
+
+    let admitted = [
+        (&etcd, "POST /v3/lease/leases"),
+        (&http, "GET /v1/log/end"),
+        (&console, "GET /api/streams"),
+    ];
+    let admitted = admitted.map(|(port, line)| (connect(port, &request(line, "keep-alive")), line));
+    let others = [
+        connect(&etcd, ""),
+        connect(&etcd, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+        connect(&http, "GET /v1/log/end HTTP/1.1\r\n"),
+        connect(&console, &request("GET /livez", "keep-alive")),
+    ];
+
+    for mut stream in others {
+        stream.read_to_end(&mut vec![]).unwrap();
+    }
+    for (mut stream, line) in admitted {
+        stream.write_all(request(line, "close").as_bytes()).unwrap();
+        let answers = std::io::read_to_string(stream).unwrap();
+        assert_eq!(answers.matches("HTTP/1.1 200").count(), 2, "{answers}");
     }
 }

@@ -75,8 +75,8 @@ pub(crate) async fn log_in(
     if !proofs.peer.may_send_secrets {
         return Err(ConsoleError::PlainSecret);
     }
-    let (mut head, body) = request.into_parts();
-    let _place = UnauthenticatedCalls::take_from(&mut head.extensions)
+    let (head, body) = request.into_parts();
+    let _place = UnauthenticatedCalls::of(&head.extensions)
         .enter()
         .ok_or(ConsoleError::Busy)?;
     let body = console
@@ -102,6 +102,7 @@ pub(crate) async fn log_in(
             .await?,
     };
 
+    UnauthenticatedCalls::of(&head.extensions).note_admission();
     proofs.end_session(&console);
     let secret =
         BASE64_URL_SAFE_NO_PAD.encode([logins.random().id(), logins.random().id()].concat());

@@ -9,6 +9,7 @@ use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{MethodRouter, get, post};
 use milonga_explorer::Explorer;
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 
 use crate::access::{AccessRule, ViewerProofs};
 use crate::context::Console;
@@ -102,6 +103,10 @@ async fn guard(
         AccessRule::Cluster => drop(extensions.insert(proofs.cluster_rights(&console).await?)),
         AccessRule::Data => drop(extensions.insert(proofs.data_rights(&console).await?)),
     }
+    if rule != AccessRule::Login {
+        UnauthenticatedCalls::of(extensions).note_admission();
+    }
+
     let answered = console.clock.within(REQUEST_TIMEOUT, next.run(request));
     answered.await.map_err(|_| ConsoleError::Timeout)
 }

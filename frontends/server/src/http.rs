@@ -27,7 +27,7 @@ use tower::{Service, ServiceExt};
 
 use crate::listener::{ClientListener, ClientStream, serve_while_trusted};
 use crate::login::TokenCache;
-use crate::unauthenticated::UnauthenticatedCalls;
+use crate::unauthenticated::{LOGIN_TIMEOUT, UnauthenticatedCalls};
 
 /// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
 /// stream.
@@ -39,6 +39,8 @@ const WINDOW_BYTES: u32 = 64 << 20;
 /// Time for the requests in flight during a graceful shutdown. Streams over JSON never end by
 /// themselves.
 const DRAIN: Duration = Duration::from_secs(1);
+/// Time for the requests in flight when the login is overdue. They may be waiting for the log.
+const LOGIN_GRACE: Duration = Duration::from_secs(15);
 
 /// Serves `routes` until `stop`, and then gives the requests in flight a second to finish.
 ///
@@ -83,6 +85,7 @@ pub async fn serve<R, S>(
         };
         let peer = client.peer;
         let unauthenticated = UnauthenticatedCalls::default();
+        let login = unauthenticated.clone();
         let tokens = TokenCache::default();
         let routes = routes
             .clone()
@@ -93,18 +96,26 @@ pub async fn serve<R, S>(
                 request.extensions_mut().insert(tokens.clone());
                 request
             });
-        let server = server.clone();
+        let (server, clock) = (server.clone(), clock.clone());
         let draining = draining.child_token();
         connections.push(confined(async move {
             let service = TowerToHyperService::new(routes);
             let stream = TokioIo::new(adapt(client.stream));
             let serving = async {
                 let mut connection = pin!(server.serve_connection(stream, service));
-                if let Some(ended) = draining.run_until_cancelled(&mut connection).await {
-                    return ended;
+                tokio::select! {
+                    biased;
+                    ended = &mut connection => return ended,
+                    () = draining.cancelled() => {}
+                    () = login.until_overdue(&clock, LOGIN_TIMEOUT) => {}
                 }
+
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                tokio::select! {
+                    biased;
+                    ended = connection => ended,
+                    () = login.until_overdue(&clock, LOGIN_GRACE) => Ok(()),
+                }
             };
             serve_while_trusted(client.distrusted, client.address, serving).await;
         }));

@@ -15,6 +15,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use milonga_frontend_server::login::{
     CertifiedName, Client, LoginError, Logins, Peer, Principal, Rights, TokenCache,
 };
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_objects::users::Operation::{Read, Write};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{KeyspaceUpdate, LeaseUpdate, UpdateEffect};
@@ -43,6 +44,7 @@ pub(super) struct CallCredentials {
     peer: Arc<Peer>,
     token: Option<HeaderValue>,
     cache: TokenCache,
+    connection: UnauthenticatedCalls,
 }
 
 /// The rights with which a request was admitted. It is empty if none were needed.
@@ -61,7 +63,15 @@ impl Access {
             peer: peer.unwrap_or_else(|| Arc::new(Peer::LOCAL)),
             token: token.filter(|it| !it.is_empty()).cloned(),
             cache: request.extensions().get().cloned().unwrap_or_default(),
+            connection: UnauthenticatedCalls::of(request.extensions()),
         }))
+    }
+
+    /// Lets the connection stay open, since its client has given its password (AUTH-9).
+    pub(super) fn note_login(&self) {
+        if let Self::Client(credentials) = self {
+            credentials.connection.note_admission();
+        }
     }
 
     pub(super) fn peer(&self) -> &Peer {

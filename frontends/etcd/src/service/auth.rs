@@ -52,6 +52,8 @@ impl Auth {
             self.logins
                 .check_password(&request.name, request.password.as_bytes(), peer.address);
         let user = checked.await.map_err(failed)?;
+        access.note_login();
+
         let token = self.logins.issue_token(&user).await.map_err(failed)?;
         Ok(AuthenticateResponse {
             header: Some(self.header()),

@@ -88,7 +88,7 @@ impl IncomingCall {
                 .headers()
                 .get(leader_flag)
                 .is_some_and(|it| it == "true"),
-            unauthenticated: UnauthenticatedCalls::take_from(request.extensions_mut()),
+            unauthenticated: UnauthenticatedCalls::of(request.extensions()),
             body: std::mem::take(request.body_mut()),
         }
     }
@@ -115,6 +115,10 @@ impl IncomingCall {
                 is_denied && rule == UnauthenticatedRule::RefuseMessages,
             )
         };
+        if login.is_ok() {
+            self.unauthenticated.note_admission();
+        }
+
         match login {
             Ok(admission) => Ok(ScreenedCall {
                 body: self.body,

@@ -18,7 +18,7 @@ pub(super) const LOGIN_PATH: &str = "/v1/login";
 pub(super) async fn identify(
     logins: &Logins,
     peer: &Peer,
-    head: &mut Parts,
+    head: &Parts,
 ) -> Result<Client, ApiError> {
     let value = match head.headers.get(header::AUTHORIZATION) {
         Some(value) if has_logins(logins, peer, head.uri.path()).await? => value,
@@ -30,7 +30,7 @@ pub(super) async fn identify(
     let address = peer.address;
     let principal = match Authorization::decode(value.as_bytes()).ok_or(ApiError::LoginRequired)? {
         Authorization::Basic(name, password) => {
-            let unauthenticated = UnauthenticatedCalls::take_from(&mut head.extensions);
+            let unauthenticated = UnauthenticatedCalls::of(&head.extensions);
             let _place = unauthenticated.enter().ok_or(ApiError::TooManyLogins)?;
             logins
                 .check_password(&name, password.as_bytes(), address)

@@ -16,6 +16,7 @@ use milonga_client::Log;
 use milonga_frontend_server::login::{LoginOptions, Peer, Rights};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::roles::check_client;
+use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_objects::users::Operation;
 
 use super::access::{ALL_STREAMS, ClientAccess, allows_some_stream};
@@ -136,11 +137,12 @@ async fn check_rule(
         body = Body::empty();
     }
     if !matches!(rule, RouteRule::Public) {
-        let client = identify(&api.logins, &peer, &mut head).await?;
+        let client = identify(&api.logins, &peer, &head).await?;
         api.logins.audit_unknown_user(&client);
         let rights = api.logins.rights(&client).await?;
         let mut access = ClientAccess::new(api, rights);
         access.require(|it| rule.admits(it.rights())).await?;
+        UnauthenticatedCalls::of(&head.extensions).note_admission();
         head.extensions.insert(access);
     }
     Ok(next.run(Request::from_parts(head, body)).await)

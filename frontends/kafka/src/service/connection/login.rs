@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use milonga_frontend_server::login::{Client, LoginError, Peer, Principal, Rights};
 use milonga_frontend_server::roles::RefusedClient;
+use milonga_frontend_server::unauthenticated::LOGIN_TIMEOUT;
 use milonga_host::Moment;
 use milonga_host::sync::watch;
 use milonga_store::topics::error::KafkaError;
@@ -23,9 +24,6 @@ use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::protocol::sasl::{MECHANISMS, SaslMechanism};
 use crate::service::access::Access;
 use crate::service::services::Services;
-
-/// Time for a login, including its wait behind failed ones.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The condition on which a connection stays open.
 #[derive(Clone)]
