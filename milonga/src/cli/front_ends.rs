@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use futures_util::FutureExt;
 use milonga_client::Log;
 use milonga_node::{ServingCheck, check_front_end};
@@ -12,49 +14,56 @@ use super::context::{CommandContext, block_on_threads};
 use crate::failure::Outcome;
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::catch_signals;
 use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends::role::FrontendRole;
-use crate::serve::{catch_signals, front_ends};
+use crate::serve::front_ends::table::FRONT_ENDS;
 
 /// The readiness and the metrics of a front end, once it has started.
 type LateProbes = Arc<OnceLock<(ServingCheck, Arc<dyn Fn() + Send + Sync>)>>;
 
-#[derive(Debug, clap::Subcommand)]
-pub(super) enum FrontEndCommand {
-    /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
-    #[cfg(feature = "etcd")]
-    Etcd(front_ends::etcd::EtcdOptions),
-    /// Serves the Kafka protocol, for producers, consumers and tools.
-    #[cfg(feature = "kafka")]
-    Kafka(front_ends::kafka::KafkaOptions),
-    /// Serves the log over HTTP, for scripts and for languages without a client.
-    #[cfg(feature = "http")]
-    Http(front_ends::http::HttpOptions),
-    /// Shows the cluster and its data in a browser.
-    #[cfg(feature = "console")]
-    #[command(visible_alias = "dashboard")]
-    Console(front_ends::console::ConsoleOptions),
-}
+#[derive(Debug)]
+pub(super) struct FrontEndCommand(Box<dyn FrontendRole>);
 
 impl FrontEndCommand {
     pub(super) fn run(self, context: &CommandContext) -> Outcome {
-        match self {
-            #[cfg(feature = "etcd")]
-            Self::Etcd(options) => run(context, &options),
-            #[cfg(feature = "kafka")]
-            Self::Kafka(options) => run(context, &options),
-            #[cfg(feature = "http")]
-            Self::Http(options) => run(context, &options),
-            #[cfg(feature = "console")]
-            Self::Console(options) => run(context, &options),
-        }
+        self.0.check_flags()?;
+        let (_, port) = self.0.port();
+        block_on_threads(context, port.threads, serve_until_signal(context, &*self.0))
     }
 }
 
-fn run(context: &CommandContext, role: &dyn FrontendRole) -> Outcome {
-    role.check_flags()?;
-    let (_, port) = role.port();
-    block_on_threads(context, port.threads, serve_until_signal(context, role))
+impl Subcommand for FrontEndCommand {
+    fn augment_subcommands(command: Command) -> Command {
+        command.subcommands(
+            FRONT_ENDS
+                .iter()
+                .map(|kind| (kind.command)().name(kind.name)),
+        )
+    }
+
+    fn augment_subcommands_for_update(command: Command) -> Command {
+        Self::augment_subcommands(command)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        FRONT_ENDS.iter().any(|kind| kind.name == name)
+    }
+}
+
+impl FromArgMatches for FrontEndCommand {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let role = FRONT_ENDS
+            .iter()
+            .find_map(|kind| matches.subcommand_matches(kind.name).map(kind.read));
+        role.ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))?
+            .map(Self)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -> Outcome {

@@ -1,62 +1,54 @@
 //! The front ends of `milonga dev`, on threads of its own process.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use clap::Parser;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use milonga_client::ClusterConfig;
 use milonga_host::{Clock, Tasks, join_all};
 use milonga_node::SupervisedFrontend;
 
 use crate::failure::Outcome;
 use crate::serve::admin::MetricsRegistry;
-use crate::serve::front_ends;
 use crate::serve::front_ends::role::FrontendRole;
+use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
 
-#[derive(Debug, clap::Args)]
-pub(super) struct FrontendAddresses {
-    /// Also serves the etcd API [at 127.0.0.1:2379].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:2379")]
-    #[cfg(feature = "etcd")]
-    etcd: Option<SocketAddr>,
-    /// Also serves the Kafka protocol [at 127.0.0.1:9092].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:9092")]
-    #[cfg(feature = "kafka")]
-    kafka: Option<SocketAddr>,
-    /// Also serves the log over HTTP [at 127.0.0.1:8080].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:8080")]
-    #[cfg(feature = "http")]
-    http: Option<SocketAddr>,
-    /// Also serves the console, for browsers [at 127.0.0.1:9750].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:9750")]
-    #[cfg(feature = "console")]
-    console: Option<SocketAddr>,
-}
+/// The front ends that the flags ask for, with their defaults.
+#[derive(Debug)]
+pub(super) struct FrontendFlags(Vec<Arc<dyn FrontendRole>>);
 
-impl FrontendAddresses {
-    fn roles(&self) -> Vec<Arc<dyn FrontendRole>> {
-        let asked: Vec<Option<_>> = vec![
-            #[cfg(feature = "etcd")]
-            self.etcd
-                .map(with_defaults::<front_ends::etcd::EtcdOptions>),
-            #[cfg(feature = "kafka")]
-            self.kafka
-                .map(with_defaults::<front_ends::kafka::KafkaOptions>),
-            #[cfg(feature = "http")]
-            self.http
-                .map(with_defaults::<front_ends::http::HttpOptions>),
-            #[cfg(feature = "console")]
-            self.console
-                .map(with_defaults::<front_ends::console::ConsoleOptions>),
-        ];
-        asked.into_iter().flatten().collect()
+impl Args for FrontendFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(FRONT_ENDS.iter().map(|kind| {
+            let (what, address) = kind.in_dev;
+            kind.address_flag()
+                .num_args(0..=1)
+                .default_missing_value(address)
+                .help(format!("Also serves {what} [at {address}]"))
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
     }
 }
 
-fn with_defaults<R: FrontendRole + Parser + 'static>(listen: SocketAddr) -> Arc<dyn FrontendRole> {
-    Arc::new(R::parse_from(["dev", "--listen", &listen.to_string()]))
+impl FromArgMatches for FrontendFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut roles = vec![];
+        for kind in FRONT_ENDS {
+            if let Some(listen) = matches.get_one(kind.name) {
+                roles.push(kind.parse(*listen, &[])?.into());
+            }
+        }
+        Ok(Self(roles))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 /// The front ends that run, if there are any.
@@ -68,12 +60,8 @@ pub(super) struct DevFrontends {
 
 impl DevFrontends {
     /// Starts them one after the other, until one fails.
-    pub(super) async fn start(
-        &mut self,
-        asked: &FrontendAddresses,
-        cluster_file: &Path,
-    ) -> Outcome {
-        let roles = asked.roles();
+    pub(super) async fn start(&mut self, asked: &FrontendFlags, cluster_file: &Path) -> Outcome {
+        let roles = asked.0.clone();
         if roles.is_empty() {
             return Ok(());
         }

@@ -24,7 +24,7 @@ pub(crate) use self::folder::CLUSTER_FILE;
 
 use self::control::{ControlReply, ControlSocket};
 use self::files::CaretakerOptions;
-use self::front_ends::{DevFrontends, FrontendAddresses};
+use self::front_ends::{DevFrontends, FrontendFlags};
 use self::plan::ClusterShape;
 use self::supervisor::DevSupervisor;
 use self::write_mode::write_mode;
@@ -48,7 +48,7 @@ pub(crate) struct DevOptions {
     #[command(flatten)]
     backup: BackupToRestore,
     #[command(flatten)]
-    front_ends: FrontendAddresses,
+    front_ends: FrontendFlags,
     /// `None` for the existing cluster, or the default shape.
     #[command(flatten)]
     shape: Option<ClusterShape>,

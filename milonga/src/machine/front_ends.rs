@@ -3,13 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use clap::Parser;
 use milonga_wire::Address;
 
 use super::settings::MachineSettings;
 use crate::failure::{Failure, Outcome};
-use crate::serve::front_ends;
-use crate::serve::front_ends::role::FrontendRole;
+use crate::serve::front_ends::role::{FrontendKind, FrontendRole};
 
 /// A front end with its checked flags.
 #[derive(Clone)]
@@ -24,36 +22,20 @@ pub(super) struct PlannedFrontends(Vec<FrontendPlan>);
 impl PlannedFrontends {
     /// Checks the flags of the front ends of the machine at `machine`.
     pub(super) fn plan(settings: &MachineSettings, machine: &Address) -> Outcome<Self> {
-        let asked = &settings.front_ends;
-        let planner = FrontendPlanner { settings, machine };
-        let plans: Vec<Option<FrontendPlan>> = vec![
-            #[cfg(feature = "etcd")]
-            planner.plan::<front_ends::etcd::EtcdOptions>(
-                "etcd",
-                asked.etcd,
-                &asked.etcd_option,
-            )?,
-            #[cfg(feature = "kafka")]
-            planner.plan::<front_ends::kafka::KafkaOptions>(
-                "kafka",
-                asked.kafka,
-                &asked.kafka_option,
-            )?,
-            #[cfg(feature = "http")]
-            planner.plan::<front_ends::http::HttpOptions>(
-                "http",
-                asked.http,
-                &asked.http_option,
-            )?,
-            #[cfg(feature = "console")]
-            planner.plan::<front_ends::console::ConsoleOptions>(
-                "console",
-                asked.console,
-                &asked.console_option,
-            )?,
-        ];
-
-        Ok(Self(plans.into_iter().flatten().collect()))
+        let mut plans = vec![];
+        for (kind, listen, options) in &settings.front_ends.asked.0 {
+            let mut role = parse(kind, *listen, settings, options)?;
+            let advertised = role.advertise_by_default(if listen.ip().is_unspecified() {
+                format!("{}:{}", machine.host(), listen.port())
+            } else {
+                listen.to_string()
+            });
+            plans.push(FrontendPlan {
+                role: role.into(),
+                advertised,
+            });
+        }
+        Ok(Self(plans))
     }
 
     /// The addresses that the front ends listen at.
@@ -75,54 +57,28 @@ impl PlannedFrontends {
     }
 }
 
-struct FrontendPlanner<'a> {
-    settings: &'a MachineSettings,
-    machine: &'a Address,
-}
-
-impl FrontendPlanner<'_> {
-    /// Plans the front end `name` if it has an address.
-    fn plan<R: FrontendRole + Parser + 'static>(
-        &self,
-        name: &str,
-        listen: Option<SocketAddr>,
-        options: &[String],
-    ) -> Outcome<Option<FrontendPlan>> {
-        let Some(listen) = listen else {
-            return Ok(None);
-        };
-
-        let mut role: R = parse(name, listen, self.settings, options)?;
-        let advertised = role.advertise_by_default(if listen.ip().is_unspecified() {
-            format!("{}:{}", self.machine.host(), listen.port())
-        } else {
-            listen.to_string()
-        });
-        let role = Arc::new(role);
-        Ok(Some(FrontendPlan { role, advertised }))
-    }
-}
-
-/// Parses `options` as flags of the command `name`. They override those for all front ends.
-fn parse<T: Parser>(
-    name: &str,
+/// Parses `options` as flags of the command of `kind`. They override those for all front ends.
+fn parse(
+    kind: &FrontendKind,
     listen: SocketAddr,
     settings: &MachineSettings,
     options: &[String],
-) -> Outcome<T> {
-    let mut flags = vec![format!("milonga {name}"), format!("--listen={listen}")];
-    let mut shared = settings.port_flags();
-    shared.retain(|flag| options.iter().all(|it| key_of(it) != key_of(flag)));
-    for option in shared.iter().chain(options) {
+) -> Outcome<Box<dyn FrontendRole>> {
+    let name = kind.name;
+    let mut flags = settings.port_flags();
+    flags.retain(|flag| options.iter().all(|it| key_of(it) != key_of(flag)));
+    flags.extend_from_slice(options);
+
+    for option in options {
         let key = key_of(option);
         if ["admin", "import", "min-revision"].contains(&key) {
             return Err(Failure::usage(format!(
                 "`{key}` is no option for --{name}-option; `milonga start` has `--admin`, and `milonga etcd` does the others once"
             )));
         }
-        flags.push(format!("--{option}"));
     }
-    T::try_parse_from(flags).map_err(|error| {
+
+    kind.parse(listen, &flags).map_err(|error| {
         let text = error.to_string();
         let lines: Vec<_> = text
             .lines()

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use milonga_host::CredentialFiles;
 use milonga_layout::LayoutSettings;
 use milonga_logunit::UnitSettings;
@@ -12,6 +13,8 @@ use milonga_wire::{Address, ServerName, WriteMode};
 use crate::dev::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
 use crate::serve::front_ends::restore::BackupToRestore;
+use crate::serve::front_ends::role::FrontendKind;
+use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::local_path::local_path;
 use crate::serve::settings::parse_admin;
 
@@ -92,38 +95,8 @@ pub(crate) struct MachineSettings {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Front ends")]
 pub(super) struct FrontendSettings {
-    /// Serves the etcd API, and the log over HTTP, at this address (TCP).
-    #[arg(long, env = "MILONGA_ETCD", value_name = "ADDR")]
-    #[cfg(feature = "etcd")]
-    pub(super) etcd: Option<SocketAddr>,
-    /// A flag of `milonga etcd` without its dashes, such as `quota=8GiB`; may be repeated.
-    #[arg(long, value_name = "FLAG", requires = "etcd")]
-    #[cfg(feature = "etcd")]
-    pub(super) etcd_option: Vec<String>,
-    /// Serves the Kafka protocol at this address (TCP).
-    #[arg(long, env = "MILONGA_KAFKA", value_name = "ADDR")]
-    #[cfg(feature = "kafka")]
-    pub(super) kafka: Option<SocketAddr>,
-    /// A flag of `milonga kafka` without its dashes, such as `partitions=8`; may be repeated.
-    #[arg(long, value_name = "FLAG", requires = "kafka")]
-    #[cfg(feature = "kafka")]
-    pub(super) kafka_option: Vec<String>,
-    /// Serves the log over HTTP at this address (TCP), without etcd's API.
-    #[arg(long, env = "MILONGA_HTTP", value_name = "ADDR")]
-    #[cfg(feature = "http")]
-    pub(super) http: Option<SocketAddr>,
-    /// A flag of `milonga http` without its dashes, such as `threads=2`; may be repeated.
-    #[arg(long, value_name = "FLAG", requires = "http")]
-    #[cfg(feature = "http")]
-    pub(super) http_option: Vec<String>,
-    /// Serves the console, for browsers, at this address (TCP).
-    #[arg(long, env = "MILONGA_CONSOLE", value_name = "ADDR")]
-    #[cfg(feature = "console")]
-    pub(super) console: Option<SocketAddr>,
-    /// A flag of `milonga console` without its dashes, such as `require-login`; may be repeated.
-    #[arg(long, value_name = "FLAG", requires = "console")]
-    #[cfg(feature = "console")]
-    pub(super) console_option: Vec<String>,
+    #[command(flatten)]
+    pub(super) asked: FrontendFlags,
     /// Serves remote clients of the front ends without encryption. Unless logins are required, they
     /// may do anything.
     #[arg(long, env = "MILONGA_PLAINTEXT")]
@@ -158,6 +131,53 @@ pub(super) struct FrontendSettings {
     /// Name in such a certificate that is the user: `common`, `dns` or `spiffe` [default: common].
     #[arg(long, env = "MILONGA_CLIENT_NAME", value_name = "KIND")]
     client_name: Option<String>,
+}
+
+/// Each front end that has an address, with the flags that are passed on to it.
+#[derive(Clone, Debug)]
+pub(super) struct FrontendFlags(pub(super) Vec<(&'static FrontendKind, SocketAddr, Vec<String>)>);
+
+impl Args for FrontendFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(FRONT_ENDS.iter().flat_map(|kind| {
+            let (name, (option, example)) = (kind.name, kind.option);
+            let flag = format!("A flag of `milonga {name}` without its dashes");
+            [
+                kind.address_flag()
+                    .env(kind.variable)
+                    .help(kind.machine_help),
+                Arg::new(option)
+                    .long(option)
+                    .value_name("FLAG")
+                    .action(ArgAction::Append)
+                    .requires(name)
+                    .help(format!("{flag}, such as `{example}`; may be repeated")),
+            ]
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for FrontendFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let asked = FRONT_ENDS.iter().filter_map(|kind| {
+            let options = matches.get_many(kind.option.0).unwrap_or_default();
+            Some((
+                kind,
+                *matches.get_one(kind.name)?,
+                options.cloned().collect(),
+            ))
+        });
+        Ok(Self(asked.collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 /// A certificate that the machine neither issues nor renews.

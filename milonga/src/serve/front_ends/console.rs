@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
@@ -10,16 +11,27 @@ use milonga_frontend_server::listener::ClientListener;
 use serde_json::json;
 
 use super::port::PortOptions;
-use super::role::{FrontendRole, OpenFrontend};
+use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use crate::failure::Outcome;
 
-/// Options of `milonga console`, and of `milonga dev --console`.
+pub(super) const KIND: FrontendKind = FrontendKind {
+    name: "console",
+    variable: "MILONGA_CONSOLE",
+    machine_help: "Serves the console, for browsers, at this address (TCP)",
+    option: ("console-option", "require-login"),
+    in_dev: ("the console, for browsers", "127.0.0.1:9750"),
+    command: ConsoleOptions::command,
+    read: |flags| Ok(Box::new(ConsoleOptions::from_arg_matches(flags)?)),
+};
+
+/// Shows the cluster and its data in a browser.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = "Example:
   milonga console                               # then open http://127.0.0.1:9750/
   milonga console --listen 0.0.0.0:9750         # with TLS, for the users of `milonga user`")]
 #[command(mut_arg("plaintext", |it| it.help("Serves remote viewers without encryption. They still have to log in")))]
-pub(crate) struct ConsoleOptions {
+#[command(visible_alias = "dashboard")]
+struct ConsoleOptions {
     /// Listen address. Remote viewers need TLS, and a login or a certificate.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9750")]
     listen: SocketAddr,
@@ -29,7 +41,7 @@ pub(crate) struct ConsoleOptions {
 
 impl FrontendRole for ConsoleOptions {
     fn name(&self) -> &'static str {
-        "console"
+        KIND.name
     }
 
     fn port(&self) -> (SocketAddr, PortOptions) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::routing::get;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{CommandFactory, FromArgMatches};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::{Log, SpaceClass};
@@ -18,20 +19,30 @@ use milonga_store::DEFAULT_KEYSPACE;
 use serde_json::json;
 
 use super::port::{PortOptions, check_advertised, parse_url};
-use super::role::{FrontendRole, OpenFrontend};
+use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::local_path::local_path;
 use crate::serve::size::parse_size;
 
-/// Options of `milonga etcd`, and of `milonga dev --etcd`.
+pub(super) const KIND: FrontendKind = FrontendKind {
+    name: "etcd",
+    variable: "MILONGA_ETCD",
+    machine_help: "Serves the etcd API, and the log over HTTP, at this address (TCP)",
+    option: ("etcd-option", "quota=8GiB"),
+    in_dev: ("the etcd API", "127.0.0.1:2379"),
+    command: EtcdOptions::command,
+    read: |flags| Ok(Box::new(EtcdOptions::from_arg_matches(flags)?)),
+};
+
+/// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = "Example:
   milonga etcd                                    # then: etcdctl put colour red
   milonga etcd --import etcd.db --keep-revisions  # migrates from etcd
   milonga etcd --listen 0.0.0.0:2379 --advertise https://db-1:2379")]
-pub(crate) struct EtcdOptions {
+struct EtcdOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:2379")]
     listen: SocketAddr,
@@ -90,7 +101,7 @@ fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
 
 impl FrontendRole for EtcdOptions {
     fn name(&self) -> &'static str {
-        "etcd"
+        KIND.name
     }
 
     fn port(&self) -> (SocketAddr, PortOptions) {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
@@ -10,15 +11,25 @@ use milonga_http::HttpServer;
 use serde_json::json;
 
 use super::port::{PortOptions, check_advertised, parse_url};
-use super::role::{FrontendRole, OpenFrontend};
+use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use crate::failure::Outcome;
 
-/// Options of `milonga http`, and of `milonga dev --http`.
+pub(super) const KIND: FrontendKind = FrontendKind {
+    name: "http",
+    variable: "MILONGA_HTTP",
+    machine_help: "Serves the log over HTTP at this address (TCP), without etcd's API",
+    option: ("http-option", "threads=2"),
+    in_dev: ("the log over HTTP", "127.0.0.1:8080"),
+    command: HttpOptions::command,
+    read: |flags| Ok(Box::new(HttpOptions::from_arg_matches(flags)?)),
+};
+
+/// Serves the log over HTTP, for scripts and for languages without a client.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = "Example:
   milonga http                                  # then: curl http://127.0.0.1:8080/v1/log -d hello
   milonga http --listen 0.0.0.0:8080 --advertise https://db-1:8080")]
-pub(crate) struct HttpOptions {
+struct HttpOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
     listen: SocketAddr,
@@ -34,7 +45,7 @@ pub(crate) struct HttpOptions {
 
 impl FrontendRole for HttpOptions {
     fn name(&self) -> &'static str {
-        "http"
+        KIND.name
     }
 
     fn port(&self) -> (SocketAddr, PortOptions) {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clap::builder::NonEmptyStringValueParser;
+use clap::{CommandFactory, FromArgMatches};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
@@ -15,17 +16,27 @@ use milonga_store::DEFAULT_NAMESPACE;
 use serde_json::json;
 
 use super::port::{PortOptions, check_advertised};
-use super::role::{FrontendRole, OpenFrontend};
+use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use super::sasl::SaslFlags;
 use crate::failure::{Failure, Outcome};
 use crate::serve::size::parse_size;
 
-/// Options of `milonga kafka`, and of `milonga dev --kafka`.
+pub(super) const KIND: FrontendKind = FrontendKind {
+    name: "kafka",
+    variable: "MILONGA_KAFKA",
+    machine_help: "Serves the Kafka protocol at this address (TCP)",
+    option: ("kafka-option", "partitions=8"),
+    in_dev: ("the Kafka protocol", "127.0.0.1:9092"),
+    command: KafkaOptions::command,
+    read: |flags| Ok(Box::new(KafkaOptions::from_arg_matches(flags)?)),
+};
+
+/// Serves the Kafka protocol, for producers, consumers and tools.
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = "Example:
   milonga kafka                                 # then: kcat -b 127.0.0.1:9092 -L
   milonga kafka --listen 0.0.0.0:9092 --advertise db-1:9092")]
-pub(crate) struct KafkaOptions {
+struct KafkaOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9092")]
     listen: SocketAddr,
@@ -55,7 +66,7 @@ pub(crate) struct KafkaOptions {
 
 impl FrontendRole for KafkaOptions {
     fn name(&self) -> &'static str {
-        "kafka"
+        KIND.name
     }
 
     fn port(&self) -> (SocketAddr, PortOptions) {

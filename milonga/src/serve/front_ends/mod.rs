@@ -1,6 +1,7 @@
 //! The flags of the front ends, and their assembly from the crates in `frontends/`.
 //!
 //! Each front end is a cargo feature, and its flags implement [`role::FrontendRole`].
+//! `table.rs` lists them for all commands.
 
 #[cfg(feature = "console")]
 pub(crate) mod console;
@@ -16,4 +17,5 @@ pub(crate) mod restore;
 pub(crate) mod role;
 #[cfg(feature = "kafka")]
 mod sasl;
+pub(crate) mod table;
 pub(crate) mod thread;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use clap::{Arg, ArgMatches, Command};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::{ClusterConfig, Log, SpaceClass};
@@ -15,8 +16,51 @@ use super::port::{PortOptions, listen};
 use crate::failure::Outcome;
 use crate::serve::descriptors::PortShare;
 
+/// A front end as the command line knows it.
+#[derive(Debug)]
+pub(crate) struct FrontendKind {
+    /// The name of its command, and of the flag that gives it an address in `start` and `dev`.
+    pub(crate) name: &'static str,
+    /// The environment variable for that flag of `start`.
+    pub(crate) variable: &'static str,
+    /// The help of that flag in `start`.
+    pub(crate) machine_help: &'static str,
+    /// The flag of `start` that passes other flags on, and an example of its value.
+    pub(crate) option: (&'static str, &'static str),
+    /// The words for it in the help of `dev`, and its usual address there.
+    pub(crate) in_dev: (&'static str, &'static str),
+    /// Its own command.
+    pub(crate) command: fn() -> Command,
+    /// Reads the flags of that command.
+    pub(crate) read: fn(&ArgMatches) -> Result<Box<dyn FrontendRole>, clap::Error>,
+}
+
+impl FrontendKind {
+    /// The flag that gives it an address in `start` and `dev`.
+    pub(crate) fn address_flag(&self) -> Arg {
+        Arg::new(self.name)
+            .long(self.name)
+            .value_name("ADDR")
+            .value_parser(clap::value_parser!(SocketAddr))
+    }
+
+    /// Parses `options`, which are flags of its command without their dashes.
+    pub(crate) fn parse(
+        &self,
+        listen: SocketAddr,
+        options: &[String],
+    ) -> Result<Box<dyn FrontendRole>, clap::Error> {
+        let mut words = vec![
+            format!("milonga {}", self.name),
+            format!("--listen={listen}"),
+        ];
+        words.extend(options.iter().map(|option| format!("--{option}")));
+        (self.read)(&(self.command)().try_get_matches_from(words)?)
+    }
+}
+
 /// A front end as its flags describe it.
-pub(crate) trait FrontendRole: Send + Sync {
+pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
     /// The name of its command, and of its thread on a machine.
     fn name(&self) -> &'static str;
 

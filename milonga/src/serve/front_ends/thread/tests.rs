@@ -22,6 +22,7 @@ enum PanicPlace {
 }
 
 /// At each start, it asks the test where to panic.
+#[derive(Debug)]
 struct FaultyFrontend(mpsc::UnboundedSender<oneshot::Sender<PanicPlace>>);
 
 impl FrontendRole for FaultyFrontend {
