@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
-use crate::support::{Dev, milonga, run};
+use crate::support::{Cluster, milonga, run};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -76,7 +76,7 @@ impl Extras {
 
 /// A dev cluster, servers to add to it, and the number of records appended.
 struct Bench {
-    dev: Dev,
+    dev: Cluster,
     extras: Extras,
     records: usize,
 }
@@ -84,7 +84,7 @@ struct Bench {
 impl Bench {
     fn new(shape: &[&str]) -> Self {
         Self {
-            dev: Dev::start(shape),
+            dev: Cluster::separate(shape),
             extras: Extras::new(),
             records: 0,
         }

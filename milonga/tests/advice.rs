@@ -1,10 +1,10 @@
 //! The commands that `cluster status` advises after a permanent loss of units work as printed.
 
-use crate::support::Dev;
+use crate::support::Cluster;
 
 /// Stops the servers that make terms, then `dead` and `restarted`, and starts all but `dead` again.
 /// Before that, both chains get records, and `commands` run.
-fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> Dev {
+fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> Cluster {
     let small = [
         "--layout-servers",
         "1",
@@ -13,7 +13,7 @@ fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> De
         "--replicas",
         "2",
     ];
-    let dev = Dev::start(&[&small[..], &["--spares", "2"]].concat());
+    let dev = Cluster::separate(&[&small[..], &["--spares", "2"]].concat());
     let lines = "a line\n".repeat(600);
     dev.feed(&["log", "append", "--lines", "-"], lines.as_bytes())
         .done();
@@ -30,7 +30,7 @@ fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> De
 }
 
 /// The arguments of the command in the fix of the first issue with `code`, without `--plan`.
-fn advised(dev: &Dev, code: &str) -> Vec<String> {
+fn advised(dev: &Cluster, code: &str) -> Vec<String> {
     let status = dev.run(&["cluster", "status", "-o", "json"]).json();
     let issue = status["issues"]
         .as_array()
@@ -52,7 +52,7 @@ fn advised(dev: &Dev, code: &str) -> Vec<String> {
         .collect()
 }
 
-fn follow_advice(dev: &Dev, code: &str) {
+fn follow_advice(dev: &Cluster, code: &str) {
     let command = advised(dev, code);
     dev.run(&command.iter().map(String::as_str).collect::<Vec<_>>())
         .done();

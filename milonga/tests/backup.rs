@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{Dev, Ran, SMALL, run};
+use crate::support::{Cluster, Ran, SMALL, run};
 
 const SHAPE: [&str; 10] = [
     "--chains",
@@ -22,12 +22,12 @@ fn lines(range: std::ops::Range<u32>) -> String {
     range.map(|number| format!("line {number}\n")).collect()
 }
 
-fn restored(backup: &str, more: &[&str]) -> Dev {
-    Dev::start(&[&SHAPE[..], &["--restore", backup], more].concat())
+fn restored(backup: &str, more: &[&str]) -> Cluster {
+    Cluster::separate(&[&SHAPE[..], &["--restore", backup], more].concat())
 }
 
 /// Contents of a log: its records from `from` on, a stream, a map and the end.
-fn seen(dev: &Dev, from: &str) -> Vec<String> {
+fn seen(dev: &Cluster, from: &str) -> Vec<String> {
     [
         &["log", "read", from][..],
         &["log", "read", from, "--stream", "s", "--raw"],
@@ -67,7 +67,7 @@ fn spoil(backup: &Path, text: &str) {
 /// A damaged backup can be restored up to the damage; taking it again repairs it.
 #[test]
 fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
-    let dev = Dev::start(&SHAPE);
+    let dev = Cluster::separate(&SHAPE);
     let append = ["log", "append", "--lines", "-"];
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
@@ -108,7 +108,7 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
 /// servers.
 #[test]
 fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let backup = dev.file("backup");
     let append = ["log", "append", "--lines", "-"];
     dev.feed(&append, lines(0..10).as_bytes()).done();
@@ -134,13 +134,13 @@ fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
 /// BACKUP-3. Regression: without a backup nothing led back, though the units had all records.
 #[test]
 fn a_cluster_that_lost_its_layout_servers_is_restored_from_one_unit_of_each_chain() {
-    let mut dev = Dev::start(&SHAPE);
+    let mut dev = Cluster::separate(&SHAPE);
     dev.run(&["log", "append", "x", "--stream", "old"]).done();
     let append = ["log", "append", "--lines", "-", "--stream", "s"];
     dev.feed(&append, lines(0..3_000).as_bytes()).done();
     dev.run(&["kv", "put", "colour", "red"]).done();
     dev.run(&["log", "trim", "50", "--snapshots"]).done();
-    let others = |dev: &Dev| {
+    let others = |dev: &Cluster| {
         let old = dev.run(&["log", "read", "0..", "--stream", "old"]);
         (old.out, old.err, dev.run(&["log", "streams"]).done().out)
     };
@@ -169,7 +169,7 @@ fn a_cluster_that_lost_its_layout_servers_is_restored_from_one_unit_of_each_chai
 /// BACKUP-2. Regression: the backup got the beginning of one history and the end of another.
 #[test]
 fn a_backup_is_not_continued_by_another_history_of_its_cluster() {
-    let mut dev = Dev::start(&SMALL);
+    let mut dev = Cluster::separate(&SMALL);
     let home = tempfile::tempdir().unwrap();
     let backup = home.path().join("backup");
     let earlier = home.path().join("earlier");
@@ -198,7 +198,7 @@ fn a_backup_is_not_continued_by_another_history_of_its_cluster() {
 /// and continues from there.
 #[test]
 fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
-    let dev = Dev::start(&SHAPE);
+    let dev = Cluster::separate(&SHAPE);
     let append = ["log", "append", "--lines", "-", "--stream", "s"];
     dev.feed(&append, lines(0..700).as_bytes()).done();
     dev.run(&["kv", "put", "colour", "red"]).done();
@@ -260,7 +260,7 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
 /// that.
 #[test]
 fn a_backup_that_the_log_was_trimmed_beyond_is_replaced_only_on_request() {
-    let dev = Dev::start(&SHAPE);
+    let dev = Cluster::separate(&SHAPE);
     let append = ["log", "append", "--lines", "-", "--stream", "s"];
     dev.feed(&append, lines(0..10).as_bytes()).done();
     dev.run(&["kv", "put", "colour", "red"]).done();
@@ -282,7 +282,7 @@ fn a_backup_that_the_log_was_trimmed_beyond_is_replaced_only_on_request() {
     assert_eq!(repeated["from"], 50);
     assert_eq!(repeated["restorable_from"], repeated["end"]);
     // H39: a stream whose records were all trimmed is not new.
-    let old = |dev: &Dev| {
+    let old = |dev: &Cluster| {
         let ran = dev.run(&["log", "read", "0..", "--stream", "old"]);
         (ran.code, ran.out, ran.err)
     };
@@ -295,7 +295,7 @@ fn a_backup_that_the_log_was_trimmed_beyond_is_replaced_only_on_request() {
 /// A truncated or missing backup and a directory in use are refused, with one clear message each.
 #[test]
 fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
-    let dev = Dev::start(&SHAPE);
+    let dev = Cluster::separate(&SHAPE);
     let append = ["log", "append", "--lines", "-"];
     dev.feed(&append, lines(0..5_000).as_bytes()).done();
     let home = tempfile::tempdir().unwrap();
@@ -314,7 +314,7 @@ fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
         .refused(4, &["certs init"]);
     // Directories of clusters are refused as targets, both of a restore and of a backup.
     let there = dev.file("");
-    let mut other = Dev::start(&SHAPE);
+    let mut other = Cluster::separate(&SHAPE);
     assert_eq!(other.interrupt(), 0);
     let taken = ["dev", "--restore", backup, "--dir", &other.file("")];
     run(&taken).refused(4, &["holds a cluster with a log already"]);
@@ -330,7 +330,7 @@ fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
 /// Regression: a regular backup outgrew the cluster that it should be restored to.
 #[test]
 fn a_backup_drops_trimmed_records_on_request() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let backup = dev.file("backup");
     let take = |more: &[&str]| {
         let args = ["-o", "json", "cluster", "backup", &backup];
@@ -353,7 +353,7 @@ fn a_backup_drops_trimmed_records_on_request() {
 /// Regression: the restored retention deleted old records before they could be read.
 #[test]
 fn a_restore_removes_the_limits_of_retention_on_request() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let backup = dev.file("backup");
     let limit = [
         "log",
@@ -379,7 +379,7 @@ fn a_restore_removes_the_limits_of_retention_on_request() {
 /// Regression: the new policy seemed to follow on trimmed records, and could not be read.
 #[test]
 fn a_log_that_was_trimmed_without_objects_has_a_retention_after_a_restore() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let backup = dev.file("backup");
     for record in ["a", "b", "c"] {
         dev.run(&["log", "append", record]).done();
@@ -399,7 +399,7 @@ fn a_log_that_was_trimmed_without_objects_has_a_retention_after_a_restore() {
 /// Regression: with the usual limit of 1,024, a backup of 16 GiB reported a full disk.
 #[test]
 fn a_backup_raises_its_limit_of_open_files() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut shell = std::process::Command::new("sh");
     shell.args([
         "-c",

@@ -5,18 +5,18 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use crate::support::load::{Load, Wait};
-use crate::support::{Dev, SMALL, run};
+use crate::support::{Cluster, SMALL, run};
 use rustix::process::Signal;
 
 /// Makes every server reload its certificates.
-fn reload(dev: &Dev) {
+fn reload(dev: &Cluster) {
     for server in dev.processes() {
         dev.signal(server["name"].as_str().unwrap(), Signal::HUP);
     }
 }
 
 /// True if a client with the certificates in `folder` reaches all servers and trusts them.
-fn all_answer(dev: &Dev, folder: &str) -> bool {
+fn all_answer(dev: &Cluster, folder: &str) -> bool {
     let text = fs::read_to_string(dev.file("milonga.toml")).unwrap();
     let name = format!("{folder}.toml");
     fs::write(
@@ -28,7 +28,7 @@ fn all_answer(dev: &Dev, folder: &str) -> bool {
     status.code == 0 && status.json()["health"] == "ok"
 }
 
-fn copy(dev: &Dev, to: &str) {
+fn copy(dev: &Cluster, to: &str) {
     fs::create_dir(dev.file(to)).unwrap();
     for entry in fs::read_dir(dev.file("certs")).unwrap() {
         let path = entry.unwrap().path();
@@ -41,7 +41,7 @@ fn copy(dev: &Dev, to: &str) {
 /// fails. Clients that missed the steps are refused afterwards.
 #[tokio::test]
 async fn an_authority_is_replaced_while_records_are_appended() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let load = Load::start(&dev.dir().join("milonga.toml"), 2);
     let rotate = |step: &str, folder: &str| {
         run(&["certs", "rotate", step, "--dir", &dev.file(folder)]).done();
@@ -77,7 +77,7 @@ async fn an_authority_is_replaced_while_records_are_appended() {
 /// Regression: the status was fine until the first failover, which never came.
 #[tokio::test]
 async fn a_caretaker_that_missed_a_rotation_is_reported() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let is_reported = |text: &str| dev.run(&["cluster", "status"]).out.contains(text);
     let certs = |line: &str| {
         let dir = dev.file("certs");
@@ -104,7 +104,7 @@ async fn a_caretaker_that_missed_a_rotation_is_reported() {
 /// Servers and commands refuse a key that other users can read.
 #[test]
 fn a_key_that_others_can_read_is_refused() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     for (key, args) in [
         ("certs/admin.key", &["log", "end"][..]),
         (

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::support::{Dev, Ran, SMALL, milonga, run};
+use crate::support::{Cluster, Ran, SMALL, milonga, run};
 use milonga_certs::{CertificatePair, ClusterMember, Validity};
 use milonga_host::Clock;
 use milonga_wire::Role;
@@ -24,7 +24,7 @@ fn keys(value: &serde_json::Value) -> Vec<&str> {
 /// Records are found by the time of their append, without any preparation.
 #[test]
 fn the_log_is_read_by_time() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["log", "append", "a"]).done();
     dev.run(&["log", "append", "b"]).done();
     let read = dev.run(&["log", "read", "0..", "-o", "json"]);
@@ -52,7 +52,7 @@ fn the_log_is_read_by_time() {
 /// Scripts rely on these names and numbers.
 #[test]
 fn commands_print_the_json_that_scripts_rely_on() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     for listed in dev.processes() {
         for key in ["name", "role", "pid", "address", "dir"] {
             assert!(listed.get(key).is_some(), "{key} in {listed}");
@@ -154,7 +154,7 @@ fn commands_print_the_json_that_scripts_rely_on() {
 
 #[test]
 fn keys_are_put_compared_scanned_and_carried_to_another_map() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["kv", "get", "k"])
         .refused(5, &["no map `default`"]);
     // Reads create no map.
@@ -205,7 +205,7 @@ fn keys_are_put_compared_scanned_and_carried_to_another_map() {
 /// condition that does not hold is no conflict.
 #[test]
 fn a_transaction_does_one_branch_in_all_maps() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["kv", "put", "stock", "1"]).done();
     let file = dev.file("order.json");
     let order = serde_json::json!({
@@ -302,7 +302,7 @@ fn a_transaction_does_one_branch_in_all_maps() {
 /// a compare-and-set.
 #[test]
 fn writes_with_an_idempotency_key_are_done_once() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let put = |value: &str| {
         let again = ["--idempotency-key", "a", "-o", "json"];
         dev.run(&[&["kv", "put", "k", value][..], &again].concat())
@@ -354,7 +354,7 @@ fn writes_with_an_idempotency_key_are_done_once() {
 /// A lock has one owner. Writes with an earlier owner's fence are refused.
 #[test]
 fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["lock", "show", "l"]).refused(5, &["no lock `l`"]);
     let acquire = |owner: &str, lease: &str| {
         let asked = ["lock", "acquire", "l", "--owner", owner, "--lease", lease];
@@ -419,7 +419,7 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
 /// Regression: each thousand keys were of another state, so a backup could have half a transaction.
 #[test]
 fn an_export_is_of_one_state() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let pair = |number| {
         format!(
             "{{\"key\": \"{number:04}\", \"value\": \"{:500}\"}}\n",
@@ -445,7 +445,7 @@ fn an_export_is_of_one_state() {
 /// Regression: they went on with the removed object, and reported success or waited in silence.
 #[test]
 fn long_commands_end_when_their_object_is_removed() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     for (args, object) in [
         (&["queue", "push", "p", "--lines", "-"][..], "p"),
         (&["queue", "pop", "q", "--wait=1m"], "q"),
@@ -474,7 +474,7 @@ fn long_commands_end_when_their_object_is_removed() {
 /// Regression: it ended without a word.
 #[test]
 fn a_wait_for_copies_warns_if_no_unit_can_take_them() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "a"]).done();
     dev.run(&["cluster", "set", "min-replicas=1"]).done();
     let removed = dev.run(&["cluster", "remove", "unit", "unit-2", "--now", "--wait"]);
@@ -485,7 +485,7 @@ fn a_wait_for_copies_warns_if_no_unit_can_take_them() {
 /// A snapshot changes neither the map nor its history.
 #[test]
 fn a_map_outlives_the_trim_of_what_its_snapshot_holds() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["kv", "put", "k", "v"]).done();
     dev.run(&["kv", "put", "l", "v"]).done();
     dev.run(&["kv", "put", "l", "w"]).done();
@@ -503,7 +503,7 @@ fn a_map_outlives_the_trim_of_what_its_snapshot_holds() {
 #[test]
 fn every_server_serves_metrics_and_says_whether_it_is_ready() {
     use std::io::{Read, Write};
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "x"]).done();
     let ask = |name: &str, path: &str| {
         let mut stream = std::net::TcpStream::connect(dev.address(name)).unwrap();
@@ -531,7 +531,7 @@ fn every_server_serves_metrics_and_says_whether_it_is_ready() {
 /// Each result has its ratio to a baseline.
 #[test]
 fn a_bench_prints_results_with_their_ratio_to_bare_servers() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let dir = dev.file("");
     let short = [
         "--rounds",
@@ -593,7 +593,7 @@ fn a_bench_prints_results_with_their_ratio_to_bare_servers() {
 /// A follower prints each record as it is appended.
 #[test]
 fn a_follower_prints_a_record_that_is_appended_while_it_waits() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut follower = milonga()
         .args([
             "--cluster",
@@ -618,7 +618,7 @@ fn a_follower_prints_a_record_that_is_appended_while_it_waits() {
 
 /// Runs a follower with the cursor `c` until it has printed `wanted` and moved the cursor to
 /// `behind`.
-fn followed(dev: &Dev, wanted: &[&str], behind: u64) {
+fn followed(dev: &Cluster, wanted: &[&str], behind: u64) {
     let mut follower = milonga()
         .args(["--cluster", &dev.file("milonga.toml"), "log", "follow"])
         .args(["--cursor", "c", "--from", "0", "--raw"])
@@ -639,7 +639,7 @@ fn followed(dev: &Dev, wanted: &[&str], behind: u64) {
 /// followed, or each would cause another.
 #[test]
 fn a_follower_with_a_cursor_goes_on_where_the_last_one_stopped() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.feed(&["log", "append", "--lines", "-"], b"a\nb\n")
         .done();
     dev.run(&["cursor", "set", "c", "0", "--absent"]).done();
@@ -689,7 +689,7 @@ fn a_follower_with_a_cursor_goes_on_where_the_last_one_stopped() {
 /// Every refusal is typed and says what was wrong. Acknowledged records are unaffected.
 #[test]
 fn wrong_certificates_are_refused_and_random_bytes_do_no_harm() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "kept"]).done();
 
     dev.run_as("reader.toml", &["log", "append", "x"])
@@ -728,7 +728,7 @@ fn wrong_certificates_are_refused_and_random_bytes_do_no_harm() {
 }
 
 /// Writes a cluster file like the admin's, with a certificate of another authority.
-fn foreign_cluster_file(dev: &Dev) {
+fn foreign_cluster_file(dev: &Cluster) {
     let certs = dev.file("foreign");
     run(&["certs", "init", "--dir", &certs]).done();
     run(&[
@@ -740,7 +740,7 @@ fn foreign_cluster_file(dev: &Dev) {
 }
 
 /// The same, with an expired certificate of the right authority.
-fn expired_cluster_file(dev: &Dev) {
+fn expired_cluster_file(dev: &Cluster) {
     let ca = dev.dir().join("certs");
     let leaf = expired(&ca, Role::Admin, "late");
     write_pair(&ca, "late", &leaf);
@@ -834,7 +834,7 @@ fn servers_that_cannot_start_say_why_in_one_sentence() {
 
 #[test]
 fn a_second_dev_cluster_on_the_same_directory_is_refused() {
-    let mut dev = Dev::start(&SMALL);
+    let mut dev = Cluster::separate(&SMALL);
     let dir = dev.file("");
     run(&["dev", "--dir", &dir]).refused(1, &["another `milonga dev` runs"]);
     dev.tell("restart", "unit-9", &[])
@@ -856,7 +856,7 @@ fn a_second_dev_cluster_on_the_same_directory_is_refused() {
 /// Regression: a thousand lines were one append whatever their size, and none had a limit.
 #[test]
 fn long_lines_are_pushed_to_a_queue_up_to_one_that_is_too_long() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let lines = ("x".repeat(900_000) + "\n").repeat(10) + &"x".repeat(2 << 20);
     std::fs::write(dev.file("lines"), lines).unwrap();
     dev.run(&["queue", "push", "jobs", "--lines", &dev.file("lines")])
@@ -866,7 +866,7 @@ fn long_lines_are_pushed_to_a_queue_up_to_one_that_is_too_long() {
 /// One worker at a time claims an element. When its lease ends, another worker gets the element.
 #[test]
 fn a_queue_gives_each_element_to_one_worker() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["queue", "pop", "jobs"])
         .refused(5, &["no queue `jobs`", "queue push"]);
     dev.run(&["queue", "push", "jobs", "a"]).done();

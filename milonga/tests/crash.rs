@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::process::Stdio;
 
-use crate::support::{Dev, SMALL, milonga};
+use crate::support::{Cluster, SMALL, milonga};
 
 fn lines(count: usize) -> String {
     (0..count).fold(String::new(), |text, number| {
@@ -15,7 +15,7 @@ fn lines(count: usize) -> String {
 /// 4.5: an acknowledged entry stays readable at its position until it is trimmed.
 #[test]
 fn two_thousand_lines_survive_kill_9_of_every_process() {
-    let mut dev = Dev::start(&[
+    let mut dev = Cluster::separate(&[
         "--chains",
         "2",
         "--replicas",
@@ -51,7 +51,7 @@ fn two_thousand_lines_survive_kill_9_of_every_process() {
 #[test]
 fn a_unit_that_lost_its_data_and_starts_first_takes_nothing_from_the_others() {
     let shape = ["--chains", "1", "--standbys", "0", "--spares", "0"];
-    let dev = Dev::start(&shape);
+    let dev = Cluster::separate(&shape);
     let text = lines(30);
     dev.feed(&["log", "append", "--lines", "-"], text.as_bytes())
         .done();
@@ -97,7 +97,7 @@ fn a_unit_that_lost_its_data_and_starts_first_takes_nothing_from_the_others() {
 /// A follower copies the log byte for byte, also while all servers restart.
 #[test]
 fn a_follower_goes_on_byte_for_byte_across_kill_9_of_every_process() {
-    let mut dev = Dev::start(&SMALL);
+    let mut dev = Cluster::separate(&SMALL);
     let file = dev.file("milonga.toml");
     let mut follower = milonga()
         .args(["--cluster", &file, "--deadline", "120s"])
@@ -108,7 +108,7 @@ fn a_follower_goes_on_byte_for_byte_across_kill_9_of_every_process() {
     let mut followed = follower.stdout.take().unwrap();
     let text = lines(600);
     let cut = text[..text.len() / 2].rfind('\n').unwrap() + 1;
-    let mut append = |dev: &Dev, part: &str| {
+    let mut append = |dev: &Cluster, part: &str| {
         dev.feed(&["log", "append", "--lines", "-"], part.as_bytes())
             .done();
         let mut seen = vec![0; part.len()];
@@ -128,7 +128,7 @@ fn a_follower_goes_on_byte_for_byte_across_kill_9_of_every_process() {
 /// it knows more.
 #[test]
 fn an_append_whose_outcome_is_unknown_prints_a_stamp_that_any_process_resumes() {
-    let dev = Dev::start(&[
+    let dev = Cluster::separate(&[
         "--chains",
         "1",
         "--replicas",
@@ -235,7 +235,7 @@ fn an_append_whose_outcome_is_unknown_prints_a_stamp_that_any_process_resumes() 
 /// 6.9: a caretaker makes the next term, so that clients without a control certificate continue.
 #[test]
 fn a_caretaker_makes_the_next_term_when_only_writers_are_left_to_notice() {
-    let dev = Dev::start(&[
+    let dev = Cluster::separate(&[
         "--chains",
         "1",
         "--replicas",
@@ -271,7 +271,7 @@ fn a_caretaker_makes_the_next_term_when_only_writers_are_left_to_notice() {
 /// Regression: a log shipper that hung stopped the server at its next line.
 #[test]
 fn a_server_whose_stderr_is_full_keeps_serving() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.tell("stop", "layout-1", &[]).done();
     let (_unread, mut stderr) = std::io::pipe().unwrap();
     rustix::io::ioctl_fionbio(&stderr, true).unwrap();

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::support::load::Wait;
 use crate::support::tools::skip;
-use crate::support::{Dev, SMALL, milonga, run, tls};
+use crate::support::{Cluster, SMALL, milonga, run, tls};
 
 /// A running `milonga etcd`.
 pub(crate) struct Frontend {
@@ -23,7 +23,7 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    pub(crate) fn start(dev: &Dev) -> Self {
+    pub(crate) fn start(dev: &Cluster) -> Self {
         Self::start_with(&dev.file("milonga.toml"), &[])
     }
 
@@ -182,7 +182,7 @@ fn streams_max(address: &str) -> u32 {
 /// `#initially=[127.0.0.1:2379]`, in Huffman's code.
 #[test]
 fn clients_that_name_no_host_are_served() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let list = b"\x40\x0a:authority\x0ba:2379,b:23".as_slice();
     let go = b"\x41\x96\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\x84\x4e\xae\x05\xc0\xb8\x6e\x09\x97\x5f\xff\xe7";
@@ -198,7 +198,7 @@ fn clients_that_name_no_host_are_served() {
 /// Regression: the connection was closed, and the outcomes of its writes were unknown.
 #[test]
 fn a_connection_outlives_many_requests_that_time_out_together() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let cancel = |stream| frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
     let streams = (1..400).step_by(2);
@@ -212,7 +212,7 @@ fn a_connection_outlives_many_requests_that_time_out_together() {
 /// never ends does not keep it running.
 #[test]
 fn a_front_end_that_is_stopped_sends_its_clients_away_first() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut front = Frontend::start(&dev);
     let watch = frame(HEADERS, 4, 1, b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch");
     let mut frames = http2(&front.address, &[watch]).map(|(kind, stream, _)| (kind, stream));
@@ -232,7 +232,7 @@ fn a_front_end_that_is_stopped_sends_its_clients_away_first() {
 /// Regression: a client with thousands of leases lost its connection whenever it renewed them.
 #[test]
 fn a_connection_outlives_many_renewals_at_once() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let fields = b"\x83\x86\x04\x22/etcdserverpb.Lease/LeaseKeepAlive";
     let mut frames = vec![frame(HEADERS, 4, 1, fields)];
@@ -245,7 +245,7 @@ fn a_connection_outlives_many_renewals_at_once() {
 /// `Zm9v` is `foo` in base64.
 #[test]
 fn front_ends_serve_the_same_keys_and_any_may_die() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let one = Frontend::start(&dev);
     let other = Frontend::start(&dev);
     let watch = json!({"create_request": {"key": "Zm9v"}});
@@ -282,7 +282,7 @@ fn front_ends_serve_the_same_keys_and_any_may_die() {
 /// `MilongaClientFails` relies on both metrics.
 #[test]
 fn a_front_end_counts_the_writes_that_the_log_does_not_take() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let front = Frontend::start_with(&dev.file("milonga.toml"), &["--deadline", "2s"]);
     dev.tell("stop", "sequencer-1", &["--kill"]).done();
 
@@ -301,7 +301,7 @@ fn a_front_end_counts_the_writes_that_the_log_does_not_take() {
 /// After a restore, clients know revisions that the log has lost.
 #[test]
 fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let file = dev.file("milonga.toml");
     let raise = ["--min-revision", "1000"];
     let put = json!({"key": "YQ==", "value": "MQ=="});
@@ -327,7 +327,7 @@ fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
 
 #[test]
 fn a_front_end_refuses_what_it_cannot_protect_or_serve() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let file = dev.file("milonga.toml");
     let run = |listen: &[&str]| {
         let args = [&["--cluster", &file, "etcd", "--listen"], listen].concat();
@@ -355,7 +355,7 @@ fn a_front_end_refuses_what_it_cannot_protect_or_serve() {
 
 /// Sends a request over TLS, as `who`. None if the front end refuses the connection.
 fn ask_as(
-    dev: &Dev,
+    dev: &Cluster,
     front: &Frontend,
     who: Option<&str>,
     path: &str,
@@ -374,7 +374,7 @@ fn ask_as(
 /// TLS-1, and the roles of certificates.
 #[test]
 fn over_tls_a_client_may_do_what_its_certificate_says() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let certs = dev.file("certs");
     for line in [
         "--role trusted --name front --host localhost",
@@ -423,7 +423,7 @@ fn over_tls_a_client_may_do_what_its_certificate_says() {
 /// TLS-4. Regression: the signal that makes servers reload their certificates ended front ends.
 #[tokio::test]
 async fn a_front_end_serves_its_new_certificate_after_a_hangup() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let certs = dev.file("certs");
     let issue = |host| {
         let line = "certs issue --force --role trusted --name front --host".split(' ');
@@ -446,7 +446,7 @@ async fn a_front_end_serves_its_new_certificate_after_a_hangup() {
 /// Regression: the command for a full disk skipped the keyspace, and so freed nothing.
 #[test]
 fn a_trim_with_snapshots_passes_the_keys() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     Frontend::start(&dev).ask("/v3/kv/put", &json!({"key": "Zm9v", "value": "YmFy"}));
     let end = dev.run(&["log", "end"]).done().out;
 
@@ -459,7 +459,7 @@ fn a_trim_with_snapshots_passes_the_keys() {
 /// Regression: it went on to acknowledge writes that no later front end had.
 #[test]
 fn a_front_end_stops_when_its_keyspace_is_removed() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut front = Frontend::start(&dev);
     let mut watch = front.begin("/v3/watch", &json!({"create_request": {"key": "Zm9v"}}));
 
@@ -477,7 +477,7 @@ fn a_front_end_stops_when_its_keyspace_is_removed() {
 /// A snapshot in etcd's form, and the way back.
 #[test]
 fn a_snapshot_fills_another_keyspace() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     for value in ["b25l", "dHdv"] {
         front.ask("/v3/kv/put", &json!({"key": "Zm9v", "value": value}));
@@ -500,7 +500,7 @@ fn etcdctl_works_unchanged() {
         skip("there is no etcdctl here");
         return;
     }
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let etcdctl = |line: &str| {
         let output = Command::new("sh")
@@ -557,7 +557,7 @@ fn etcdctl_works_unchanged() {
 /// Probes of Kubernetes have no client certificate.
 #[tokio::test]
 async fn the_admin_address_tells_a_front_end_without_its_log_from_a_dead_one() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let front = Frontend::start_with(&dev.file("milonga.toml"), &["--admin", "127.0.0.1:0"]);
     let answers = |path: &str, status: &str| {
         let mut stream = TcpStream::connect(front.admin.as_ref().unwrap()).unwrap();

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
-use crate::support::{Dev, Ran, SMALL, milonga, run};
+use crate::support::{Cluster, Ran, SMALL, milonga, run};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Maximum size of a record.
@@ -14,7 +14,7 @@ fn signal(pid: i64, signal: Signal) {
     kill_process(pid, signal).unwrap();
 }
 
-impl Dev {
+impl Cluster {
     fn pid(&self, name: &str) -> i64 {
         let listed = self.processes();
         let entry = listed.iter().find(|entry| entry["name"] == name).unwrap();
@@ -173,7 +173,7 @@ fn a_server_under_another_kinds_certificate_or_on_its_directory_is_refused() {
 /// `inspect` exits with 10 for damaged directories of log units and of layout servers.
 #[test]
 fn directories_of_both_kinds_are_inspected() {
-    let mut dev = Dev::start(&SMALL);
+    let mut dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "kept"]).done();
     assert_eq!(dev.interrupt(), 0);
 
@@ -211,7 +211,7 @@ fn directories_of_both_kinds_are_inspected() {
 /// Requests out of bounds harm no acknowledged record. Missing positions are reported, not omitted.
 #[test]
 fn positions_and_records_out_of_bounds_are_refused_and_gaps_are_reported() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let longest = vec![b'x'; RECORD_BYTES_MAX];
     let lines = [
         b"one\n\n",
@@ -303,7 +303,7 @@ fn positions_and_records_out_of_bounds_are_refused_and_gaps_are_reported() {
 /// deadline, and the cluster continues afterwards.
 #[test]
 fn a_paused_unit_costs_one_unknown_outcome_at_most() {
-    let dev = Dev::start(&[&SMALL[..], &["--no-caretaker"]].concat());
+    let dev = Cluster::separate(&[&SMALL[..], &["--no-caretaker"]].concat());
     dev.run(&["log", "append", "before"]).done();
     signal(dev.pid("unit-2"), Signal::STOP);
     let held_up = ["--deadline", "3s", "log", "append", "held up", "-o", "json"];
@@ -324,7 +324,7 @@ fn a_paused_unit_costs_one_unknown_outcome_at_most() {
 /// A unit is paused and removed. Clients do not trust its answers when it resumes.
 #[test]
 fn a_paused_unit_is_removed() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "before"]).done();
     signal(dev.pid("unit-2"), Signal::STOP);
     dev.run(&["log", "append", "without it"]).done();
@@ -340,7 +340,7 @@ fn a_paused_unit_is_removed() {
 /// An interrupted append completes the lines that it began, and reports how many are in the log.
 #[test]
 fn an_interrupted_append_reports_how_many_lines_are_in_the_log() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut child = milonga()
         .args([
             "--cluster",
@@ -389,7 +389,7 @@ fn an_interrupted_append_reports_how_many_lines_are_in_the_log() {
 /// Text format of Prometheus: every sample has a number, and a type and a help text before it.
 #[test]
 fn every_server_serves_metrics_that_prometheus_reads() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "x"]).done();
     for name in ["layout-1", "sequencer-1", "unit-1"] {
         let mut stream = std::net::TcpStream::connect(dev.address(name)).unwrap();

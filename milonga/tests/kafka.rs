@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{Dev, SMALL, milonga, run};
+use crate::support::{Cluster, SMALL, milonga, run};
 
 /// A batch with the record `hello`, as a producer sends it. It has no time, so it never expires.
 const BATCH: &[u8] = b"\0\0\0\0\0\0\0\0\0\0\0\x3d\0\0\0\0\x02\x55\x50\x1c\x04\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\
@@ -33,7 +33,7 @@ pub(crate) struct Connection<S = TcpStream> {
 }
 
 impl Frontend {
-    fn start(dev: &Dev) -> Self {
+    fn start(dev: &Cluster) -> Self {
         let mut process = milonga()
             .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
             .args(["kafka", "--listen", "127.0.0.1:0"])
@@ -190,7 +190,7 @@ fn contains(answer: &[u8], part: &[u8]) -> bool {
 
 #[test]
 fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut one = Frontend::start(&dev);
     let mut other = Frontend::start(&dev);
     // Metadata creates the topic.
@@ -226,7 +226,7 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
 /// The way out of a full disk, where no front end can delete records.
 #[test]
 fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut front = Frontend::start(&dev);
     front.client.create_topic();
     front.client.produce_at(0);
@@ -249,13 +249,13 @@ fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
 /// Regression: the first front end deleted the records of an old backup, despite `--keep-all`.
 #[test]
 fn a_restore_removes_the_age_limits_of_topics_on_request() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     Frontend::start(&dev).client.ask((3, 1), TOPIC);
     let backup = dev.file("backup");
     dev.run(&["cluster", "backup", &backup]).done();
 
     let has_limits = [&[][..], &["--keep-all"]].map(|flags| {
-        let restored = Dev::start(&[&SMALL[..], &["--restore", &backup], flags].concat());
+        let restored = Cluster::separate(&[&SMALL[..], &["--restore", &backup], flags].concat());
         has_age_limit(&restored)
     });
 
@@ -266,11 +266,11 @@ fn a_restore_removes_the_age_limits_of_topics_on_request() {
 /// topics kept their limits. A restore without the flag leaves them in the same state.
 #[test]
 fn a_repeated_restore_carries_out_its_last_steps() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     Frontend::start(&dev).client.ask((3, 1), TOPIC);
     let backup = dev.file("backup");
     dev.run(&["cluster", "backup", &backup]).done();
-    let restored = Dev::start(&[&SMALL[..], &["--restore", &backup]].concat());
+    let restored = Cluster::separate(&[&SMALL[..], &["--restore", &backup]].concat());
     restored
         .run(&["cursor", "set", "milonga/mirror-0123abcd", "0"])
         .done();
@@ -294,7 +294,7 @@ fn a_repeated_restore_carries_out_its_last_steps() {
     assert!(has_age_limit(&restored));
 }
 
-fn has_age_limit(dev: &Dev) -> bool {
+fn has_age_limit(dev: &Cluster) -> bool {
     // `DescribeConfigs` for all settings of the topic.
     let request = [&TOPIC[..4], &[2], &TOPIC[4..], &[0xff; 4], &[0]].concat();
     let settings = Frontend::start(dev).client.ask((32, 1), &request);
@@ -305,7 +305,7 @@ fn has_age_limit(dev: &Dev) -> bool {
 /// Clients print the message, and know nothing else about the refusal.
 #[test]
 fn a_refused_topic_setting_is_named() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut front = Frontend::start(&dev);
     let shape = b"\0\0\0\x01\0\x01\0\0\0\0";
     let setting = b"\0\0\0\x01\0\x06colour\0\x03red";
@@ -333,7 +333,7 @@ fn a_refused_topic_setting_is_named() {
 /// keys.
 #[test]
 fn a_map_is_removed_only_after_its_change_feed() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     for map in ["m", "other"] {
         dev.run(&["kv", "put", "k", "v", "--map", map]).done();
     }
@@ -351,7 +351,7 @@ fn a_map_is_removed_only_after_its_change_feed() {
 /// Regression: the only command that deleted a topic deleted all, and without a question.
 #[test]
 fn a_topic_is_deleted_by_its_full_name_and_a_namespace_only_by_force() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let mut front = Frontend::start(&dev);
     let run = |line: &str| dev.run(&line.split(' ').collect::<Vec<_>>());
     run("object remove kafka").refused(4, &["stream delete kafka/TOPIC", "--force"]);
@@ -375,7 +375,7 @@ fn a_topic_is_deleted_by_its_full_name_and_a_namespace_only_by_force() {
 /// Its front ends would stop, and its open transactions would be lost.
 #[test]
 fn a_part_of_a_namespace_is_removed_only_with_it() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     drop(Frontend::start(&dev));
 
     for action in [&["remove"][..], &["roll-back", "--to=1"]] {
@@ -399,7 +399,7 @@ fn create_feed(front: &mut Frontend) {
 /// notice.
 #[test]
 fn a_trim_tells_the_cost_of_passing_a_change_feed_or_a_mirror() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     create_feed(&mut Frontend::start(&dev));
     let listed = dev.run(&["cursor", "list"]).done().out;
     let (cursor, _) = listed.split_once(' ').unwrap();

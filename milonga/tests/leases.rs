@@ -2,13 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 
-use crate::support::{Dev, SMALL, milonga};
+use crate::support::{Cluster, milonga};
 
 /// Keys bound to a lease exist while it is renewed, and expire together. Any process that has the
 /// map open ends the lease.
 #[test]
 fn keys_expire_with_their_lease() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let json = |args: &[&str]| dev.run(&[args, &["-o", "json"]].concat());
     dev.run(&["kv", "lease", "list"])
         .refused(5, &["no map `default`"]);
@@ -119,7 +119,7 @@ fn keys_expire_with_their_lease() {
 /// command that had given up waiting got its turn, and a job went on when its `lock run` was ended.
 #[test]
 fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     // All callers with an unset variable would be one owner.
     assert_eq!(dev.run(&["lock", "acquire", "l", "--owner", ""]).code, 2);
     dev.run(&["lock", "acquire", "l", "--lease", "1s"]).done();
@@ -157,7 +157,7 @@ fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
 /// Regression: the lock was released once a wrapper had ended, while its worker was shutting down.
 #[test]
 fn a_lock_is_held_until_all_signalled_processes_have_ended() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     // It asks after its wrapper has ended, whose process id it gets.
     let worker = r#"trap 'while kill -0 $1; do sleep 0.01; done 2>/dev/null; "$0" lock show l; exit' TERM
         echo started; while :; do sleep 0.1; done"#;
@@ -185,7 +185,7 @@ fn a_lock_is_held_until_all_signalled_processes_have_ended() {
 /// `lock run` was killed.
 #[test]
 fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let job = ["lock", "run", "l", "--owner", "host", "--lease", "5s"];
     let mut running = milonga()
         .args(["--cluster", &dev.file("milonga.toml")])
@@ -213,7 +213,7 @@ fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
 fn workers_in_other_process_groups_end_with_their_lock() {
     use rustix::process::{Pid, Signal, kill_process};
 
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let worker = "timeout 99 sh -c 'echo started; sleep 60 && echo survived'";
     let nested = r#""$0" lock run inner -- sh -c "$1 &"; echo started; sleep 99"#;
     let cases = [
@@ -253,7 +253,7 @@ fn workers_in_other_process_groups_end_with_their_lock() {
 fn jobs_that_start_while_a_command_stops_end_before_its_lock() {
     use rustix::process::{Pid, Signal, kill_process};
 
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let job = "set -m; (sleep 60 && echo survived) & exit";
     let script = format!("trap '{job}' TERM; sh -c 'echo started; exec sleep 99' & wait");
     let mut running = milonga()

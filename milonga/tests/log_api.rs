@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::etcd::Frontend;
 use crate::support::tools::skip;
-use crate::support::{Dev, SMALL};
+use crate::support::{Cluster, SMALL};
 use crate::verify::{filled, flip};
 
 /// Returns the status and the answer.
@@ -35,7 +35,7 @@ fn texts(answer: &Value) -> Vec<String> {
 
 #[test]
 fn records_are_appended_read_and_followed_over_http() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let (status, appended) = ask(
         &front,
@@ -118,7 +118,7 @@ fn records_are_appended_read_and_followed_over_http() {
 /// No keyspace for etcd's clients is needed, and none is created.
 #[test]
 fn the_api_runs_alone_and_is_listed_in_the_status() {
-    let dev = Dev::start(&[&SMALL[..], &["--http", "127.0.0.1:0"]].concat());
+    let dev = Cluster::separate(&[&SMALL[..], &["--http", "127.0.0.1:0"]].concat());
     let front = Frontend::start_command("http", &dev.file("milonga.toml"), &[]);
 
     assert_eq!(ask(&front, "POST /v1/log?stream=orders", "a").0, 200);
@@ -152,7 +152,7 @@ fn the_api_runs_alone_and_is_listed_in_the_status() {
 /// Regression: their cursors blocked all trims, and after a trim they were told of a loss.
 #[test]
 fn readers_of_a_quiet_stream_pass_other_records() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let (_, own) = ask(&front, "POST /v1/log?stream=quiet", "a");
     let from = own["last"].as_u64().unwrap() + 1;
@@ -179,7 +179,7 @@ fn the_description_fits_what_the_server_does() {
         skip("there is no `st` here; install schemathesis");
         return;
     }
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let url = format!("http://{}/v1/openapi.json", front.address);
     // An answer of `follow` has no end.
@@ -221,7 +221,7 @@ fn readers_stop_before_a_record_that_no_unit_can_read() {
 /// Regression: behind nginx, no event arrived.
 #[test]
 fn proxies_are_asked_not_to_buffer_events() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
 
     let lines = BufReader::new(front.send("GET /v1/log/follow HTTP/1.0", "")).lines();
@@ -233,7 +233,7 @@ fn proxies_are_asked_not_to_buffer_events() {
 /// Regression: the list was empty meanwhile, and the name never came.
 #[test]
 fn a_stream_that_begins_without_layout_servers_gets_its_name_later() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let front = Frontend::start_with(&dev.file("milonga.toml"), &["--deadline", "4s"]);
     let list = || {
         ask(&front, "POST /v1/log?stream=orders", "a");
@@ -249,7 +249,7 @@ fn a_stream_that_begins_without_layout_servers_gets_its_name_later() {
 
 #[test]
 fn each_line_of_a_body_is_appended_or_reported() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let front = Frontend::start(&dev);
     let post = "POST /v1/log?lines=true";
 

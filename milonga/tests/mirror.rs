@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::etcd::{Frontend, send};
 use crate::support::load::Wait;
-use crate::support::{Dev, milonga};
+use crate::support::{Cluster, milonga};
 
 const SHAPE: [&str; 8] = [
     "--layout-servers",
@@ -25,11 +25,11 @@ const SMALL: [&str; 6] = ["--layout-servers", "1", "--chains", "1", "--replicas"
 pub(crate) struct Copier(Child);
 
 impl Copier {
-    pub(crate) fn start(source: &Dev, mirror: &Dev) -> Self {
+    pub(crate) fn start(source: &Cluster, mirror: &Cluster) -> Self {
         Self::start_with(source, mirror, &[])
     }
 
-    fn start_with(source: &Dev, mirror: &Dev, flags: &[&str]) -> Self {
+    fn start_with(source: &Cluster, mirror: &Cluster, flags: &[&str]) -> Self {
         let mut command = milonga();
         command.args(["--cluster", &source.file("milonga.toml")]);
         command.args(["cluster", "mirror", "--to", &mirror.file("milonga.toml")]);
@@ -55,7 +55,7 @@ fn lines(range: std::ops::Range<u32>) -> String {
 }
 
 /// Waits until the log is as long as that of `source`.
-fn catches_up(mirror: &Dev, source: &Dev) {
+fn catches_up(mirror: &Cluster, source: &Cluster) {
     let end = || source.run(&["log", "end"]).done().out;
     while mirror.run(&["log", "end"]).out != end() {}
 }
@@ -64,8 +64,8 @@ fn catches_up(mirror: &Dev, source: &Dev) {
 /// missing after a planned change, and its former source follows it.
 #[test]
 fn a_mirror_takes_over_and_its_source_follows_it() {
-    let source = Dev::start(&SHAPE);
-    let mirror = Dev::start(&SHAPE);
+    let source = Cluster::separate(&SHAPE);
+    let mirror = Cluster::separate(&SHAPE);
     let append = ["log", "append", "--lines", "-", "--stream", "s"];
     source.feed(&append, lines(0..700).as_bytes()).done();
     source.run(&["kv", "put", "colour", "red"]).done();
@@ -108,9 +108,9 @@ fn a_mirror_takes_over_and_its_source_follows_it() {
 /// where they are.
 #[test]
 fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
-    let source = Dev::start(&SMALL);
-    let mirror = Dev::start(&SMALL);
-    let start = |from: &Dev, to: &Dev, more: &[&str]| {
+    let source = Cluster::machines();
+    let mirror = Cluster::machines();
+    let start = |from: &Cluster, to: &Cluster, more: &[&str]| {
         let to = to.file("milonga.toml");
         from.run(&[&["cluster", "mirror", "--to", &to], more].concat())
     };
@@ -139,8 +139,8 @@ fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
 /// afterwards.
 #[test]
 fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
-    let source = Dev::start(&SMALL);
-    let mirror = Dev::start(&SMALL);
+    let source = Cluster::machines();
+    let mirror = Cluster::machines();
     source.run(&["kv", "put", "colour", "red"]).done();
     // The copier pauses for hours after a few of these.
     let large = format!("{}\n", "x".repeat(500_000)).repeat(100);
@@ -165,8 +165,8 @@ fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
 /// trims.
 #[test]
 fn a_promotion_names_the_cursors_of_other_mirrors() {
-    let source = Dev::start(&SMALL);
-    let mirror = Dev::start(&SMALL);
+    let source = Cluster::machines();
+    let mirror = Cluster::machines();
     source.run(&["kv", "put", "colour", "red"]).done();
     source.run(&["log", "trim", "2", "--snapshots"]).done();
     let other = ["cursor", "set", "milonga/mirror-0123abcd", "2"];
@@ -195,19 +195,21 @@ fn a_promotion_names_the_cursors_of_other_mirrors() {
 /// Regression: the cursor never moved there, so the restored log was never trimmed.
 #[test]
 fn a_restored_log_has_no_cursors_of_mirrors() {
-    let source = Dev::start(&SMALL);
-    let mirror = Dev::start(&SMALL);
+    let source = Cluster::machines();
+    let mirror = Cluster::machines();
     source
         .run(&["cursor", "set", "mirror-20261230", "0"])
         .done();
-    let cursors = |dev: &Dev| dev.run(&["cursor", "list"]).done().out;
+    let cursors = |dev: &Cluster| dev.run(&["cursor", "list"]).done().out;
     let _copier = Copier::start(&source, &mirror);
     while cursors(&source).matches("mirror-").count() < 2 {}
     let home = tempfile::tempdir().unwrap();
     let backup = home.path().to_str().unwrap();
     source.run(&["cluster", "backup", backup]).done();
 
-    let left = cursors(&Dev::start(&[&SMALL[..], &["--restore", backup]].concat()));
+    let left = cursors(&Cluster::separate(
+        &[&SMALL[..], &["--restore", backup]].concat(),
+    ));
 
     assert!(left.contains("mirror-20261230"), "{left}");
     assert_eq!(left.matches("mirror-").count(), 1, "{left}");
@@ -217,8 +219,8 @@ fn a_restored_log_has_no_cursors_of_mirrors() {
 #[tokio::test]
 async fn a_former_source_serves_nothing_as_current_until_it_follows() {
     const KEY: &str = r#"{"key": "YQ=="}"#;
-    let source = Dev::start(&SMALL);
-    let mirror = Dev::start(&SMALL);
+    let source = Cluster::machines();
+    let mirror = Cluster::machines();
     source.run(&["kv", "put", "colour", "old"]).done();
     let front = Frontend::start(&source);
     front.answer("POST /v3/lease/grant", r#"{"ID": 7, "TTL": 600}"#);
@@ -297,8 +299,8 @@ async fn a_former_source_serves_nothing_as_current_until_it_follows() {
 /// Regression: it went on waiting, and missed the new records below its position.
 #[test]
 fn a_follower_ahead_of_a_mirror_waits_and_is_sent_back_by_a_forced_promotion() {
-    let source = Dev::start(&SMALL);
-    let mirror = Dev::start(&SMALL);
+    let source = Cluster::machines();
+    let mirror = Cluster::machines();
     let copier = Copier::start(&source, &mirror);
     let front = Frontend::start_command("http", &mirror.file("milonga.toml"), &[]);
     let [mut near, mut far] = [50, 200].map(|from| {

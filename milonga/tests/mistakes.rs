@@ -1,9 +1,9 @@
 //! Slips on the command line, advice that is followed literally, and commands in pipes.
 
-use crate::support::{Dev, Ran, SMALL, milonga};
+use crate::support::{Cluster, Ran, SMALL, milonga};
 
 /// Runs a command line in a shell, with the certificate of a cluster file.
-fn shell(dev: &Dev, file: &str, line: &str) -> Ran {
+fn shell(dev: &Cluster, file: &str, line: &str) -> Ran {
     let mut shell = std::process::Command::new("bash");
     let script = format!(r#"set -o pipefail; milonga() {{ "$0" "$@"; }}; {line}"#);
     shell.args(["-c", &script]).arg(milonga().get_program());
@@ -13,7 +13,7 @@ fn shell(dev: &Dev, file: &str, line: &str) -> Ran {
 
 #[test]
 fn slips_are_refused_before_they_do_harm() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let run = |line| shell(&dev, "milonga.toml", line);
     let slips = [
         ("milonga log append x --stream directory", 2, "reserved"),
@@ -39,7 +39,7 @@ fn slips_are_refused_before_they_do_harm() {
 
 #[test]
 fn a_range_is_read_as_its_append_printed_it() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let line = "range=$(seq 3 | milonga log append --lines -) && milonga log append 4 >&2
         milonga log read ${range##* } --raw";
     assert_eq!(shell(&dev, "milonga.toml", line).done().out, "1\n2\n3\n");
@@ -48,7 +48,7 @@ fn a_range_is_read_as_its_append_printed_it() {
 /// Regression: the read ahead timed out while a pager held the output.
 #[test]
 fn a_read_outlasts_a_pipe_that_pauses_beyond_the_deadline() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let line = "seq 9000 | milonga log append --lines - >&2
         milonga log read 0.. --deadline 5s | { read; sleep 6; wc -l; }";
     assert_eq!(shell(&dev, "milonga.toml", line).done().out, "8999\n");
@@ -57,7 +57,7 @@ fn a_read_outlasts_a_pipe_that_pauses_beyond_the_deadline() {
 /// Regression: `cluster status --wait | head -1` succeeded during an outage.
 #[test]
 fn a_closed_pipe_hides_no_failure() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.tell("stop", "sequencer-1", &["--kill"]).done();
     let (_, closed) = std::io::pipe().unwrap();
     let mut status = milonga();
@@ -72,7 +72,7 @@ fn a_closed_pipe_hides_no_failure() {
 /// Regression: a script that retries ran the job twice.
 #[test]
 fn a_job_under_a_lock_succeeds_even_if_the_release_fails() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let line = r#"milonga --deadline 4s lock run l --lease 1m -- "$0" dev stop sequencer-1 --kill --dir ."#;
     let ran = shell(&dev, "milonga.toml", line).done();
     assert!(ran.err.contains("may stay held"), "{ran:?}");
@@ -80,7 +80,7 @@ fn a_job_under_a_lock_succeeds_even_if_the_release_fails() {
 
 /// Feeds `command` the lines 1 and 2 in `format`. Between them, once `is_started` succeeds, a unit
 /// dies that a writer cannot remove. Returns the error, with the unit running again.
-fn interrupt(dev: &Dev, command: &str, format: &str, is_started: &str) -> String {
+fn interrupt(dev: &Cluster, command: &str, format: &str, is_started: &str) -> String {
     let line = format!(
         "{{ printf '{format}\\n' 1; for _ in {{1..500}}; do {is_started} &>/dev/null && break; done
         milonga dev stop unit-2 --kill --dir . >/dev/null; printf '{format}\\n' 2; }} | milonga --deadline 4s {command}"
@@ -92,8 +92,8 @@ fn interrupt(dev: &Dev, command: &str, format: &str, is_started: &str) -> String
     ran.err
 }
 
-fn without_caretaker() -> Dev {
-    Dev::start(&[&SMALL[..], &["--no-caretaker"]].concat())
+fn without_caretaker() -> Cluster {
+    Cluster::separate(&[&SMALL[..], &["--no-caretaker"]].concat())
 }
 
 /// The last command that an error names.
@@ -117,7 +117,7 @@ fn the_advised_resume_continues_in_the_same_stream() {
 /// Regression: it was told to name the stream that it had named.
 #[test]
 fn a_writer_of_one_stream_learns_where_to_continue() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let line = "milonga certs issue --dir certs --role writer --name shop --stream s >/dev/null
         milonga cluster rebuild-sequencer >/dev/null; sed s/admin[.]/shop./ milonga.toml >shop.toml
         seq 3 | milonga --cluster shop.toml log append --stream s --lines - \

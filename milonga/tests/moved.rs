@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use crate::support::{Dev, SMALL, milonga};
+use crate::support::{Cluster, SMALL, milonga};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Roles and names of the servers of a small cluster.
@@ -26,7 +26,7 @@ impl Drop for Servers {
 }
 
 impl Servers {
-    fn start(&mut self, dev: &Dev, role: &str, name: &str) {
+    fn start(&mut self, dev: &Cluster, role: &str, name: &str) {
         let config = dev.file(&format!("config/{name}.toml"));
         let child = milonga()
             .args([role, "--config", &config])
@@ -46,7 +46,7 @@ impl Servers {
 }
 
 /// Replaces the address `was` with `is` in `files`.
-fn replace(dev: &Dev, files: &[&str], was: &str, is: &str) {
+fn replace(dev: &Cluster, files: &[&str], was: &str, is: &str) {
     for file in files {
         let text = std::fs::read_to_string(dev.file(file)).unwrap();
         assert!(text.contains(was), "{file}: {text}");
@@ -54,7 +54,7 @@ fn replace(dev: &Dev, files: &[&str], was: &str, is: &str) {
     }
 }
 
-fn copy(dev: &Dev, directory: &str, to: &str) {
+fn copy(dev: &Cluster, directory: &str, to: &str) {
     let paths = [dev.file(directory), dev.file(to)];
     let copied = Command::new("cp").arg("-r").args(paths).status();
     assert!(copied.unwrap().success());
@@ -69,7 +69,7 @@ fn until(is_done: impl Fn() -> bool) {
 #[test]
 fn servers_that_were_moved_are_found_with_their_data() {
     // A caretaker would remove the unit that moves alone, unless the command came first.
-    let mut dev = Dev::start(&[&SMALL[..], &["--no-caretaker"]].concat());
+    let mut dev = Cluster::separate(&[&SMALL[..], &["--no-caretaker"]].concat());
     dev.run(&["log", "append", "before"]).done();
     dev.interrupt();
     // The servers run without `milonga dev` from now on.
@@ -127,7 +127,7 @@ fn servers_that_were_moved_are_found_with_their_data() {
 /// units.
 #[test]
 fn layout_servers_on_an_empty_or_older_directory_are_named_as_the_cause() {
-    let mut dev = Dev::start(&SMALL);
+    let mut dev = Cluster::separate(&SMALL);
     dev.interrupt();
     copy(&dev, "layout-1", "older");
     dev.start_again();

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::support::browser::Browser;
 use crate::support::load::Wait;
-use crate::support::{Dev, SMALL, milonga, run};
+use crate::support::{Cluster, SMALL, milonga, run};
 use crate::verify::flip;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ struct Console {
 }
 
 impl Console {
-    fn start(dev: &Dev, listen: &str) -> Self {
+    fn start(dev: &Cluster, listen: &str) -> Self {
         let mut child = milonga()
             .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
             .args(["console", "--listen", listen])
@@ -62,7 +62,7 @@ fn the_console_lives_in_a_browser() {
         skip("there is no Chromium here");
         return;
     };
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let served = Console::start(&dev, "127.0.0.1:0");
     let url = served.url.clone();
     browser.call("Page.navigate", &json!({"url": format!("{url}#/cluster")}));
@@ -123,14 +123,14 @@ fn prometheus_takes_what_it_is_given() {
     }
     promtool(&["check", "config", "prometheus.yml"], b"");
     promtool(&["test", "rules", "alerts-test.yml"], b"");
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "x", "--stream", "s"]).done();
     for server in ["layout-1", "sequencer-1", "unit-1"] {
         promtool(&["check", "metrics"], scrape(&dev, server).as_bytes());
     }
 }
 
-pub(crate) fn scrape(dev: &Dev, server: &str) -> String {
+pub(crate) fn scrape(dev: &Cluster, server: &str) -> String {
     let mut admin = TcpStream::connect(dev.address(server)).unwrap();
     write!(admin, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -147,7 +147,7 @@ pub(crate) fn scrape(dev: &Dev, server: &str) -> String {
 /// damage.
 #[tokio::test]
 async fn metrics_follow_the_status_of_the_cluster() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let shows = async |server: &str, lines: &[&str]| {
         Wait::until(&lines.join(", "), || {
             let metrics = scrape(&dev, server);

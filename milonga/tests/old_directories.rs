@@ -29,7 +29,7 @@ async fn a_machine_that_went_on_from_an_old_copy_is_set_aside() {
             .contains(&format!("other-history: {}", fleet.address(1)))
     })
     .await;
-    check_set_aside(&fleet).await;
+    check_set_aside(&mut fleet).await;
     let saved = fleet.path("saved");
     start(&mut fleet, 4, &["--restore", &saved]);
     assert_eq!(count_keys(&fleet, 4), [0, 60]);
@@ -53,7 +53,7 @@ async fn a_cluster_of_the_first_release_is_protected_before_its_level_is_raised(
     fleet.run(1, &["cluster", "set", "writes=chain"]).done();
     fork(&mut fleet, 20);
 
-    check_set_aside(&fleet).await;
+    check_set_aside(&mut fleet).await;
 
     Wait::until("no old front end is listed", || {
         subjects(&fleet, "advice", "upgrade-ready").len() == 1
@@ -85,7 +85,7 @@ async fn a_unit_of_another_history_stays_out_of_a_machine_with_the_right_layouts
     replace(Path::new(&fleet.path("newest")), &fleet.dir(1));
 
     fleet.spawn(1, 1, &[]);
-    signal_others(&fleet, Signal::CONT);
+    signal_others(&mut fleet, Signal::CONT);
 
     Wait::until("the unit is named", || {
         subjects(&fleet, "issues", "set-aside") == ["node-1.unit-1"]
@@ -167,7 +167,7 @@ fn fork(fleet: &mut Fleet, terms: usize) {
 }
 
 /// Ends the freeze of [`fork`], and follows the advice of the status.
-async fn check_set_aside(fleet: &Fleet) {
+async fn check_set_aside(fleet: &mut Fleet) {
     let folder = fleet.dir(1).join("set-aside");
     signal_others(fleet, Signal::CONT);
     Wait::until("the data is set aside", || folder.join("1/layout").exists()).await;
@@ -204,7 +204,7 @@ fn start(fleet: &mut Fleet, machine: usize, flags: &[&str]) {
     fleet.start(machine, &[&["--etcd", &etcd], flags].concat());
 }
 
-fn signal_others(fleet: &Fleet, signal: Signal) {
+fn signal_others(fleet: &mut Fleet, signal: Signal) {
     fleet.signal(2, signal);
     fleet.signal(3, signal);
 }

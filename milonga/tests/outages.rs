@@ -6,24 +6,24 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::support::field::Field;
-use crate::support::{Dev, Ran};
+use crate::support::{Cluster, Ran};
 
 const ONE_CHAIN: [&str; 4] = ["--chains", "1", "--spares", "0"];
 
-fn records(dev: &Dev) -> Vec<String> {
+fn records(dev: &Cluster) -> Vec<String> {
     let read = dev.run(&["log", "read", "0..", "--raw"]).done();
     read.out.lines().map(str::to_owned).collect()
 }
 
 /// Appends as a writer, which changes no layout, and expects an unknown outcome.
-fn stamp_of_append(dev: &Dev, input: &[&str]) -> String {
+fn stamp_of_append(dev: &Cluster, input: &[&str]) -> String {
     let append = ["-o", "json", "--deadline", "3s", "log", "append"];
     let unknown = dev.run_as("writer.toml", &[&append, input].concat());
     unknown.refused(6, &["--resume"]);
     unknown.json()["stamp"].as_str().unwrap().to_owned()
 }
 
-fn append_patiently(dev: &Dev, record: &str) -> Ran {
+fn append_patiently(dev: &Cluster, record: &str) -> Ran {
     dev.run_as(
         "writer.toml",
         &["--deadline", "50s", "log", "append", record],
@@ -31,7 +31,7 @@ fn append_patiently(dev: &Dev, record: &str) -> Ran {
     .done()
 }
 
-fn tell_all(dev: &Dev, verb: &str, names: &[&str]) {
+fn tell_all(dev: &Cluster, verb: &str, names: &[&str]) {
     for name in names {
         dev.tell(verb, name, &["--kill"]).done();
     }

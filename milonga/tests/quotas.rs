@@ -4,11 +4,11 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
-use crate::support::{Dev, SMALL, run};
+use crate::support::{Cluster, SMALL, run};
 use milonga_client::{ClusterConfig, StreamId};
 
 /// Adds settings to the configuration of a server, and restarts it.
-fn set(dev: &Dev, server: &str, lines: &str) {
+fn set(dev: &Cluster, server: &str, lines: &str) {
     let path = dev.dir().join("config").join(format!("{server}.toml"));
     let mut file = OpenOptions::new().append(true).open(path).unwrap();
     file.write_all(lines.as_bytes()).unwrap();
@@ -19,7 +19,7 @@ fn set(dev: &Dev, server: &str, lines: &str) {
 /// no position.
 #[test]
 fn quotas_hold_clients_back_and_say_so() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let quotas = "client-bytes-per-second = 10000\nclient-streams = 2\n";
     set(&dev, "sequencer-1", quotas);
     let append = |stream: &str, bytes: usize, deadline: &str| {
@@ -52,7 +52,7 @@ fn quotas_hold_clients_back_and_say_so() {
 /// them run at once.
 #[tokio::test]
 async fn first_appends_that_meet_all_learn_of_quotas() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     set(
         &dev,
         "sequencer-1",
@@ -73,7 +73,7 @@ async fn first_appends_that_meet_all_learn_of_quotas() {
 /// A certificate that names streams permits writes to these, including maps, and to no others.
 #[test]
 fn a_writer_writes_to_the_streams_that_its_certificate_names() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["kv", "put", "shoes", "2", "--map", "stock"])
         .done();
     let listed = dev.run(&["object", "list", "-o", "json"]).done().lines();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use milonga_host::Clock;
 use serde_json::Value;
 
-use crate::support::{Dev, SMALL, milonga, run};
+use crate::support::{Cluster, SMALL, milonga, run};
 
 /// Turns an endless wait into a failure.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -19,7 +19,7 @@ struct ProbedProcess {
 }
 
 impl ProbedProcess {
-    fn start(dev: &Dev, arguments: &[&str]) -> Self {
+    fn start(dev: &Cluster, arguments: &[&str]) -> Self {
         let mut child = milonga()
             .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
             .args(arguments)
@@ -58,8 +58,8 @@ impl Drop for ProbedProcess {
 /// raised.
 #[test]
 fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
-    let mut source = Dev::start(&SMALL);
-    let mut far = Dev::start(&SMALL);
+    let mut source = Cluster::separate(&SMALL);
+    let mut far = Cluster::separate(&SMALL);
     let to = far.file("milonga.toml");
     let mirror = ["--deadline", "2s", "cluster", "mirror", "--to", &to];
     let mirror = ProbedProcess::start(&source, &mirror);
@@ -82,7 +82,7 @@ fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
 /// Regression: the end of the log could be read, so both were ready while every write failed.
 #[test]
 fn front_ends_are_not_ready_while_a_chain_cannot_take_records() {
-    let dev = Dev::start(&[&SMALL[..], &["--no-caretaker"]].concat());
+    let dev = Cluster::separate(&[&SMALL[..], &["--no-caretaker"]].concat());
     dev.run(&["cluster", "set", "min-replicas=2"]).done();
     let front_ends = ["etcd", "kafka", "http"]
         .map(|kind| ProbedProcess::start(&dev, &[kind, "--listen", "127.0.0.1:0"]));
@@ -100,7 +100,7 @@ fn front_ends_are_not_ready_while_a_chain_cannot_take_records() {
 /// Regression: they were never ready, which blocked rolling updates.
 #[test]
 fn spares_and_standbys_are_ready_while_they_are_listed() {
-    let dev = Dev::start(&["--chains", "1", "--replicas", "1"]);
+    let dev = Cluster::separate(&["--chains", "1", "--replicas", "1"]);
 
     for (role, name) in [("spare", "unit-2"), ("standby", "sequencer-2")] {
         run(&["ready", &dev.address(name)]).done();
@@ -112,7 +112,7 @@ fn spares_and_standbys_are_ready_while_they_are_listed() {
 /// Regression: it was ready as soon as it took appends, and a rolling restart left one copy.
 #[test]
 fn a_unit_that_joins_a_chain_is_ready_once_it_has_the_older_records() {
-    let dev = Dev::start(&["--chains", "1", "--spares", "2", "--no-caretaker"]);
+    let dev = Cluster::separate(&["--chains", "1", "--spares", "2", "--no-caretaker"]);
     let ready = |name| run(&["ready", &dev.address(name)]);
     dev.run(&["log", "append", "old"]).done();
 

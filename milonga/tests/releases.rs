@@ -92,7 +92,7 @@ async fn machines_are_upgraded_and_taken_back_while_their_clients_go_on() {
 /// LEVEL-2, for a command and for a machine.
 fn check_older_program_is_refused(fleet: &mut Fleet) {
     let file = fleet.path("1/milonga.toml");
-    let read = command_of(&other_build())
+    let read = command_of(other_build())
         .args(["--cluster", &file, "log", "end"])
         .output();
     fleet.stop(3, Signal::TERM);

@@ -3,13 +3,13 @@
 use milonga_client::{ClusterConfig, Position};
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, Objects};
 
-use crate::support::{Dev, SMALL};
+use crate::support::Cluster;
 
 /// Only a forced trim deletes records that an object needs, and the object is named. Objects can be
 /// rolled back to earlier states.
 #[test]
 fn a_log_is_trimmed_no_further_than_it_is_needed() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["log", "append", "no object"]).done();
     dev.run(&["kv", "put", "stock", "1"]).done();
     let put = dev
@@ -93,7 +93,7 @@ fn a_log_is_trimmed_no_further_than_it_is_needed() {
 /// snapshots stay small.
 #[test]
 fn large_values_stay_in_the_log() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let file = dev.file("image");
     let image: String = ('a'..='z').cycle().take(300_000).collect();
     std::fs::write(&file, &image).unwrap();
@@ -101,7 +101,7 @@ fn large_values_stay_in_the_log() {
     assert_eq!(dev.run(&set).done().json()["in_log_from"], 1_024);
     dev.run(&["kv", "put", "image", "--file", &file]).done();
     dev.run(&["kv", "put", "small", "s"]).done();
-    let read = |dev: &Dev| dev.run(&["kv", "get", "image", "--raw"]).done().out;
+    let read = |dev: &Cluster| dev.run(&["kv", "get", "image", "--raw"]).done().out;
     assert!(read(&dev) == image);
     let shown = dev.run(&["kv", "values", "-o", "json"]).done().json();
     assert_eq!(
@@ -183,7 +183,7 @@ fn a_forced_trim_with_snapshots_loses_no_object() {
             Ok(Self)
         }
     }
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let config = ClusterConfig::load(dev.file("milonga.toml").as_ref()).unwrap();
     milonga_host::Runtime::new().unwrap().block_on(async {
         let objects = Objects::new(&config.connect().unwrap());
@@ -201,7 +201,7 @@ fn a_forced_trim_with_snapshots_loses_no_object() {
 /// A value deleted by a forced trim is reported by its key, and blocks no other read or trim.
 #[test]
 fn a_trimmed_value_is_reported_and_blocks_nothing() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["kv", "values", "--in-log-from", "100B"]).done();
     let long = "v".repeat(200);
     let put = |key: &str| {
@@ -237,7 +237,7 @@ fn a_trimmed_value_is_reported_and_blocks_nothing() {
 /// Regression: the remedy for a full disk was refused for a million positions.
 #[test]
 fn a_forced_trim_with_snapshots_passes_a_roll_back() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     for (map, value) in [("default", "red"), ("other", "green"), ("default", "blue")] {
         dev.run(&["kv", "put", "colour", value, "--map", map])
             .done();
@@ -260,7 +260,7 @@ fn a_forced_trim_with_snapshots_passes_a_roll_back() {
 
 #[test]
 fn a_held_lock_is_not_removed_and_a_watch_ends_with_its_map() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let cluster = dev.file("milonga.toml");
     let program = env!("CARGO_BIN_EXE_milonga");
     let remove = [program, "--cluster", &cluster, "object", "remove", "l"];
@@ -281,7 +281,7 @@ fn a_held_lock_is_not_removed_and_a_watch_ends_with_its_map() {
 /// Regression: a forgotten cursor filled the disks, and nothing said so.
 #[test]
 fn a_blocked_retention_is_reported() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let is_reported = || {
         dev.run(&["cluster", "status"])
             .done()
@@ -306,7 +306,7 @@ fn a_blocked_retention_is_reported() {
 
 #[test]
 fn a_stream_is_limited_trimmed_and_deleted_by_its_name() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let run = |line: &str| dev.run(&line.split(' ').collect::<Vec<_>>());
     let append = ["log", "append", "--stream", "orders", "--lines", "-"];
     dev.feed(&append, "0123456789\n".repeat(10).as_bytes())
@@ -341,7 +341,7 @@ fn a_stream_is_limited_trimmed_and_deleted_by_its_name() {
 /// Regression: the cursor went over to the other stream, and its consumer skipped records.
 #[test]
 fn a_follower_does_not_take_the_cursor_of_another_stream() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     for stream in ["b", "a"] {
         dev.run(&["log", "append", "--stream", stream, "x"]).done();
     }

@@ -5,12 +5,12 @@ use std::process::Stdio;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::support::load::Wait;
-use crate::support::{Dev, Ran, SMALL, milonga};
+use crate::support::{Cluster, Ran, SMALL, milonga};
 
 /// Regression: a monitor that relied on the exit code missed the outage.
 #[test]
 fn the_status_of_an_unavailable_cluster_has_exit_code_3() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.tell("stop", "sequencer-1", &["--kill"]).done();
 
     let status = dev.run(&["cluster", "status", "-o", "json"]);
@@ -22,7 +22,7 @@ fn the_status_of_an_unavailable_cluster_has_exit_code_3() {
 /// Regression: the backup succeeded, into a local folder named `s3:`.
 #[test]
 fn a_url_is_not_taken_for_a_folder() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let run_there = |line: &str| {
         let mut command = milonga();
         command.current_dir(dev.dir()).args(line.split(' '));
@@ -47,7 +47,7 @@ fn a_url_is_not_taken_for_a_folder() {
 /// Regression: each of these commands waited forever for a writer.
 #[tokio::test]
 async fn a_fifo_in_place_of_a_file_is_an_error() {
-    let mut dev = Dev::start(&SMALL);
+    let mut dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "x"]).done();
     dev.run(&["cluster", "backup", &dev.file("saved")]).done();
     dev.interrupt();

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use crate::etcd::{self, Frontend};
 use crate::kafka::Connection;
 use crate::mirror::Copier;
+use crate::support::Cluster;
 use crate::support::fleet::Fleet;
 use crate::support::load::Wait;
-use crate::support::{Dev, SMALL};
 
 const ETCD_PORT: u16 = 7001;
 const KAFKA_PORT: u16 = 7002;
@@ -68,7 +68,7 @@ fn a_watcher_notices_the_import_of_a_snapshot() {
 /// ETCD-16.
 #[tokio::test]
 async fn a_watcher_notices_the_promotion_of_a_mirror_that_lags() {
-    let [source, mirror] = [(); 2].map(|()| Dev::start(&SMALL));
+    let [source, mirror] = [(); 2].map(|()| Cluster::machines());
     let original = Frontend::start(&source);
     put(&original.address, 5);
     let copier = Copier::start(&source, &mirror);

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::golden::{self, contents, unpack};
 use crate::support::load::{Load, Wait};
-use crate::support::{Dev, Ran, SMALL, THIS_BUILD, other_build};
+use crate::support::{Cluster, Ran, SMALL, THIS_BUILD, other_build};
 use milonga_client::ClusterConfig;
 use serde_json::json;
 
@@ -30,7 +30,7 @@ const SHAPE: [&str; 11] = [
 ];
 
 /// Runs a command of the other build.
-fn other(dev: &Dev, args: &[&str]) -> Ran {
+fn other(dev: &Cluster, args: &[&str]) -> Ran {
     let mut command = Command::new(other_build());
     command.env("MILONGA_CLUSTER", dev.file("milonga.toml"));
     let ran = command.args(args).stdin(Stdio::null()).output();
@@ -39,7 +39,7 @@ fn other(dev: &Dev, args: &[&str]) -> Ran {
 
 /// Restarts every server, and waits until the cluster is healthy before the next one, as
 /// docs/operations.md recommends.
-async fn restart_all(dev: &Dev, load: &Load, program: &str) {
+async fn restart_all(dev: &Cluster, load: &Load, program: &str) {
     let servers = dev.processes();
     for server in servers
         .iter()
@@ -59,7 +59,7 @@ fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
     unpack(&golden::folder().join("refused"), old.path());
     std::fs::write(old.path().join("dev.json"), r#"{"initialised":true}"#).unwrap();
     let before = contents(old.path());
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let server = "--listen 127.0.0.1:0 --layout 127.0.0.1:9 --certs NEW/certs";
 
     for command in [
@@ -99,7 +99,7 @@ fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
 /// in the chain, and its data need not be copied again.
 #[tokio::test]
 async fn a_unit_that_takes_seconds_to_restart_keeps_its_place() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let load = Load::start(&dev.dir().join("milonga.toml"), 2);
     load.goes_on(20).await;
     let slow = dev.dir().join("slow.sh");
@@ -126,7 +126,7 @@ async fn a_unit_that_takes_seconds_to_restart_keeps_its_place() {
 /// PAR-13.
 #[tokio::test]
 async fn the_kind_of_writes_changes_while_clients_append() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let load = Load::start(&dev.dir().join("milonga.toml"), 2);
     for writes in ["writes=chain", "writes=parallel"] {
         load.goes_on(20).await;
@@ -143,7 +143,7 @@ async fn the_kind_of_writes_changes_while_clients_append() {
 #[tokio::test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_cluster_is_upgraded_and_taken_back_without_a_failed_append() {
-    let dev = Dev::start_with(&other_build(), &SHAPE);
+    let dev = Cluster::separate_with(&other_build(), &SHAPE, &[]);
     let load = Load::start(&dev.dir().join("milonga.toml"), 2);
     let all_read = |key: &str, value: &str| {
         for said in [

@@ -13,13 +13,13 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, Stream
 
 use crate::etcd::Frontend;
 use crate::support::load::Wait;
-use crate::support::{Dev, Ran, SMALL};
+use crate::support::{Cluster, Ran};
 
-fn command(dev: &Dev, line: &str) -> Ran {
+fn command(dev: &Cluster, line: &str) -> Ran {
     dev.run(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn set_password(dev: &Dev, verb: &str, input: &str) -> Ran {
+fn set_password(dev: &Cluster, verb: &str, input: &str) -> Ran {
     dev.feed(
         &["user", verb, "annabel", "--password-stdin"],
         input.as_bytes(),
@@ -36,7 +36,7 @@ fn status_in(answer: impl std::io::Read) -> u16 {
 /// AUTH-4, AUTH-32.
 #[test]
 fn users_are_managed_by_commands_that_print_no_secret() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     set_password(&dev, "add", "\n").refused(2, &["password"]);
     set_password(&dev, "add", "right\n").done();
     for (line, code) in [
@@ -84,7 +84,7 @@ fn users_are_managed_by_commands_that_print_no_secret() {
 
 #[tokio::test]
 async fn a_port_requires_logins_and_audits_those_that_fail() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     let audit = dev.file("audit");
     let front = Frontend::start_command(
         "http",
@@ -116,7 +116,7 @@ async fn a_port_requires_logins_and_audits_those_that_fail() {
 /// AUTH-30, AUTH-31. `tests/clients/company_certificates.sh` has other kinds of keys and names.
 #[test]
 fn a_certificate_of_an_authority_for_users_has_no_role() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     command(
         &dev,
         &format!(

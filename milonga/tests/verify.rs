@@ -6,11 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Dev, Ran, SMALL, run};
+use crate::support::{Cluster, Ran, SMALL, run};
 use serde_json::Value;
 
-pub(crate) fn filled() -> Dev {
-    let dev = Dev::start(&SMALL);
+pub(crate) fn filled() -> Cluster {
+    let dev = Cluster::separate(&SMALL);
     let append = ["log", "append", "--stream", "s", "--lines", "-"];
     // More than one batch, since the last one of a file is accepted whole or not at all.
     for batch in [0..200, 200..300] {
@@ -22,14 +22,14 @@ pub(crate) fn filled() -> Dev {
     dev
 }
 
-fn dir_of(dev: &Dev, name: &str) -> PathBuf {
+fn dir_of(dev: &Cluster, name: &str) -> PathBuf {
     let listed = dev.processes();
     let entry = listed.iter().find(|entry| entry["name"] == name).unwrap();
     PathBuf::from(entry["dir"].as_str().unwrap())
 }
 
 /// Flips one bit of the record that begins with `text`, in the files of a unit.
-pub(crate) fn flip(dev: &Dev, unit: &str, text: &str) {
+pub(crate) fn flip(dev: &Cluster, unit: &str, text: &str) {
     flip_before(&dir_of(dev, unit), text, 0);
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn flip_before(unit: &Path, text: &str, back: usize) {
 }
 
 /// Directories of the log units and layout servers.
-fn dirs(dev: &Dev) -> Vec<String> {
+fn dirs(dev: &Cluster) -> Vec<String> {
     let listed = dev.processes();
     let stores = listed.iter().filter(|entry| entry["role"] != "sequencer");
     stores
@@ -182,7 +182,7 @@ fn a_stopped_cluster_is_verified_and_repaired_after_its_next_start() {
 }
 
 /// Replaces the directory `to` of a cluster by a copy of `from`.
-fn copy_over(dev: &Dev, from: &str, to: &str) {
+fn copy_over(dev: &Cluster, from: &str, to: &str) {
     let _ = fs::remove_dir_all(dev.file(to));
     let paths = [dev.file(from), dev.file(to)];
     let copied = Command::new("cp").arg("-r").args(paths).status();
@@ -190,12 +190,12 @@ fn copy_over(dev: &Dev, from: &str, to: &str) {
 }
 
 /// A stopped cluster with 301 records. `old-1` and `old-2` are its units before the last one.
-fn with_old_copies() -> Dev {
+fn with_old_copies() -> Cluster {
     with_copies_before(filled(), &[&["log", "append", "the last"]])
 }
 
 /// Stops `dev` after `commands`. `old-1` and `old-2` are its units before those.
-fn with_copies_before(mut dev: Dev, commands: &[&[&str]]) -> Dev {
+fn with_copies_before(mut dev: Cluster, commands: &[&[&str]]) -> Cluster {
     assert_eq!(dev.interrupt(), 0);
     copy_over(&dev, "unit-1", "old-1");
     copy_over(&dev, "unit-2", "old-2");
@@ -228,7 +228,7 @@ fn old_directories_of_a_stopped_cluster_are_reported_as_damaged() {
 
 /// Starts `dev` on its old directories, and then the removed `unit-2` on its new one. Returns its
 /// address.
-fn lose_and_find(dev: &mut Dev) -> String {
+fn lose_and_find(dev: &mut Cluster) -> String {
     copy_over(dev, "unit-2", "new-2");
     copy_over(dev, "old-1", "unit-1");
     copy_over(dev, "old-2", "unit-2");
@@ -300,7 +300,7 @@ fn lost_records_are_appended_again_from_a_newer_directory() {
 /// Regression: records that a new unit had copied, before it was listed for them, were a violation.
 #[test]
 fn a_cluster_that_was_stopped_while_it_healed_has_no_violation() {
-    let mut dev = Dev::start(&[&SMALL[..9], &["1"]].concat());
+    let mut dev = Cluster::separate(&[&SMALL[..9], &["1"]].concat());
     dev.run(&["log", "append", "--stream", "s", "one"]).done();
     dev.run(&["cluster", "replace", "unit-1", "unit-3", "--wait"])
         .done();

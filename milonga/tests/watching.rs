@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::support::{Dev, SMALL, milonga, run};
+use crate::support::{Cluster, SMALL, milonga, run};
 
 /// Read timeout, so that a missing event does not hang the test.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -15,7 +15,7 @@ const LOOKS_MAX: u32 = 200;
 /// A script that uses the console's other name sees a failure when it occurs, with its fix.
 #[test]
 fn the_dashboard_goes_on_by_itself() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let mut dashboard = milonga()
         .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
         .args(["dashboard", "--listen", "127.0.0.1:0"])
@@ -59,7 +59,7 @@ fn the_dashboard_goes_on_by_itself() {
 /// The client and the servers log the time that one append takes, under one trace id.
 #[test]
 fn a_traced_operation_is_logged_by_client_and_servers() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     let ran = dev.run(&["--trace", "log", "append", "x"]).done();
     let trace = ran
         .err
@@ -89,7 +89,7 @@ fn a_traced_operation_is_logged_by_client_and_servers() {
 
 #[test]
 fn positions_terms_and_servers_are_explained() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     dev.run(&["log", "append", "hello", "--stream", "s"]).done();
     let dir = dev.file("");
     // Takes positions that are never written.
@@ -133,7 +133,7 @@ fn positions_terms_and_servers_are_explained() {
 /// Only `explain` replays the map, so only it knows the outcome and the value before.
 #[test]
 fn the_records_of_objects_are_decoded() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::machines();
     dev.run(&["kv", "put", "k", "old"]).done();
     dev.run(&["kv", "put", "k", "\x1b[2J"]).done();
     let change = r#"default: put "k" = "\u{1b}[2J""#;
@@ -159,7 +159,7 @@ fn the_records_of_objects_are_decoded() {
 
 #[test]
 fn health_checks_and_manual_pages_need_nothing_but_the_program() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     assert_eq!(
         run(&["ready", &dev.address("unit-1")]).done().out,
         "ready\n"

@@ -3,10 +3,10 @@
 use milonga::{DevCluster, WriteMode};
 use serde_json::json;
 
-use crate::support::{Dev, SMALL, run};
+use crate::support::{Cluster, SMALL, run};
 
 #[track_caller]
-fn assert_writes(dev: &Dev, mode: &str) {
+fn assert_writes(dev: &Cluster, mode: &str) {
     let status = dev.run(&["cluster", "status", "-o", "json"]).json();
     assert_eq!(status["writes"], mode);
     let text = dev.run(&["cluster", "status"]).out;
@@ -16,7 +16,7 @@ fn assert_writes(dev: &Dev, mode: &str) {
 /// The flag is compared with the cluster's present mode, not with the one that it began with.
 #[test]
 fn a_dev_cluster_keeps_its_write_mode_until_a_command_or_a_flag_switches_it() {
-    let mut dev = Dev::start(&[&SMALL[..], &["--writes", "chain"]].concat());
+    let mut dev = Cluster::separate(&[&SMALL[..], &["--writes", "chain"]].concat());
     assert_writes(&dev, "chain");
     dev.run(&["log", "append", "a"]).done();
 
@@ -42,13 +42,14 @@ fn a_dev_cluster_keeps_its_write_mode_until_a_command_or_a_flag_switches_it() {
 
 #[test]
 fn a_backup_is_restored_in_the_other_write_mode() {
-    let dev = Dev::start(&SMALL);
+    let dev = Cluster::separate(&SMALL);
     assert_writes(&dev, "parallel");
     dev.run(&["log", "append", "a"]).done();
     let backup = dev.file("backup");
     dev.run(&["cluster", "backup", &backup]).done();
 
-    let restored = Dev::start(&[&SMALL[..], &["--restore", &backup, "--writes", "chain"]].concat());
+    let restored =
+        Cluster::separate(&[&SMALL[..], &["--restore", &backup, "--writes", "chain"]].concat());
 
     assert_writes(&restored, "chain");
     assert_eq!(

@@ -14,7 +14,7 @@ ADMIN = AdminClient(SERVERS)
 
 
 def signal_units(number):
-    found = subprocess.check_output(["pgrep", "-f", f"{os.environ['WORK']}/cluster/.*unit-"])
+    found = subprocess.check_output(["pgrep", "-f", f"{os.environ['RUNNER_DIR']}/cluster/.*unit-"])
     for pid in found.split():
         os.kill(int(pid), number)
 

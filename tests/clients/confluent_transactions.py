@@ -76,9 +76,10 @@ def groups_of_a_lost_front_end():
         return {partition.leader for partition in listed}
 
     commit_to_all()
-    assert len(leaders()) == 2
+    before = leaders()
+    assert len(before) >= 2
     subprocess.run(["front_end.sh", "kill", "3"], check=True)
-    while len(leaders()) == 2:
+    while before <= leaders():
         time.sleep(0.2)
     commit_to_all()
     subprocess.run(["front_end.sh", "start", "3"], check=True)

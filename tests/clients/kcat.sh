@@ -27,7 +27,8 @@ echo produce
 for codec in none gzip snappy lz4 zstd; do
     seq -f "$codec:%g" 20 | kcat -P -t kcat -K: -z "$codec" -H "codec=$codec" -H empty=
 done
-expect '*2 brokers:*topic "kcat" with 1 partitions:*' kcat -L
+brokers=$([ "$SERVERS" = separate ] && echo 2 || echo 3)
+expect "*$brokers"' brokers:*topic "kcat" with 1 partitions:*' kcat -L
 expect $'0 codec=none,empty= none 1\n1 codec=none,empty= none 2' kcat -C -t kcat -c 2 -f '%o %h %k %s\n'
 expect $'98 zstd 19\n99 zstd 20' kcat -C -t kcat -o -2 -e -f '%o %k %s\n'
 expect 'snappy 1' kcat -C -t kcat -o 40 -c 1 -f '%k %s\n'

@@ -8,25 +8,12 @@
 # The first machine's directory is `data`. All processes end with the command.
 set -euo pipefail
 
-start() { # number, flags...
-    local host=10.0.0.$1
-    : >"machine-$1.out"
-    milonga start --dir "data${1#1}" --listen "$host:7000" --etcd "$host:2379" --kafka "$host:9092" "${@:2}" \
-        >"machine-$1.out" 2>>"machine-$1.log" &
-    echo $! >"machine-$1.pid"
-    wait_for.sh 120 "machine $1" grep -q '^ready' "machine-$1.out"
-}
-
-kill_machine() { # number
-    local pid
-    pid=$(cat "machine-$1.pid")
-    kill -KILL "$pid"
-    wait_for.sh 30 "the end of machine $1" test ! -e "/proc/$pid"
-}
-
 create_cluster() {
-    start 1
-    for number in 2 3; do start "$number" --join "$(milonga --cluster data/milonga.toml node token)"; done
+    local machines=()
+    for host in 10.0.0.{1,2,3}; do machines+=("--etcd $host:2379 --kafka $host:9092"); done
+    : >runner.out
+    "$RUNNER" serve "$MILONGA" --network 10.0.0 -- "${machines[@]}" >runner.out &
+    wait_for.sh 120 "the machines" grep -q '^ready' runner.out
 }
 
 case $1 in
@@ -46,16 +33,17 @@ inside)
     echo "folder: $PWD"
     mkdir bin
     ln -s "$MILONGA" bin/milonga
-    export PATH=$PWD/bin:$PATH no_proxy='*' NO_PROXY='*'
+    ln -s machines/1 data
+    export RUNNER_DIR=$PWD/machines PATH=$PWD/bin:$PATH no_proxy='*' NO_PROXY='*'
     create_cluster
     "${@:2}" &
     wait $!
+    "$RUNNER" stop # Fails if a machine has ended by itself.
     ;;
-start) start "$2" ;;
-kill) kill_machine "$2" ;;
+start | kill) "$RUNNER" "$@" ;;
 reset)
-    for number in 1 2 3; do kill_machine "$number"; done
-    rm -r data data2 data3
+    "$RUNNER" stop
+    rm -r "$RUNNER_DIR"
     create_cluster
     ;;
 esac

@@ -122,7 +122,7 @@ wait_until 30 "the row at the replica" is red query 2 'select name from colours'
 
 kill_server 1
 front_end.sh kill 1
-"$MILONGA" dev restart unit-1 --kill --dir "$WORK/cluster"
+[ "$SERVERS" != separate ] || "$MILONGA" dev restart unit-1 --kill --dir "$WORK/cluster"
 wait_until 90 "the next leader" is f query 2 'select pg_is_in_recovery()'
 is red query 2 'select name from colours'
 query 2 "insert into colours values ('blue')"

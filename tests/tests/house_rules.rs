@@ -216,6 +216,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         ],
     ),
     ("tests/model", &[]),
+    ("tests/runner", &[]),
     ("frontends/etcd/proto/generator", &[]),
     (
         "tests/fuzz",

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::load::{Load, Wait, connect, is_full, layout, lists, names};
-use super::{Dev, Ran};
+use super::{Cluster, Ran, THIS_BUILD};
 
 /// Tests run one cluster at a time: each has a dozen processes, and on a busy machine healthy
 /// servers would seem to fail.
@@ -16,7 +16,7 @@ pub(crate) static ALONE: Mutex<()> = Mutex::new(());
 
 /// A cluster, and a client with a reader certificate, which repairs nothing.
 pub(crate) struct Field {
-    pub(crate) dev: Dev,
+    pub(crate) dev: Cluster,
     pub(crate) log: Log,
     _alone: MutexGuard<'static, ()>,
 }
@@ -29,7 +29,7 @@ impl Field {
     /// Puts the directories of some servers elsewhere.
     pub(crate) fn new_on(shape: &[&str], elsewhere: &[(&str, PathBuf)]) -> Self {
         let alone = ALONE.lock();
-        let dev = Dev::start_on(shape, elsewhere);
+        let dev = Cluster::separate_with(THIS_BUILD, shape, elsewhere);
         let log = connect(&dev.dir().join("reader.toml"));
         Self {
             dev,

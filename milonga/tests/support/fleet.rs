@@ -1,39 +1,27 @@
-//! Processes of `milonga start`. Each machine has a loopback address of its own, so all can use the
-//! same ports.
+//! Machines that a test starts and stops one by one.
 
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::{Deref, DerefMut};
+use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process};
+use runner::{Machines, Process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Ran, THIS_BUILD, command_of, run};
+use super::{Ran, THIS_BUILD, run};
 
-/// The machines of a test, by number. They end with it.
+/// The runner's machines in a temporary folder. Any failure fails the test.
 pub(crate) struct Fleet {
-    children: Vec<Option<Child>>,
+    machines: Machines,
     home: TempDir,
-    network: String,
-    /// The program of the machines that start from now on.
-    pub(crate) program: String,
-    /// Their limit of open files, if it is lower than that of the test.
-    pub(crate) open_files_max: Option<u32>,
 }
 
 impl Fleet {
     pub(crate) fn new() -> Self {
-        static FLEETS: AtomicU32 = AtomicU32::new(0);
-        let number = FLEETS.fetch_add(1, Ordering::Relaxed);
-        Self {
-            children: (0..8).map(|_| None).collect(),
-            home: tempfile::tempdir().unwrap(),
-            network: format!("127.{}.{number}", 1 + std::process::id() % 254),
-            program: THIS_BUILD.to_owned(),
-            open_files_max: None,
-        }
+        let home = tempfile::tempdir().unwrap();
+        let machines = Machines::new(THIS_BUILD, home.path()).unwrap();
+        Self { machines, home }
     }
 
     /// A cluster of the machines 1 to `count`, with one record.
@@ -47,59 +35,22 @@ impl Fleet {
         fleet
     }
 
-    pub(crate) fn address(&self, number: usize) -> String {
-        self.port(number, 7000)
-    }
-
-    /// The address of a port of a machine.
-    pub(crate) fn port(&self, number: usize, port: u16) -> String {
-        format!("{}.{number}:{port}", self.network)
-    }
-
-    pub(crate) fn dir(&self, number: usize) -> PathBuf {
-        self.home.path().join(number.to_string())
-    }
-
     pub(crate) fn path(&self, name: &str) -> String {
         self.home.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// The command of the directory `number`, at the address `at`.
-    pub(crate) fn command(&self, number: usize, at: usize, flags: &[&str]) -> Command {
-        let mut command = command_of(&self.program);
-        if let Some(limit) = self.open_files_max {
-            command = command_of("sh");
-            command.args([
-                "-c",
-                &format!(r#"ulimit -n {limit} && exec "$0" "$@""#),
-                &self.program,
-            ]);
-        }
-
-        command.args(["start", "--listen", &self.address(at), "--dir"]);
-        command.arg(self.dir(number)).args(flags);
-        command.args(["--parent", &std::process::id().to_string()]);
-        command
-    }
-
+    /// Starts the directory `number` at the address `at`, without waiting.
     pub(crate) fn spawn(&mut self, number: usize, at: usize, flags: &[&str]) {
-        let log = std::fs::File::create(self.path(&format!("{number}.log"))).unwrap();
-        let mut command = self.command(number, at, flags);
-        self.children[number] = Some(command.stdout(Stdio::piped()).stderr(log).spawn().unwrap());
+        self.launch(number, at, flags).unwrap();
     }
 
     #[track_caller]
     pub(crate) fn await_ready(&mut self, number: usize) {
-        let stdout = self.children[number]
-            .as_mut()
-            .unwrap()
-            .stdout
-            .take()
-            .unwrap();
-        let mut line = String::new();
-        BufReader::new(stdout).read_line(&mut line).unwrap();
-        let log = std::fs::read_to_string(self.path(&format!("{number}.log"))).unwrap();
-        assert_eq!(line, "ready\n", "{log}");
+        self.process(number).await_ready().unwrap();
+    }
+
+    fn process(&mut self, number: usize) -> &mut Process {
+        self.processes().get_mut(&number).unwrap()
     }
 
     #[track_caller]
@@ -110,8 +61,11 @@ impl Fleet {
 
     /// Runs a start that must fail.
     pub(crate) fn try_start(&self, number: usize, flags: &[&str]) -> Ran {
-        let mut command = self.command(number, number, flags);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut command = self.command(number, number);
+        command
+            .args(flags)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         if stdout.lines().any(|line| line.unwrap() == "ready") {
@@ -133,9 +87,8 @@ impl Fleet {
         self.start(number, &["--join", &self.token(from)]);
     }
 
-    pub(crate) fn signal(&self, number: usize, signal: Signal) {
-        let child = self.children[number].as_ref().unwrap();
-        kill_process(Pid::from_child(child), signal).unwrap();
+    pub(crate) fn signal(&mut self, number: usize, signal: Signal) {
+        self.process(number).signal(signal).unwrap();
     }
 
     /// Sends `signal`, and returns the exit code.
@@ -145,7 +98,7 @@ impl Fleet {
     }
 
     pub(crate) fn await_end(&mut self, number: usize) -> Option<i32> {
-        self.children[number].take().unwrap().wait().unwrap().code()
+        self.process(number).wait().unwrap().code()
     }
 
     pub(crate) fn wipe(&mut self, number: usize) {
@@ -178,11 +131,16 @@ impl Fleet {
     }
 }
 
-impl Drop for Fleet {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+impl Deref for Fleet {
+    type Target = Machines;
+
+    fn deref(&self) -> &Machines {
+        &self.machines
+    }
+}
+
+impl DerefMut for Fleet {
+    fn deref_mut(&mut self) -> &mut Machines {
+        &mut self.machines
     }
 }

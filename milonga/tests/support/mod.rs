@@ -1,6 +1,5 @@
-//! Real processes for tests: the binary itself, and a dev cluster that ends with the test. Nothing
-//! here sleeps: a cluster is up when it prints `ready`, and a process has ended when it was waited
-//! for.
+//! Real processes for tests: the binary itself, and clusters of `tests/runner` that end with the
+//! test. A cluster is up when it prints `ready`, and a process has ended when it was waited for.
 
 pub(crate) mod browser;
 pub(crate) mod field;
@@ -15,11 +14,13 @@ pub(crate) mod tls;
 pub(crate) mod tools;
 pub(crate) mod volume;
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+pub(crate) use runner::command_of;
+use runner::{Machines, SeparateServers};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -48,16 +49,6 @@ pub(crate) fn milonga() -> Command {
 /// The path of an earlier build, from `deploy/upgrade.sh`; otherwise that of this one.
 pub(crate) fn other_build() -> String {
     std::env::var("MILONGA_OTHER_BUILD").unwrap_or_else(|_| THIS_BUILD.to_owned())
-}
-
-/// A build of the binary, without the settings of this environment.
-pub(crate) fn command_of(program: &str) -> Command {
-    let mut command = Command::new(program);
-    command
-        .env_remove("MILONGA_CLUSTER")
-        .env_remove("MILONGA_LOG")
-        .stdin(Stdio::null());
-    command
 }
 
 /// Result of a command.
@@ -120,39 +111,60 @@ pub(crate) fn run(args: &[&str]) -> Ran {
     milonga().args(args).output().unwrap().into()
 }
 
-/// A running `milonga dev`, and its directory.
-pub(crate) struct Dev {
+/// A running cluster, and its folder.
+pub(crate) struct Cluster {
+    servers: Servers,
     home: TempDir,
-    child: Child,
 }
 
-impl Dev {
-    /// Starts a cluster in a new directory.
-    pub(crate) fn start(shape: &[&str]) -> Self {
-        Self::start_on(shape, &[])
+enum Servers {
+    Machines(Machines),
+    Separate(SeparateServers),
+}
+
+impl Cluster {
+    /// Starts three machines, as users do.
+    pub(crate) fn machines() -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let mut machines = Machines::new(THIS_BUILD, home.path()).unwrap();
+        machines.form(vec![vec![]; 3]).unwrap();
+        Self {
+            servers: Servers::Machines(machines),
+            home,
+        }
     }
 
-    /// The same, with the directories of some servers elsewhere.
-    pub(crate) fn start_on(shape: &[&str], elsewhere: &[(&str, PathBuf)]) -> Self {
+    /// Starts `milonga dev` with these flags, for a test that needs single servers.
+    pub(crate) fn separate(shape: &[&str]) -> Self {
+        Self::separate_with(THIS_BUILD, shape, &[])
+    }
+
+    /// The same with any build, and with the directories of some servers elsewhere.
+    pub(crate) fn separate_with(
+        program: &str,
+        shape: &[&str],
+        elsewhere: &[(&str, PathBuf)],
+    ) -> Self {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("d");
         for (name, path) in elsewhere {
             std::fs::create_dir_all(&dir).unwrap();
             std::os::unix::fs::symlink(path, dir.join(name)).unwrap();
         }
-        let child = spawn(THIS_BUILD, &dir, shape);
-        Self { home, child }
+
+        let servers = SeparateServers::start(command_of(program), &dir, shape).unwrap();
+        Self {
+            servers: Servers::Separate(servers),
+            home,
+        }
     }
 
-    /// Starts a cluster with another build.
-    pub(crate) fn start_with(program: &str, shape: &[&str]) -> Self {
-        let home = tempfile::tempdir().unwrap();
-        let child = spawn(program, &home.path().join("d"), shape);
-        Self { home, child }
-    }
-
+    /// The directory with the cluster files and the certificates.
     pub(crate) fn dir(&self) -> PathBuf {
-        self.home.path().join("d")
+        match &self.servers {
+            Servers::Machines(machines) => machines.dir(1),
+            Servers::Separate(_) => self.home.path().join("d"),
+        }
     }
 
     /// Path of a file in the directory, as text for a flag.
@@ -200,10 +212,16 @@ impl Dev {
         run(&[&["dev", "--dir", &dir, verb, name], flags].concat())
     }
 
+    fn separate_servers(&self) -> &SeparateServers {
+        let Servers::Separate(servers) = &self.servers else {
+            panic!("the test needs separate servers");
+        };
+        servers
+    }
+
     /// Contents of `processes.json`.
     pub(crate) fn processes(&self) -> Vec<Value> {
-        let text = std::fs::read_to_string(self.dir().join("processes.json")).unwrap();
-        serde_json::from_str(&text).unwrap()
+        self.separate_servers().servers().unwrap()
     }
 
     /// Address of a server.
@@ -215,28 +233,20 @@ impl Dev {
 
     /// Sends a signal to one server.
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
-        let listed = self.processes();
-        let entry = listed.iter().find(|entry| entry["name"] == name).unwrap();
-        let pid = i32::try_from(entry["pid"].as_i64().unwrap()).unwrap();
-        kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
+        self.separate_servers().signal(name, signal).unwrap();
     }
 
     /// Kills all processes, the parent first or last.
     pub(crate) fn kill_all(&mut self, parent_first: bool) {
-        let pids: Vec<i64> = self
-            .processes()
-            .iter()
-            .filter_map(|entry| entry["pid"].as_i64())
-            .collect();
         if parent_first {
-            self.child.kill().unwrap();
+            self.end_supervisor(Signal::KILL);
         }
-        for pid in pids {
-            let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
-            let _ = kill_process(pid, Signal::KILL);
+        for server in self.processes() {
+            let _ = self
+                .separate_servers()
+                .signal(server["name"].as_str().unwrap(), Signal::KILL);
         }
-        let _ = self.child.kill();
-        self.child.wait().unwrap();
+        self.end_supervisor(Signal::KILL);
     }
 
     /// Starts the cluster again, on the same directory.
@@ -246,53 +256,33 @@ impl Dev {
 
     /// The same, with flags for `milonga dev`.
     pub(crate) fn start_again_with(&mut self, flags: &[&str]) {
-        self.child = spawn(THIS_BUILD, &self.dir(), flags);
+        self.servers =
+            Servers::Separate(SeparateServers::start(milonga(), &self.dir(), flags).unwrap());
     }
 
     /// Sends Ctrl-C, and returns the exit code.
     pub(crate) fn interrupt(&mut self) -> i32 {
-        let pid = Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
-        kill_process(pid, Signal::INT).unwrap();
-        self.child.wait().unwrap().code().unwrap()
+        self.end_supervisor(Signal::INT).unwrap()
+    }
+
+    fn end_supervisor(&mut self, signal: Signal) -> Option<i32> {
+        let Servers::Separate(servers) = &mut self.servers else {
+            panic!("the test needs separate servers");
+        };
+        servers.supervisor.signal(signal).unwrap();
+        servers.supervisor.wait().unwrap().code()
     }
 }
 
-impl Drop for Dev {
+/// Two machines would hide that the third has crashed.
+impl Drop for Cluster {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        if let Servers::Machines(machines) = &mut self.servers
+            && !std::thread::panicking()
+        {
+            for process in machines.processes().values_mut() {
+                process.check_alive().unwrap();
+            }
+        }
     }
-}
-
-/// Starts `milonga dev` and waits until it is ready.
-fn spawn(program: &str, dir: &Path, shape: &[&str]) -> Child {
-    let mut child = command_of(program)
-        .arg("dev")
-        .arg("--dir")
-        .arg(dir)
-        // However the test ends, its cluster ends with it.
-        .args(["--parent", &std::process::id().to_string()])
-        .args(shape)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().unwrap())
-        .read_line(&mut line)
-        .unwrap();
-    if line != "ready\n" {
-        let mut said = String::new();
-        child
-            .stderr
-            .take()
-            .unwrap()
-            .read_to_string(&mut said)
-            .unwrap();
-        panic!("not ready: {line}{said}");
-    }
-    // Drains the pipe, which would otherwise fill up and block the process.
-    let mut stderr = child.stderr.take().unwrap();
-    std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
-    child
 }

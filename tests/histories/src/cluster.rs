@@ -1,4 +1,4 @@
-//! A `milonga dev` under test: real processes with a supervisor.
+//! The cluster under test: three machines, or separate servers.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use milonga_host::Clock;
+use milonga_host::sync::Mutex;
+use runner::{Machines, SeparateServers, command_of};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 use crate::clocks::CLOCKS;
 
@@ -17,7 +18,10 @@ use crate::clocks::CLOCKS;
 const WHOLE_WITHIN: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A server, as `milonga dev` lists it.
+const MACHINES: usize = 3;
+const ETCD_PORT: u16 = 2379;
+
+/// A server, as `milonga dev` lists it; or a machine, whose name is its number.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Server {
     pub(super) name: String,
@@ -38,51 +42,73 @@ impl Server {
 pub(super) struct Cluster {
     program: PathBuf,
     dir: PathBuf,
-    child: Child,
+    processes: Mutex<ClusterProcesses>,
+}
+
+enum ClusterProcesses {
+    Machines(Machines),
+    Separate(SeparateServers),
 }
 
 impl Cluster {
+    /// Starts three machines, each with a front end for etcd's clients.
+    pub(super) fn of_machines(program: &Path, home: &Path) -> Result<Self> {
+        let mut machines = Machines::new(&program.to_string_lossy(), home)?;
+        let flags = (1..=MACHINES)
+            .map(|number| vec![format!("--etcd={}", machines.port(number, ETCD_PORT))]);
+        machines.form(flags.collect())?;
+
+        Ok(Self {
+            program: program.to_owned(),
+            dir: machines.dir(1),
+            processes: Mutex::new(ClusterProcesses::Machines(machines)),
+        })
+    }
+
     /// Starts two chains of three, three layout servers with caretakers, and standbys. With
     /// `clocks`, some servers have wrong clocks and record them in that file.
-    pub(super) async fn start(program: &Path, dir: &Path, clocks: Option<&Path>) -> Result<Self> {
-        std::fs::create_dir_all(dir)?;
-        let said = dir.join("dev.log");
-        let mut child = Command::new(program)
-            .arg("dev")
-            .arg("--dir")
-            .arg(dir)
-            .args(["--chains", "2", "--replicas", "3", "--layout-servers", "3"])
-            .args([
-                "--standbys",
-                "1",
-                "--spares",
-                "1",
-                "--return-after-ms",
-                "2000",
-            ])
-            // The cluster ends with this process, even after a kill.
-            .args(["--parent", &std::process::id().to_string()])
-            .env_remove("MILONGA_CLUSTER")
-            .envs(clocks.map(|clocks| (CLOCKS, clocks)))
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(std::fs::File::create(&said)?)
-            .kill_on_drop(true)
-            .spawn()
-            .with_context(|| program.display().to_string())?;
-        let mut line = String::new();
-        if let Some(stdout) = child.stdout.take() {
-            BufReader::new(stdout).read_line(&mut line).await?;
-        }
-        if line.trim() != "ready" {
-            let said = std::fs::read_to_string(&said).unwrap_or_default();
-            bail!("no cluster: {}", said.lines().next_back().unwrap_or("?"));
-        }
+    pub(super) fn of_separate_servers(
+        program: &Path,
+        dir: &Path,
+        clocks: Option<&Path>,
+    ) -> Result<Self> {
+        let mut command = command_of(program);
+        command.envs(clocks.map(|clocks| (CLOCKS, clocks)));
+        let flags = [
+            "--chains=2",
+            "--replicas=3",
+            "--layout-servers=3",
+            "--standbys=1",
+            "--spares=1",
+            "--return-after-ms=2000",
+        ];
+        let servers = SeparateServers::start(command, dir, &flags)?;
+
         Ok(Self {
             program: program.to_owned(),
             dir: dir.to_owned(),
-            child,
+            processes: Mutex::new(ClusterProcesses::Separate(servers)),
         })
+    }
+
+    /// The addresses at which its machines serve etcd's clients; `None` for separate servers.
+    pub(super) fn etcd_addresses(&self) -> Option<Vec<String>> {
+        let ClusterProcesses::Machines(machines) = &*self.processes.lock() else {
+            return None;
+        };
+        Some(
+            (1..=MACHINES)
+                .map(|number| machines.port(number, ETCD_PORT))
+                .collect(),
+        )
+    }
+
+    /// The roles to draw a victim from. Log units come twice, since there are more of them.
+    pub(super) fn roles(&self) -> &'static [&'static str] {
+        match *self.processes.lock() {
+            ClusterProcesses::Machines(_) => &["machine"],
+            ClusterProcesses::Separate(_) => &["sequencer", "logunit", "logunit", "layout"],
+        }
     }
 
     /// The cluster file `name`, which decides the role of a client.
@@ -92,15 +118,35 @@ impl Cluster {
 
     /// The servers.
     pub(super) fn servers(&self) -> Result<Vec<Server>> {
-        let text = std::fs::read_to_string(self.dir.join("processes.json"))?;
-        Ok(serde_json::from_str(&text)?)
+        match &*self.processes.lock() {
+            ClusterProcesses::Separate(servers) => {
+                Ok(serde_json::from_value(servers.servers()?.into())?)
+            }
+            ClusterProcesses::Machines(machines) => {
+                let machine = |number: usize| Server {
+                    name: number.to_string(),
+                    role: "machine".to_owned(),
+                    pid: None,
+                    address: machines.address(number),
+                };
+                Ok((1..=MACHINES).map(machine).collect())
+            }
+        }
     }
 
-    /// Sends a signal to a server, if it runs.
+    /// Sends a signal to a server, which must run.
     pub(super) fn signal(&self, name: &str, signal: Signal) -> Result<()> {
-        let servers = self.servers()?;
-        let server = servers.iter().find(|server| server.name == name);
-        signal_to(server.and_then(|server| server.pid), signal)
+        match &mut *self.processes.lock() {
+            ClusterProcesses::Separate(servers) => servers.signal(name, signal),
+            ClusterProcesses::Machines(machines) => {
+                let process = machines
+                    .processes()
+                    .get_mut(&name.parse()?)
+                    .context("there is no such machine")?;
+                process.check_alive()?;
+                process.signal(signal)
+            }
+        }
     }
 
     /// Stops a server, or kills it.
@@ -115,6 +161,10 @@ impl Cluster {
 
     /// Restarts a server.
     pub(super) async fn restart(&self, name: &str) -> Result<()> {
+        if let ClusterProcesses::Machines(machines) = &mut *self.processes.lock() {
+            return machines.launch(name.parse()?, name.parse()?, &[]).map(drop);
+        }
+
         let dir = self.dir.as_os_str();
         let args = ["dev", "restart", name, "--kill", "--dir"];
         let args = args.iter().map(std::ffi::OsStr::new).chain([dir]);
@@ -134,7 +184,7 @@ impl Cluster {
             let wrong = match status {
                 Ok(mut status) => {
                     status.issues.retain(|issue| issue.code != "clock");
-                    if status.issues.is_empty() {
+                    if status.issues.is_empty() && self.have_all_started()? {
                         return Ok(());
                     }
                     let aside = |issue: &&Issue| issue.code == "set-aside";
@@ -154,10 +204,23 @@ impl Cluster {
         }
     }
 
-    /// Shuts down gracefully.
-    pub(super) async fn stop(mut self) -> Result<()> {
-        signal_to(self.child.id(), Signal::TERM)?;
-        self.child.wait().await?;
+    /// False while a machine has not printed `ready`.
+    fn have_all_started(&self) -> Result<bool> {
+        let ClusterProcesses::Machines(machines) = &mut *self.processes.lock() else {
+            return Ok(true);
+        };
+        let mut processes = machines.processes().values_mut();
+        processes.try_fold(true, |all, process| {
+            Ok(all && process.first_line()?.is_some())
+        })
+    }
+
+    /// Ends the cluster. Separate servers stop gracefully, since their directories may be moved.
+    pub(super) fn stop(self) -> Result<()> {
+        if let ClusterProcesses::Separate(servers) = &mut *self.processes.lock() {
+            servers.supervisor.signal(Signal::TERM)?;
+            servers.supervisor.wait()?;
+        }
         Ok(())
     }
 

@@ -43,6 +43,8 @@ pub(super) struct Faults {
     /// Faults since the last report, with the affected servers.
     news: Mutex<Vec<String>>,
     stop: AtomicBool,
+    /// True if clients or front ends are processes that fail by themselves.
+    has_fleet: AtomicBool,
     /// True during an outage of all servers, when no operation can succeed.
     is_out: AtomicBool,
 }
@@ -84,7 +86,8 @@ impl Faults {
             of("server") >= LEAST
         };
         let all: u64 = made.values().sum();
-        of_servers && all - of("server") - of(OUTAGE) >= LEAST
+        let of_fleet = all - of("server") - of(OUTAGE);
+        of_servers && (of_fleet >= LEAST || !self.has_fleet.load(Ordering::Relaxed))
     }
 
     /// True after [`Faults::stop`].
@@ -136,8 +139,7 @@ impl Faults {
                 self.is_out.store(false, Ordering::Relaxed);
                 continue;
             }
-            // Log units are drawn more often, since there are more of them.
-            let role = *pick(&random, &["sequencer", "logunit", "logunit", "layout"]);
+            let role = *pick(&random, cluster.roles());
             let mut servers = cluster.servers()?;
             servers.retain(|server| server.role == role);
             let server = pick(&random, &servers);
@@ -174,6 +176,7 @@ impl Faults {
 
     /// Injects faults into clients or front ends until they are stopped. Then all of them run.
     pub(super) async fn of_fleet<F: Fleet>(&self, fleet: &F, random: Random) -> Result<()> {
+        self.has_fleet.store(true, Ordering::Relaxed);
         let clock = Clock::real();
         loop {
             self.pause(&clock, random.jittered(CLIENTS_EVERY)).await;

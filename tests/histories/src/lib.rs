@@ -2,7 +2,7 @@
 //! and clients are killed and stopped.
 //!
 //! ```text
-//!   `histories` ──starts──▶ `milonga dev`: servers, killed and stopped by `faults.rs`
+//!   `histories` ──starts──▶ machines or servers, killed and stopped by `faults.rs`
 //!        │                        ▲
 //!        └──starts──▶ client processes (`client.rs`), likewise ──▶ one history file each (`file.rs`)
 //!                                                                        │

@@ -1,8 +1,8 @@
 //! Runs clients of replicated maps on a cluster of real processes with faults, and checks their
 //! histories.
 //!
-//! The program contains `milonga`, so that a run tests the current build: `histories dev` is
-//! `milonga dev`.
+//! The program contains `milonga`, so that a run tests the current build: `histories start` is
+//! `milonga start`.
 
 use std::fmt::Arguments;
 use std::io::{self, Write};
@@ -21,7 +21,9 @@ use histories::sandbox::run_in_namespaces;
 use milonga_host::Random;
 
 /// First arguments of `milonga` that a cluster and its front ends need.
-const MILONGA: [&str; 6] = [
+const MILONGA: [&str; 8] = [
+    "start",
+    "certs",
     "dev",
     "layout",
     "sequencer",
@@ -68,6 +70,7 @@ enum Verb {
 }
 
 #[derive(Clone, Debug, clap::Args)]
+#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 struct RunArgs {
     /// Minimum number of operations.
     #[arg(long, value_name = "N", default_value_t = 20_000)]
@@ -87,6 +90,9 @@ struct RunArgs {
     /// Average pause of a client between two operations.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 0)]
     pause: u64,
+    /// Runs separate servers instead of three machines. `--harm` and `--outages` imply it.
+    #[arg(long)]
+    separate: bool,
     /// Injects no faults.
     #[arg(long)]
     calm: bool,
@@ -194,6 +200,7 @@ fn record_and_check(args: &RunArgs, mut checked: CheckArgs) -> Result<ExitCode> 
         seed,
         time: Duration::from_secs(args.seconds),
         pause: args.pause,
+        separate: args.separate || args.harm || args.outages > 0,
         calm: args.calm,
         harms: args.harm,
         outages: args.outages,

@@ -55,6 +55,8 @@ pub struct RunOptions {
     pub time: Duration,
     /// Average pause of a client between two operations, in milliseconds.
     pub pause: u64,
+    /// Separate servers instead of machines. Harm and outages need them.
+    pub separate: bool,
     /// No faults.
     pub calm: bool,
     /// Network, disk, power and clock faults, too (`harm.rs`).
@@ -76,22 +78,23 @@ impl RunOptions {
 }
 
 /// Starts a cluster in `dir`, with a disk for each server if these are to fail.
-pub(crate) async fn start_cluster(
-    wanted: &RunOptions,
-    dir: &Path,
-) -> Result<(Cluster, Option<Disks>)> {
+pub(crate) fn start_cluster(wanted: &RunOptions, dir: &Path) -> Result<(Cluster, Option<Disks>)> {
     let home = dir.join("cluster");
-    let cluster = Cluster::start(&wanted.milonga, &home, None).await?;
+    if !wanted.separate {
+        return Ok((Cluster::of_machines(&wanted.milonga, &home)?, None));
+    }
+
+    let cluster = Cluster::of_separate_servers(&wanted.milonga, &home, None)?;
     if !wanted.harms {
         return Ok((cluster, None));
     }
     let mut servers = cluster.servers()?;
     servers.retain(|server| server.role != "sequencer");
     let servers: Vec<_> = servers.into_iter().map(|server| server.name).collect();
-    cluster.stop().await?;
+    cluster.stop()?;
     let disks = Disks::make(&home, &servers)?;
     let clocks = home.join(CLOCKS_OFF);
-    let cluster = Cluster::start(&wanted.milonga, &home, Some(&clocks)).await?;
+    let cluster = Cluster::of_separate_servers(&wanted.milonga, &home, Some(&clocks))?;
     Ok((cluster, Some(disks)))
 }
 
@@ -105,7 +108,7 @@ pub async fn record(
     say: impl Fn(std::fmt::Arguments<'_>),
 ) -> Result<()> {
     let random = Random::seeded(wanted.seed);
-    let (cluster, disks) = start_cluster(wanted, dir).await?;
+    let (cluster, disks) = start_cluster(wanted, dir)?;
     keep_in_log(&cluster).await?;
     let histories = dir.join("histories");
     std::fs::create_dir_all(&histories)?;
@@ -161,7 +164,7 @@ pub async fn record(
     }
     let made = serde_json::to_string(&(&*faults.made(), clients.started()))?;
     std::fs::write(dir.join(FAULTS), made)?;
-    cluster.stop().await?;
+    cluster.stop()?;
     let truth = Truth::new(changes);
     let end = Position(u64::MAX);
     let mut wrong = found

@@ -67,3 +67,12 @@ fn a_folder_without_histories_is_no_sound_history() {
     let output = histories(&["check", home.path().to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
+
+/// ETCD-5 to ETCD-9. Regression: the separate front ends got a certificate that they refuse.
+#[test]
+fn histories_of_keys_are_sound_on_machines_and_on_separate_servers() {
+    for flags in [&[][..], &["--separate"]] {
+        let output = histories(&[&["--etcd", "--operations=500", "--pause=100"], flags].concat());
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+    }
+}

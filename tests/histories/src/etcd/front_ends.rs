@@ -110,27 +110,48 @@ impl FrontEnds for FrontEndProcesses {
         request: &Value,
     ) -> BoxFuture<'static, Option<Body>> {
         let address = self.slots.lock()[front_end as usize].1.clone();
-        let request = request.to_string();
-        let length = request.len();
-        let request =
-            format!("POST /v3/{path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{request}");
-        Box::pin(async move {
-            let mut stream = TcpStream::connect(address).await.ok()?;
-            stream.write_all(request.as_bytes()).await.ok()?;
-            let mut reader = BufReader::new(stream);
-            let mut line = String::new();
-            while line != "\r\n" {
-                line.clear();
-                if reader.read_line(&mut line).await.ok()? == 0 {
-                    return None;
-                }
-            }
-            let chunks = unfold(reader, |mut reader| async move {
-                let chunk = Bytes::copy_from_slice(reader.fill_buf().await.ok()?);
-                reader.consume(chunk.len());
-                (!chunk.is_empty()).then_some((chunk, reader))
-            });
-            Some(chunks.boxed())
-        })
+        post(address, path, request)
     }
+}
+
+/// The front ends of machines, by their addresses. They fail with their machines.
+pub(super) struct MachineFrontEnds(pub(super) Vec<String>);
+
+impl FrontEnds for MachineFrontEnds {
+    fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    fn send(
+        &self,
+        front_end: u64,
+        path: &'static str,
+        request: &Value,
+    ) -> BoxFuture<'static, Option<Body>> {
+        post(self.0[front_end as usize].clone(), path, request)
+    }
+}
+
+fn post(address: String, path: &str, request: &Value) -> BoxFuture<'static, Option<Body>> {
+    let request = request.to_string();
+    let length = request.len();
+    let request = format!("POST /v3/{path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{request}");
+    Box::pin(async move {
+        let mut stream = TcpStream::connect(address).await.ok()?;
+        stream.write_all(request.as_bytes()).await.ok()?;
+        let mut reader = BufReader::new(stream);
+        let mut line = String::new();
+        while line != "\r\n" {
+            line.clear();
+            if reader.read_line(&mut line).await.ok()? == 0 {
+                return None;
+            }
+        }
+        let chunks = unfold(reader, |mut reader| async move {
+            let chunk = Bytes::copy_from_slice(reader.fill_buf().await.ok()?);
+            reader.consume(chunk.len());
+            (!chunk.is_empty()).then_some((chunk, reader))
+        });
+        Some(chunks.boxed())
+    })
 }

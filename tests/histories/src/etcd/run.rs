@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use milonga_host::{Clock, Random};
 use serde::Serialize;
 
-use super::front_ends::FrontEndProcesses;
-use super::{Answer, Progress, check, record};
+use super::front_ends::{FrontEndProcesses, MachineFrontEnds};
+use super::{Answer, FrontEnds, Progress, check, record};
 use crate::faults::Faults;
 use crate::run::{RunOptions, enough, start_cluster, stopping};
 
@@ -73,9 +74,16 @@ pub async fn run(
     say: impl Fn(std::fmt::Arguments<'_>),
 ) -> Result<EtcdReport> {
     let random = Random::seeded(wanted.seed);
-    let (cluster, disks) = start_cluster(wanted, dir).await?;
-    let file = cluster.file("writer.toml");
-    let front_ends = FrontEndProcesses::start_all(&wanted.milonga, file, FRONT_ENDS).await?;
+    let (cluster, disks) = start_cluster(wanted, dir)?;
+    let (front_ends, processes): (Arc<dyn FrontEnds>, _) =
+        if let Some(addresses) = cluster.etcd_addresses() {
+            (Arc::new(MachineFrontEnds(addresses)), None)
+        } else {
+            let file = cluster.file("trusted.toml");
+            let processes = FrontEndProcesses::start_all(&wanted.milonga, file, FRONT_ENDS).await?;
+            (processes.clone(), Some(processes))
+        };
+
     let faults = Faults::new(disks);
     if wanted.calm {
         faults.stop();
@@ -95,6 +103,13 @@ pub async fn run(
         let clients = (wanted.clients, pause);
         Ok(record(front_ends.clone(), &clock, &random, clients, &progress).await)
     };
+    let of_front_ends = async {
+        match &processes {
+            Some(fleet) => stopping(&faults, faults.of_fleet(&**fleet, draw())).await,
+            None => Ok(()),
+        }
+    };
+
     let (history, (), (), ()) = tokio::try_join!(
         clients,
         watch,
@@ -102,12 +117,12 @@ pub async fn run(
             &faults,
             faults.of_servers(&cluster, draw(), wanted.outages_one_in())
         ),
-        stopping(&faults, faults.of_fleet(&*front_ends, draw())),
+        of_front_ends,
     )?;
     say(format_args!("waiting for the cluster to recover"));
     cluster.wait_until_healthy().await?;
     cluster.verify().await?;
-    cluster.stop().await?;
+    cluster.stop()?;
     let count = |is_it: fn(&Answer) -> bool| {
         let answers = history.operations.iter().map(|operation| &operation.answer);
         answers.filter(|answer| is_it(answer)).count()
