@@ -47,6 +47,8 @@ pub struct MachineConfig {
     pub sequencer: SequencerConfig,
     /// Settings of each of its log units.
     pub unit: UnitConfig,
+    /// See [`CaretakerPlan::return_after`].
+    pub return_after: Duration,
     /// Front ends, which start once the cluster lists the machine.
     pub front_ends: Vec<Arc<dyn Frontend>>,
     /// Its directory.

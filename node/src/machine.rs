@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use milonga_client::control::{self, MembershipError, NotReady};
-use milonga_client::{Log, Options, SpaceClass, Unavailable};
+use milonga_client::{Log, SpaceClass, Unavailable};
 use milonga_host::{Clock, Host, Moment, Service, join_all};
 use milonga_layout::LayoutService;
 use milonga_wire::{DecidedLayout, Layout, MachineDescription, MachineServer, MachineState};
@@ -221,7 +221,7 @@ impl Machine {
         if self.servers.votes_in(layout) {
             let plan = CaretakerPlan {
                 layout: vec![address.clone()],
-                return_after: Options::default().return_after,
+                return_after: self.config.return_after,
             };
             server.start_caretaker(&*self.platform, plan)?;
         } else {

@@ -16,6 +16,7 @@ mod set_aside;
 pub(crate) mod settings;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use milonga_client::{ClusterConfig, Log, Options, control};
 use milonga_host::CredentialFiles;
@@ -117,6 +118,7 @@ async fn start(
         layout: LayoutConfig::new(caller.name.clone(), &settings.layout),
         sequencer: SequencerConfig::new(caller.name.clone(), vec![], &settings.sequencer),
         unit: UnitConfig::new(caller.name.clone(), vec![], &settings.unit),
+        return_after: Duration::from_millis(settings.return_after_ms),
         front_ends: FrontendThread::for_all(
             front_ends.into_roles(),
             &clients,

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use milonga_client::Options;
 use milonga_host::CredentialFiles;
 use milonga_layout::LayoutSettings;
 use milonga_logunit::UnitSettings;
@@ -66,6 +67,11 @@ pub(crate) struct MachineSettings {
     /// Most connections from the clients of one name, to all servers of this machine.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     client_connections: Option<u32>,
+    /// Milliseconds for which a log unit that keeps failing must answer before this machine's
+    /// caretaker takes it back.
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=86_400_000))]
+    #[arg(default_value_t = Options::default().return_after.as_millis() as u64)]
+    pub(super) return_after_ms: u64,
     #[command(flatten)]
     pub(super) backup: BackupToRestore,
     #[command(flatten)]

@@ -18,6 +18,8 @@ use crate::clocks::CLOCKS;
 const WHOLE_WITHIN: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(200);
 
+/// With the default, a unit that is killed again and again would stay out for many minutes.
+const QUICK_RETURNS: &str = "--return-after-ms=2000";
 const MACHINES: usize = 3;
 const ETCD_PORT: u16 = 2379;
 
@@ -54,8 +56,12 @@ impl Cluster {
     /// Starts three machines, each with a front end for etcd's clients.
     pub(super) fn of_machines(program: &Path, home: &Path) -> Result<Self> {
         let mut machines = Machines::new(&program.to_string_lossy(), home)?;
-        let flags = (1..=MACHINES)
-            .map(|number| vec![format!("--etcd={}", machines.port(number, ETCD_PORT))]);
+        let flags = (1..=MACHINES).map(|number| {
+            vec![
+                format!("--etcd={}", machines.port(number, ETCD_PORT)),
+                QUICK_RETURNS.to_owned(),
+            ]
+        });
         machines.form(flags.collect())?;
 
         Ok(Self {
@@ -80,7 +86,7 @@ impl Cluster {
             "--layout-servers=3",
             "--standbys=1",
             "--spares=1",
-            "--return-after-ms=2000",
+            QUICK_RETURNS,
         ];
         let servers = SeparateServers::start(command, dir, &flags)?;
 

@@ -102,6 +102,7 @@ impl SimulatedMachine {
                 layout: layout_config(text),
                 sequencer: sequencer_config(world, text, &[]),
                 unit: unit_config(profile, text, &[], draw_file_bytes(profile, &random)),
+                return_after: Options::default().return_after,
                 front_ends: vec![],
                 files: files.clone(),
             },
