@@ -47,7 +47,7 @@ impl Project {
         }
         let why = why.join("; ").replace('\n', " ");
         skip(&format!(
-            "no containers ({why}); install podman and podman-compose"
+            "no containers ({why}); install podman, and a podman-compose with profiles"
         ));
         None
     }
@@ -56,7 +56,8 @@ impl Project {
         output(
             Command::new(self.compose[0])
                 .args(&self.compose[1..])
-                .arg("version"),
+                // podman-compose 1.0.3, which Debian 12 has, knows no profiles.
+                .args(["--profile", "cli", "version"]),
         )?;
         let root = self.home.path().join("root");
         for folder in ["data", "tmp"] {
