@@ -365,7 +365,12 @@ fn an_outdated_copy_of_the_checkpoint_hides_no_loss() {
 fn a_full_disk_is_collected_with_a_checkpoint_larger_than_the_reserve() {
     let disk = MemoryDisk::new(3 << 20);
     let mut store = open_sized(&disk, FILE_BYTES);
-    let mut batch = vec![record(0, &[KEPT], 500_000)];
+    store.commit(&[record(0, &[KEPT], 500_000)]).unwrap();
+    // Both files exist, and are small, before the streams come.
+    append(&mut store, 1, 20_000);
+    tidy(&mut store);
+
+    let mut batch = vec![];
     for number in 1..3_000_u128 {
         let trim = StreamTrim {
             stream: StreamId(number.to_be_bytes()),
@@ -378,6 +383,12 @@ fn a_full_disk_is_collected_with_a_checkpoint_larger_than_the_reserve() {
     while store.room() >= FreeSpace::Reserve {
         append(&mut store, 2, 2_000);
         tidy(&mut store);
+    }
+    for name in ["streams", "streams.new"] {
+        assert!(
+            disk.bytes(name).unwrap().len() as u64 > 2 * FILE_BYTES,
+            "{name}"
+        );
     }
 
     store

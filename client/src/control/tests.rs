@@ -10,7 +10,7 @@ use milonga_wire::{
 };
 
 use crate::cluster::options::Options;
-use crate::control::health::maintenance::maintain;
+use crate::control::health::maintenance::{maintain, may_hold_missed_data};
 use crate::control::request::tests::maintain_for_a_while;
 use crate::control::*;
 use crate::log::Log;
@@ -498,6 +498,10 @@ async fn a_removed_unit_is_not_emptied_beside_a_failed_or_wiped_one_nor_is_anoth
             "wiped" => cluster.change_identity("u-00"),
             _ => cluster.change_identity("u-01"),
         }
+        // Later steps would refuse, too, and so hide it if this first check were missing.
+        let layout = cluster.layout();
+        let is_kept = may_hold_missed_data(&log, &layout, &layout.removed[0]).await;
+        assert_eq!(is_kept, trouble != "another", "{trouble}");
 
         maintain_for_a_while(&log).await;
 

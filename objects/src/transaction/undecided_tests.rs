@@ -104,7 +104,7 @@ async fn a_decision_counts_only_if_published_in_all_its_streams() {
     let verdict = TransactionOutcome::Aborted(AbortReason::Late);
     publish_decision(
         log,
-        &encoded.streams[..1],
+        &[one.named().stream],
         TransactionDecision { of, verdict },
     )
     .await;
