@@ -497,7 +497,10 @@ fn a_survivor_hides_no_repair() {
 
     assert_eq!(bytes_of(&mut store, 10).len(), 13);
     disk.kill();
-    assert_eq!(bytes_of(&mut open(&disk), 10).len(), 13);
+    let mut store = open(&disk);
+    assert_eq!(bytes_of(&mut store, 10).len(), 13);
+    let usage = store.stream_usage(stream_id(KEPT), span(0, 60)).unwrap();
+    assert_eq!(usage.records, 6);
 }
 
 /// A commit must not wait for all records of a large stream, nor a checkpoint for all tombstones.
