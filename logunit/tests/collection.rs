@@ -380,15 +380,17 @@ fn a_full_disk_is_collected_with_a_checkpoint_larger_than_the_reserve() {
         batch.push(StorageChange::Streams(change));
     }
     store.commit(&batch).unwrap();
-    while store.room() >= FreeSpace::Reserve {
-        append(&mut store, 2, 2_000);
-        tidy(&mut store);
-    }
+    tidy(&mut store);
     for name in ["streams", "streams.new"] {
         assert!(
             disk.bytes(name).unwrap().len() as u64 > 2 * FILE_BYTES,
             "{name}"
         );
+    }
+
+    while store.room() >= FreeSpace::Reserve {
+        append(&mut store, 2, 2_000);
+        tidy(&mut store);
     }
 
     store
