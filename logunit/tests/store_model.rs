@@ -322,6 +322,26 @@ impl Machine {
         machine
     }
 
+    /// A machine whose disk, after `actions`, has only pretended to sync `lies` and housekeeping.
+    fn after_lies(actions: &[Action], lies: &[Vec<Slice>], tidy: u8) -> Self {
+        let mut machine = Self::new(40);
+        for action in actions {
+            machine.run(action);
+        }
+
+        machine
+            .disk
+            .set_faults(Some(Box::new(|operation| match operation {
+                DiskOperation::Sync { .. } | DiskOperation::SyncNames => OperationOutcome::Lie,
+                _ => OperationOutcome::Done,
+            })));
+        for slices in lies {
+            machine.run(&Action::Commit(slices.clone()));
+        }
+        machine.run(&Action::Tidy(tidy));
+        machine
+    }
+
     fn open(&mut self) {
         let store = UnitStore::open(self.disk.attach(), options_small(), &self.random);
         self.store = Some(store.unwrap());
@@ -921,26 +941,54 @@ proptest! {
         lies in prop::collection::vec(batch(), 1..12),
         tidy in 0_u8..20,
         survivors in any::<u64>(),
-        names in 0_u8..8,
+        names in 0_u8..16,
         again in prop::collection::vec(batch(), 0..6),
     ) {
-        let mut machine = Machine::new(40);
-        for action in &actions {
-            machine.run(action);
-        }
-        machine.disk.set_faults(Some(Box::new(|operation| match operation {
-            DiskOperation::Sync { .. } | DiskOperation::SyncNames => OperationOutcome::Lie,
-            _ => OperationOutcome::Done,
-        })));
-        for slices in &lies {
-            machine.run(&Action::Commit(slices.clone()));
-        }
-        machine.run(&Action::Tidy(tidy));
-        machine.lose_power(survivors, names);
-        let model = machine.model.clone();
-        let known = observe(&mut machine, &model);
-        stays(&mut machine, &known, &again);
+        let machine = Machine::after_lies(&actions, &lies, tidy);
+        check_power_cut(machine, survivors, names, &again);
     }
+}
+
+/// FILE-11. Regression: in the middle of a swap, a start missed the copy of a torn checkpoint. The
+/// next start found it, and its trim point deleted what had been written in between.
+#[test]
+fn every_start_finds_the_same_checkpoint_after_an_interrupted_swap() {
+    let run = |skip, count, len, stream| Slice::Run {
+        skip,
+        count,
+        len,
+        stream,
+    };
+    let actions = [
+        Action::Commit(vec![run(0, 4, 672, 1)]),
+        Action::Commit(vec![run(0, 5, 265, 0)]),
+        Action::Tidy(4),
+    ];
+    let lies = [vec![
+        Slice::Junk { skip: 0, count: 2 },
+        Slice::Trim { keep: 0 },
+        run(1, 6, 776, 1),
+        run(0, 1, 56, 1),
+    ]];
+
+    for names in 0..16 {
+        for survivors in (0..32).chain([3_035_343_609_188_841_634]) {
+            check_power_cut(
+                Machine::after_lies(&actions, &lies, 8),
+                survivors,
+                names,
+                &[],
+            );
+        }
+    }
+}
+
+/// Cuts the power, and checks that later starts find the same as the first.
+fn check_power_cut(mut machine: Machine, survivors: u64, names: u8, again: &[Vec<Slice>]) {
+    machine.lose_power(survivors, names);
+    let model = machine.model.clone();
+    let known = observe(&mut machine, &model);
+    stays(&mut machine, &known, again);
 }
 
 /// Reads everything once, and restores from the model what the store lost.

@@ -236,8 +236,19 @@ pub(super) fn load(
 }
 
 /// Loads the second file, if it is valid (FILE-11).
-pub(super) fn load_copy(disk: &dyn Disk, owner: Owner) -> Option<(CheckpointSummary, Index)> {
-    load_file(disk, owner, STREAMS_NEW).ok()?.ok()
+pub(super) fn load_copy(
+    disk: &dyn Disk,
+    owner: Owner,
+    names: &[String],
+) -> Option<(CheckpointSummary, Index)> {
+    // It gets its name in the last step of a swap.
+    let has = |name| names.iter().any(|it| it == name);
+    let name = if has(STREAMS) && has(STREAMS_OLD) {
+        STREAMS_OLD
+    } else {
+        STREAMS_NEW
+    };
+    load_file(disk, owner, name).ok()?.ok()
 }
 
 fn load_file(

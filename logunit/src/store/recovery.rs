@@ -109,7 +109,9 @@ pub(super) fn recover(
     let loaded = checkpoint::load(disk, owner, names)?
         .inspect_err(|why| tracing::warn!(%why, "the file of trimmed streams is ignored"));
     let is_sound = loaded.is_ok();
-    let loaded = loaded.ok().or_else(|| checkpoint::load_copy(disk, owner));
+    let loaded = loaded
+        .ok()
+        .or_else(|| checkpoint::load_copy(disk, owner, names));
     let is_loaded = loaded.is_some();
     let (checkpoint, index) = loaded.unwrap_or_default();
     let listed = checkpoint.files.iter().map(|file| file.number);
