@@ -14,6 +14,7 @@ pub mod net;
 pub mod polling;
 pub mod quic;
 pub mod random;
+pub mod rate_limit;
 pub mod runtime;
 pub mod sched;
 mod server_metrics;

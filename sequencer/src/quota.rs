@@ -7,15 +7,14 @@
 //!   second, and one more append.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use milonga_host::clock::millis;
+use milonga_host::rate_limit::RateLimiter;
 use milonga_wire::{Refusal, ServerName, StreamId};
 
-/// Remembered clients. Beyond that, the client idle for longest is forgotten, and its quota starts
-/// again.
+/// Clients whose streams are remembered. Beyond that, the one idle for longest is forgotten.
 const ACCOUNTS_MAX: usize = 65_536;
-
-/// Microseconds in a second.
-const SECOND_US: i128 = 1_000_000;
 
 /// Limits of every client, by the name in its certificate. `None`: unlimited.
 #[derive(Copy, Clone, Debug, Default, Eq, PartialEq)]
@@ -26,11 +25,8 @@ pub struct Quotas {
     pub streams: Option<u32>,
 }
 
-#[derive(Clone, Debug)]
-struct ClientUsage {
-    /// Remaining bytes, times the microseconds of a second to avoid rounding. Negative after an
-    /// append above the balance.
-    balance: i128,
+#[derive(Clone, Debug, Default)]
+struct UsedStreams {
     /// Time of the last update, in microseconds.
     at_us: u64,
     streams: BTreeSet<StreamId>,
@@ -40,7 +36,8 @@ struct ClientUsage {
 #[derive(Clone, Debug)]
 pub struct UsageTable {
     quotas: Quotas,
-    accounts: BTreeMap<ServerName, ClientUsage>,
+    rates: RateLimiter<ServerName>,
+    accounts: BTreeMap<ServerName, UsedStreams>,
 }
 
 impl UsageTable {
@@ -48,6 +45,7 @@ impl UsageTable {
     pub fn new(quotas: Quotas) -> Self {
         Self {
             quotas,
+            rates: RateLimiter::default(),
             accounts: BTreeMap::new(),
         }
     }
@@ -63,44 +61,31 @@ impl UsageTable {
         streams: &[StreamId],
         now_us: u64,
     ) -> Result<(), Refusal> {
-        let Quotas {
-            bytes_per_second,
-            streams: streams_max,
-        } = self.quotas;
-        if !self.accounts.contains_key(client) {
-            self.make_room();
-        }
-        let second = i128::from(bytes_per_second.unwrap_or(0)) * SECOND_US;
-        let account = self.accounts.entry(client.clone()).or_insert(ClientUsage {
-            balance: second,
-            at_us: now_us,
-            streams: BTreeSet::new(),
-        });
-        if let Some(limit) = streams_max {
-            let new = streams
-                .iter()
-                .filter(|stream| !account.streams.contains(stream));
-            if account.streams.len() + new.count() > limit as usize {
+        if let Some(limit) = self.quotas.streams {
+            if !self.accounts.contains_key(client) {
+                self.make_room();
+            }
+            let used = &self.accounts.entry(client.clone()).or_default().streams;
+            let new = streams.iter().filter(|stream| !used.contains(stream));
+            if used.len() + new.count() > limit as usize {
                 let client = client.clone();
                 return Err(Refusal::TooManyStreams { client, limit });
             }
         }
-        if let Some(rate) = bytes_per_second {
-            let passed = now_us.saturating_sub(account.at_us);
-            account.at_us = account.at_us.max(now_us);
-            account.balance = second.min(account.balance + i128::from(rate) * i128::from(passed));
-            if account.balance <= 0 {
-                let deficit = account.balance.unsigned_abs() + 1;
-                let wait_ms = deficit.div_ceil(u128::from(rate.max(1)) * 1_000);
-                return Err(Refusal::OverQuota {
-                    client: client.clone(),
-                    bytes_per_second: rate,
-                    wait_ms: u64::try_from(wait_ms).unwrap_or(u64::MAX),
-                });
-            }
-            account.balance -= i128::from(bytes) * SECOND_US;
+
+        let now = Duration::from_micros(now_us);
+        if let Some(bytes_per_second) = self.quotas.bytes_per_second
+            && let Err(wait) = self.rates.admit(client, bytes, bytes_per_second, now)
+        {
+            return Err(Refusal::OverQuota {
+                client: client.clone(),
+                bytes_per_second,
+                wait_ms: millis(wait),
+            });
         }
-        if streams_max.is_some() {
+
+        if let Some(account) = self.accounts.get_mut(client) {
+            account.at_us = now_us;
             account.streams.extend(streams);
         }
         Ok(())

@@ -100,7 +100,6 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-client",
             "milonga-host",
             "milonga-objects",
-            "milonga-sequencer",
             "milonga-wire",
         ],
     ),

@@ -8,4 +8,3 @@ pub(crate) mod retries;
 pub(crate) mod share;
 pub(crate) mod topic_rules;
 pub(crate) mod transaction_filter;
-pub(crate) mod user_traffic;

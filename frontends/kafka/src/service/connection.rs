@@ -26,8 +26,8 @@ use crate::service::requests;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::produce::{WriteAnswer, produce};
 use crate::service::services::Services;
+use crate::service::user_quotas::Direction;
 use crate::state::retries::ConnectionSequences;
-use crate::state::user_traffic::Direction;
 
 /// Bytes of the largest request.
 const REQUEST_BYTES_MAX: usize = 16 << 20;

@@ -1,22 +1,45 @@
-//! Applies the quotas of users to their requests (AUTH-19).
+//! Applies the quotas of users to their requests.
+//!
+//! - AUTH-19 A quota holds for all connections of a user to a front end together, also for new
+//!   ones, and for clients that ignore the throttle time. Bytes count afterwards, so each
+//!   connection can be ahead by one request.
 
 use std::time::Duration;
 
-use milonga_host::Clock;
+use milonga_host::rate_limit::RateLimiter;
 use milonga_host::sync::Mutex;
+use milonga_host::{Clock, Moment};
+use milonga_objects::users::ByteRates;
 
 use crate::service::access::Access;
-use crate::state::user_traffic::{Direction, UserTraffic};
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Direction {
+    Write,
+    Read,
+}
+
+impl Direction {
+    pub(crate) fn rate_in(self, rates: &mut ByteRates) -> &mut Option<u64> {
+        match self {
+            Self::Write => &mut rates.write,
+            Self::Read => &mut rates.read,
+        }
+    }
+}
 
 pub(crate) struct UserQuotas {
     clock: Clock,
-    traffic: Mutex<UserTraffic>,
+    began: Moment,
+    /// By user, direction and rate: a new quota begins a new account.
+    traffic: Mutex<RateLimiter<(String, Direction, u64)>>,
 }
 
 impl UserQuotas {
     pub(crate) fn new(clock: &Clock) -> Self {
         Self {
             clock: clock.clone(),
+            began: clock.now(),
             traffic: Mutex::default(),
         }
     }
@@ -24,9 +47,11 @@ impl UserQuotas {
     /// Counts bytes of a client. Returns the time for which it has to pause.
     pub(crate) fn charge(&self, access: &Access, direction: Direction, bytes: usize) -> Duration {
         quota_of(access, direction).map_or(Duration::ZERO, |(user, rate)| {
+            let account = (user.to_owned(), direction, rate);
+            let now = self.clock.now().since(self.began);
             self.traffic
                 .lock()
-                .charge(user, (direction, rate), bytes, self.clock.now())
+                .charge(&account, bytes as u64, rate, now)
         })
     }
 

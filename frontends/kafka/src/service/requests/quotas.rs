@@ -12,7 +12,7 @@ use crate::protocol::messages::security::{
 };
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::users::{change_users, invalid, read_users};
-use crate::state::user_traffic::Direction;
+use crate::service::user_quotas::Direction;
 
 const USER: &str = "user";
 const KEYS: [(&str, Direction); 2] = [
