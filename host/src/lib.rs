@@ -11,6 +11,7 @@ pub mod disk;
 pub mod fs;
 mod guard;
 pub mod net;
+pub mod observed_leases;
 pub mod polling;
 pub mod quic;
 pub mod random;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use milonga_client::{End, EntryKind};
 use milonga_host::PollInterval;
+use milonga_host::observed_leases::ObservedLeases;
 use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
 use crate::directory::DirectoryEntry;
@@ -22,7 +23,6 @@ use crate::lock::LockState;
 use crate::map::MapState;
 use crate::queue::QueueState;
 use crate::types::lease_renewal::leases_stream;
-use crate::types::observed_leases::ObservedLeases;
 use crate::{Lock, Map, Object, Objects, PlayError, Queue, View};
 
 use super::MEMORY;

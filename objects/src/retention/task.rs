@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use milonga_client::Log;
+use milonga_host::observed_leases::ObservedLeases;
 use milonga_host::{BoxFuture, PollInterval};
 use milonga_wire::{Position, Role, Span, StreamId};
 use tokio_util::sync::CancellationToken;
@@ -16,7 +17,6 @@ use super::{
     RetentionUpdate, TimedEnd, TrimResult,
 };
 use crate::metrics::retention_blocked;
-use crate::types::observed_leases::ObservedLeases;
 use crate::{Cursors, Object, Objects, PlayError};
 
 /// Interval between two rounds, and its increase for each stream that the units list.

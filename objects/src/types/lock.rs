@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::clock::millis;
+use milonga_host::observed_leases::ObservedLeases;
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,6 @@ use serde::{Deserialize, Serialize};
 use crate::error::{DecideError, PlayError};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::types::lease_renewal::LeaseRenewal;
-use crate::types::observed_leases::ObservedLeases;
 use crate::{Object, ObjectPart, PartVersion, View};
 
 pub use crate::types::lease_renewal::LEASE_MIN;

@@ -11,7 +11,6 @@ pub(crate) mod keys;
 pub(crate) mod lease_renewal;
 pub mod lock;
 pub mod map;
-pub(crate) mod observed_leases;
 pub mod queue;
 pub mod register;
 pub mod set;

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use milonga_client::Unavailable;
 use milonga_host::BoxFuture;
 use milonga_host::clock::millis;
+use milonga_host::observed_leases::ObservedLeases;
 use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,6 @@ use crate::lock::LockError;
 use crate::map::VersionedValue;
 use crate::state_machine::estimate_image;
 use crate::types::lease_renewal::{LEASE_MIN, LeaseRenewal};
-use crate::types::observed_leases::ObservedLeases;
 use crate::{Object, ObjectPart, PartVersion, Transaction, View};
 
 /// Update of a queue, as encoded in the log.

@@ -2,10 +2,10 @@
 //!
 //! Each front end has its own. They only propose the end of a lease, which takes a record (ETCD-4).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use milonga_host::Moment;
+use milonga_host::observed_leases::ObservedLeases;
 use milonga_store::keys::keyspace::{Keyspace, Lease};
 use milonga_wire::Position;
 
@@ -13,48 +13,43 @@ use milonga_wire::Position;
 const STANDSTILL: Duration = Duration::from_secs(10);
 
 /// The last renewal of each lease, and when this front end first saw it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LeaseClocks {
-    renewals: BTreeMap<i64, (Position, Moment)>,
-    checked: Option<Moment>,
+    observed: ObservedLeases<i64>,
     /// When renewals could last be written.
     writable: Option<Moment>,
+}
+
+impl Default for LeaseClocks {
+    fn default() -> Self {
+        let counted_time = |passed, _| {
+            if passed > STANDSTILL {
+                Duration::ZERO
+            } else {
+                passed
+            }
+        };
+        Self {
+            observed: ObservedLeases::new(counted_time),
+            writable: None,
+        }
+    }
 }
 
 impl LeaseClocks {
     /// Returns the leases that were not renewed for their whole lifetime, with their last renewals.
     pub(crate) fn due(&mut self, keyspace: &Keyspace, now: Moment) -> Vec<(i64, Position)> {
-        // A front end that stood still cannot know whether they could be renewed meanwhile.
-        if let Some(checked) = self.checked.replace(now)
-            && now.since(checked) > STANDSTILL
-        {
-            self.suspend(checked, now);
-        }
         if !keyspace.is_ready() {
             // Clients cannot renew any lease.
-            self.renewals.clear();
+            self.observed.observe(now, []);
             return vec![];
         }
-        // Both are sorted by id. All requests wait for this pass, so it looks up only new leases.
-        let mut leases = keyspace.leases().peekable();
-        let mut new = vec![];
-        let mut due = vec![];
-        self.renewals.retain(|id, (renewed, since)| {
-            new.extend(std::iter::from_fn(|| leases.next_if(|(it, _)| it < id)));
-            let Some((_, lease)) = leases.next_if(|(it, _)| it == id) else {
-                return false;
-            };
-            if *renewed != lease.renewed {
-                (*renewed, *since) = (lease.renewed, now);
-            } else if now.since(*since) >= seconds(lease.ttl) {
-                due.push((*id, *renewed));
-            }
-            true
-        });
-        for (id, lease) in new.into_iter().chain(leases) {
-            self.renewals.insert(id, (lease.renewed, now));
-        }
-        due
+
+        let leases = keyspace
+            .leases()
+            .map(|(id, lease)| ((id, lease.renewed), seconds(lease.ttl)));
+        self.observed.observe(now, leases);
+        self.observed.unrenewed().collect()
     }
 
     /// Notes whether a renewal could be written now. If not, the time since the last one that could
@@ -63,24 +58,15 @@ impl LeaseClocks {
         if let Some(writable) = self.writable.replace(now)
             && !is_written
         {
-            self.suspend(writable, now);
-        }
-    }
-
-    /// Adds the time since `from` to the lifetimes of all leases.
-    fn suspend(&mut self, from: Moment, now: Moment) {
-        for (_, since) in self.renewals.values_mut() {
-            *since = since.plus(now.since(from.max(*since)));
+            self.observed.suspend(writable, now);
         }
     }
 
     pub(crate) fn remaining(&self, id: i64, lease: &Lease, now: Moment) -> i64 {
-        let seen = self
-            .renewals
-            .get(&id)
-            .filter(|(renewed, _)| *renewed >= lease.renewed);
-        let since = seen.map_or(now, |(_, since)| *since);
-        let left = seconds(lease.ttl).saturating_sub(now.since(since));
+        let left = self
+            .observed
+            .remaining((id, lease.renewed), now)
+            .unwrap_or(seconds(lease.ttl));
         i64::try_from(left.as_secs()).unwrap_or(i64::MAX)
     }
 }
@@ -103,15 +89,20 @@ mod tests {
         let began = clock.now();
         let after = |seconds| began.plus(Duration::from_secs(seconds));
         let mut clocks = LeaseClocks::default();
-        clocks.renewals.insert(7, (Position(1), began));
-        clocks.renewals.insert(8, (Position(2), after(95)));
+        let [old, new] = [7, 8].map(|id| ((id, Position(1)), Duration::from_secs(200)));
+        for second in 0..95 {
+            clocks.observed.observe(after(second), [old]);
+        }
+        clocks.observed.observe(after(95), [old, new]);
+
         clocks.note_write(true, after(90));
         clocks.note_write(false, after(100));
         clocks.note_write(false, after(101));
         clocks.note_write(true, after(110));
-        let counted = |id: i64| after(110).since(clocks.renewals[&id].1);
-        assert_eq!(counted(7), Duration::from_secs(99));
-        assert_eq!(counted(8), Duration::from_secs(9));
+
+        let remaining = |renewal| clocks.observed.remaining(renewal, after(110)).unwrap();
+        assert_eq!(remaining(old.0), Duration::from_secs(200 - 99));
+        assert_eq!(remaining(new.0), Duration::from_secs(200 - 9));
     }
 
     #[tokio::test(start_paused = true)]

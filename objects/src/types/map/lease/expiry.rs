@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_host::observed_leases::{LastRenewal, ObservedLeases};
 use milonga_host::sync::watch;
 use milonga_host::{Clock, Moment, Random, pause_while_quiet};
 use milonga_wire::{Role, SpaceClass, StreamId};
@@ -18,7 +19,6 @@ use crate::map::{MapState, MapUpdate};
 use crate::objects::{Objects, WeakObjects};
 use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::types::lease_renewal::LEASE_MIN;
-use crate::types::observed_leases::{LastRenewal, ObservedLeases};
 
 /// Pause between two checks of a local copy that changes.
 const PAUSE: Duration = LEASE_MIN.checked_div(3).expect("three is not zero");
