@@ -8,6 +8,7 @@
 //! - AUTH-3 A session ends with the password that began it.
 //! - AUTH-4 The log has no password and no token, only hashes, and those are never printed.
 
+mod certificate_roles;
 mod changes;
 mod credentials;
 mod grants;
@@ -26,6 +27,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
 
+pub use self::certificate_roles::role_allows;
 pub use self::changes::{PolicyChange, UsersError};
 pub use self::credentials::{HashBytes, PasswordHash, ScramHash, ScramMechanism};
 pub use self::grants::{Effect, Grant, GrantSet, NamePattern, Operation, Resource, ResourceKind};

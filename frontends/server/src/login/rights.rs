@@ -9,7 +9,7 @@
 use core::net::IpAddr;
 use std::sync::Arc;
 
-use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind};
+use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind, role_allows};
 use milonga_wire::{Caller, Position, Role, StreamId};
 
 /// All that a connection tells of its client, before any request.
@@ -151,7 +151,10 @@ impl Rights {
         self.is_admitted
             && match &self.client.principal {
                 Principal::Anonymous => true,
-                Principal::Member(caller) => self.certificate_allows(caller, operation, resource),
+                Principal::Member(caller) => {
+                    role_allows(caller, operation, resource)
+                        && self.is_in_scope(caller, operation, resource)
+                }
                 Principal::User(login) => self.policy.allows(
                     (&login.name, Some(self.client.address)),
                     operation,
@@ -189,31 +192,18 @@ impl Rights {
         &self.policy
     }
 
-    fn certificate_allows(
-        &self,
-        caller: &Caller,
-        operation: Operation,
-        resource: Resource<'_>,
-    ) -> bool {
-        use Operation::{
-            All, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
-            IdempotentWrite, Read, Write,
-        };
-        match operation {
-            // Kafka calls it reading to join a group, and to move its offsets.
-            Read if resource.kind() == ResourceKind::Group => {
-                caller.may_write_all() || bears_name_of(caller, resource)
-            }
-            Read | Describe | DescribeConfigs => self.is_in_certificate(caller, resource),
-            Write => caller.may(Role::Writer) && self.is_in_certificate(caller, resource),
-            IdempotentWrite => caller.may(Role::Writer),
-            All | Alter | AlterConfigs | ClusterAction
-                if resource.kind() == ResourceKind::Cluster =>
-            {
-                caller.may(Role::Control)
-            }
-            All | Alter | AlterConfigs | ClusterAction | Create | Delete => caller.may_write_all(),
+    /// False if the name or the streams in a certificate rule out what its role allows.
+    fn is_in_scope(&self, caller: &Caller, operation: Operation, resource: Resource<'_>) -> bool {
+        // Kafka calls it reading to join a group, and to move its offsets.
+        if operation == Operation::Read && resource.kind() == ResourceKind::Group {
+            return caller.may_write_all() || bears_name_of(caller, resource);
         }
+
+        let is_limited = matches!(
+            operation,
+            Operation::Read | Operation::Write | Operation::Describe | Operation::DescribeConfigs
+        );
+        !is_limited || self.is_in_certificate(caller, resource)
     }
 
     /// False if a certificate is limited to streams that do not hold the resource.

@@ -82,35 +82,15 @@ impl AccessPolicy {
         if user.is_some_and(|it| it.roles.contains(ROOT)) {
             return true;
         }
-        let mut allowed = SmallVec::<[_; 8]>::new();
-        let mut denied = SmallVec::<[_; 8]>::new();
+
         let roles = user
             .into_iter()
-            .flat_map(|it| &it.roles)
-            .filter_map(|it| self.roles.get(it));
-        for grants in roles.chain(user.map(|it| &it.grants)).chain([&self.common]) {
-            grants.visit(resource.kind(), host, |it| {
-                let is_named = it.operation == operation || it.operation == Operation::All;
-                match it.effect {
-                    Effect::Allow if is_named || implying(operation).contains(&it.operation) => {
-                        allowed.push(&it.names);
-                    }
-                    Effect::Deny if is_named => denied.push(&it.names),
-                    Effect::Allow | Effect::Deny => {}
-                }
-            });
-        }
-        let names = match resource {
-            Resource::Named(_, name) => (name, NameLimit::Below(name)),
-            Resource::Range(_, start, end) => (start, NameLimit::of(end)),
-            Resource::Any(_) => {
-                return allowed
-                    .iter()
-                    .flat_map(|it| it.above(&[]))
-                    .any(|it| !covers(&denied, it));
-            }
-        };
-        covers(&allowed, names) && !touches(&denied, names)
+            .flat_map(|user| &user.roles)
+            .filter_map(|role| self.roles.get(role));
+        let sets = roles
+            .chain(user.map(|user| &user.grants))
+            .chain([&self.common]);
+        grants_allow(sets.map(|set| &**set), host, operation, resource)
     }
 
     /// The number of changes so far, as etcd counts them: requiring logins is none.
@@ -155,6 +135,41 @@ impl AccessPolicy {
             read: own.read.or(self.default_rates.read),
         }
     }
+}
+
+/// Decides for a client with all `sets`, be they those of a user or of a certificate's role.
+pub(super) fn grants_allow<'a>(
+    sets: impl Iterator<Item = &'a GrantSet>,
+    host: Option<IpAddr>,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> bool {
+    let mut allowed = SmallVec::<[_; 8]>::new();
+    let mut denied = SmallVec::<[_; 8]>::new();
+    for grants in sets {
+        grants.visit(resource.kind(), host, |it| {
+            let is_named = it.operation == operation || it.operation == Operation::All;
+            match it.effect {
+                Effect::Allow if is_named || implying(operation).contains(&it.operation) => {
+                    allowed.push(&it.names);
+                }
+                Effect::Deny if is_named => denied.push(&it.names),
+                Effect::Allow | Effect::Deny => {}
+            }
+        });
+    }
+
+    let names = match resource {
+        Resource::Named(_, name) => (name, NameLimit::Below(name)),
+        Resource::Range(_, start, end) => (start, NameLimit::of(end)),
+        Resource::Any(_) => {
+            return allowed
+                .iter()
+                .flat_map(|it| it.above(&[]))
+                .any(|it| !covers(&denied, it));
+        }
+    };
+    covers(&allowed, names) && !touches(&denied, names)
 }
 
 /// The other operations whose permission includes that of `operation`.
