@@ -10,6 +10,7 @@ use std::time::Duration;
 use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Tasks, run_blocking};
 
+use crate::budget::FrontendBudget;
 use crate::error::NodeError;
 
 /// Pause before a front end tries again to read its state from the log.
@@ -57,6 +58,8 @@ pub enum FrontendFault {
 
 /// The link from one run of a front end to its supervisor.
 pub struct FrontendRun {
+    /// Its share of the process (NODE-1).
+    pub budget: FrontendBudget,
     state: watch::Sender<FrontendState>,
     stop: watch::Receiver<bool>,
 }
@@ -120,14 +123,19 @@ pub struct SupervisedFrontend {
 
 impl SupervisedFrontend {
     /// Starts `front_end`, with its supervisor as one of `tasks`.
-    pub fn start(front_end: Arc<dyn Frontend>, clock: &Clock, tasks: &Tasks) -> Self {
+    pub fn start(
+        front_end: Arc<dyn Frontend>,
+        budget: FrontendBudget,
+        clock: &Clock,
+        tasks: &Tasks,
+    ) -> Self {
         let name = front_end.name();
         let (reported, state) = watch::channel(FrontendState::Starting);
         let (stop, stopped) = watch::channel(false);
 
         tasks.spawn_essential(
             "supervision",
-            keep_serving(front_end, clock.clone(), reported, stopped),
+            keep_serving(front_end, budget, clock.clone(), reported, stopped),
         );
         Self { name, state, stop }
     }
@@ -192,12 +200,14 @@ impl SupervisedFrontend {
 
 async fn keep_serving(
     front_end: Arc<dyn Frontend>,
+    budget: FrontendBudget,
     clock: Clock,
     state: watch::Sender<FrontendState>,
     stop: watch::Receiver<bool>,
 ) {
     let name = front_end.name();
     let link = || FrontendRun {
+        budget,
         state: state.clone(),
         stop: stop.clone(),
     };

@@ -11,6 +11,7 @@
 //! `milonga` program and its tests, and may change in any release.
 
 mod assembly;
+mod budget;
 mod config;
 mod described;
 mod error;
@@ -21,6 +22,7 @@ mod platform;
 mod readiness;
 mod single;
 
+pub use budget::{FrontendBudget, ProcessLimits};
 pub use config::{CaretakerPlan, MachineConfig, Roles};
 pub use error::{NodeError, PlatformError};
 pub use front_end::{

@@ -29,6 +29,7 @@ use milonga_wire::{DecidedLayout, Layout, MachineDescription, MachineServer, Mac
 use self::servers::MachineServers;
 use self::service::{MachineService, entry_points};
 use crate::assembly::Assembly;
+use crate::budget::FrontendBudget;
 use crate::config::{CaretakerPlan, MachineConfig};
 use crate::error::NodeError;
 use crate::front_end::SupervisedFrontend;
@@ -58,6 +59,8 @@ pub(crate) struct Machine {
     servers: Arc<MachineServers>,
     service: Arc<MachineService>,
     port: Arc<dyn Service>,
+    /// The share of each front end.
+    budget: FrontendBudget,
     /// Set once the machine has entered its cluster.
     front_ends: OnceLock<Vec<SupervisedFrontend>>,
     /// Set once the machine has held its share, since this start.
@@ -80,6 +83,10 @@ impl Machine {
 
         let service = MachineService::new(&log, &config, &servers);
         Ok(Self {
+            budget: assembly
+                .platform
+                .limits()
+                .budget_beside_servers(config.front_ends.len()),
             port: service.port(&*assembly.platform)?,
             config,
             platform: Arc::clone(&assembly.platform),
@@ -111,7 +118,7 @@ impl Machine {
         self.front_ends.get_or_init(|| {
             let planned = self.config.front_ends.iter().cloned();
             planned
-                .map(|front_end| SupervisedFrontend::start(front_end, clock, tasks))
+                .map(|front_end| SupervisedFrontend::start(front_end, self.budget, clock, tasks))
                 .collect()
         });
 

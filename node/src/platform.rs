@@ -7,6 +7,7 @@ use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThread, Host, Service};
 use milonga_wire::{Address, Caller, ServerName};
 
+use crate::budget::ProcessLimits;
 use crate::error::PlatformError;
 
 /// Makes a caretaker on the host and with the certificate that the platform gives it.
@@ -19,6 +20,9 @@ pub type RunningCaretaker = BoxFuture<'static, ()>;
 
 /// The disks and threads of a node.
 pub trait Platform: Send + Sync + 'static {
+    /// The open files and the memory that the node divides among its roles.
+    fn limits(&self) -> ProcessLimits;
+
     /// The path of the directory of `server`, for messages.
     fn path_of(&self, server: &ServerName) -> String;
 

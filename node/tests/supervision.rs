@@ -11,13 +11,17 @@ use milonga_host::{
 use milonga_logunit::{UnitConfig, UnitSettings};
 use milonga_node::{
     CaretakerFactory, Ending, Frontend, FrontendFailure, FrontendFault, FrontendRun, Node,
-    Platform, PlatformError, Roles, RunningCaretaker, SupervisedFrontend,
+    Platform, PlatformError, ProcessLimits, Roles, RunningCaretaker, SupervisedFrontend,
 };
 use milonga_wire::{Role, ServerName};
 
 struct OneDisk(MemoryDisk);
 
 impl Platform for OneDisk {
+    fn limits(&self) -> ProcessLimits {
+        ProcessLimits::UNLIMITED
+    }
+
     fn path_of(&self, server: &ServerName) -> String {
         server.to_string()
     }
@@ -110,7 +114,8 @@ async fn only_a_first_start_that_waiting_cannot_cure_is_final() {
             clock: clock.clone(),
             starts: Mutex::default(),
         });
-        let supervised = SupervisedFrontend::start(front_end.clone(), &clock, &tasks);
+        let budget = ProcessLimits::UNLIMITED.budget_alone();
+        let supervised = SupervisedFrontend::start(front_end.clone(), budget, &clock, &tasks);
         supervised.until_started().await.unwrap_err();
         assert!(supervised.check_ready().unwrap_err().contains("planted"));
 

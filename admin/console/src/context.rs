@@ -46,6 +46,7 @@ impl ConsoleState {
         logins: LoginOptions,
         cookie: SessionCookie,
         first: ClusterView,
+        answer_bytes: usize,
     ) -> Self {
         Self {
             clock: log.host().clock.clone(),
@@ -59,7 +60,7 @@ impl ConsoleState {
             event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
             places: Mutex::default(),
             login_places: Mutex::default(),
-            answers: Mutex::default(),
+            answers: Mutex::new(AnswerMemory::new(answer_bytes)),
         }
     }
 

@@ -44,7 +44,9 @@ impl ConsoleServer {
             let deadline = log.options().deadline.min(OBSERVE_DEADLINE);
             let mut watcher = Watcher::new(log.with_deadline(deadline));
             let first = watcher.observe().await;
-            let console = Arc::new(ConsoleState::new(&log, logins, cookie, first));
+            // The other half is for the small answers, which always fit.
+            let answer_bytes = listener.message_bytes() / 2;
+            let console = Arc::new(ConsoleState::new(&log, logins, cookie, first, answer_bytes));
             if !console.is_log_unavailable() {
                 // An outage may begin before the first request (CONSOLE-4).
                 let _ = console

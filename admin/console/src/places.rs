@@ -7,9 +7,8 @@ use std::sync::{Arc, Weak};
 const PLACES_MAX: usize = 512;
 /// One address must not keep all others out.
 pub(crate) const ADDRESS_PLACES_MAX: usize = 64;
-/// The bytes of an answer that its place covers, and the further bytes of all answers together.
+/// The bytes of an answer that its place covers.
 const PLACE_BYTES: usize = 128 << 10;
-const EXTRA_BYTES_MAX: usize = 128 << 20;
 
 /// The place of one request. Clones share it.
 #[derive(Clone)]
@@ -39,17 +38,35 @@ impl RequestPlaces {
 }
 
 /// Counts the bytes of large answers. Small ones always fit, so unread ones stop no ordinary page.
-#[derive(Default)]
-pub(crate) struct AnswerMemory(Vec<Weak<usize>>);
+pub(crate) struct AnswerMemory {
+    /// The limit on the bytes that no place covers.
+    bytes_max: usize,
+    shares: Vec<Weak<usize>>,
+}
 
 impl AnswerMemory {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            shares: vec![],
+        }
+    }
+
     /// Returns a share to keep until the answer is sent, if there is room.
     pub(crate) fn reserve(&mut self, bytes: usize) -> Option<Arc<usize>> {
-        self.0.retain(|it| it.strong_count() > 0);
-        let taken: usize = self.0.iter().filter_map(Weak::upgrade).map(|it| *it).sum();
+        self.shares.retain(|share| share.strong_count() > 0);
+        let taken: usize = self
+            .shares
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|share| *share)
+            .sum();
+
         let share = Arc::new(bytes.saturating_sub(PLACE_BYTES));
-        self.0.push(Arc::downgrade(&share));
-        (taken + *share <= EXTRA_BYTES_MAX).then_some(share)
+        self.shares.push(Arc::downgrade(&share));
+        // Otherwise an answer above the limit could never be sent.
+        let is_alone = taken == 0;
+        (is_alone || *share == 0 || taken + *share <= self.bytes_max).then_some(share)
     }
 }
 
@@ -60,8 +77,8 @@ mod tests {
     /// A client may ask for whole values, and never read them.
     #[test]
     fn unsent_answers_keep_only_large_ones_out() {
-        let mut memory = AnswerMemory::default();
-        let unsent = memory.reserve(PLACE_BYTES + EXTRA_BYTES_MAX).unwrap();
+        let mut memory = AnswerMemory::new(1_000);
+        let unsent = memory.reserve(PERMIT_BYTES + 2_000).unwrap();
 
         assert!(memory.reserve(PLACE_BYTES + 1).is_none());
         assert!(memory.reserve(PLACE_BYTES).is_some());

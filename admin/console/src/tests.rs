@@ -62,7 +62,8 @@ impl Fixture {
             audit: None,
         };
         let first = Box::pin(Watcher::new(log.clone()).observe()).await;
-        let console = ConsoleState::new(&log, logins, SessionCookie::new(1, true), first);
+        let console =
+            ConsoleState::new(&log, logins, SessionCookie::new(1, true), first, 128 << 20);
         let fixture = Self {
             cluster,
             objects: Objects::new(&log),

@@ -43,7 +43,14 @@ impl EtcdServer {
         let advertised = info.client_urls.first().cloned();
         Ok(Self {
             log: log.clone(),
-            frontend: Frontend::open_with_logins(log, keyspace, info, logins).await?,
+            frontend: Frontend::open_for_port(
+                log,
+                keyspace,
+                info,
+                logins,
+                listener.message_bytes(),
+            )
+            .await?,
             keyspace: keyspace.to_owned(),
             url: advertised.unwrap_or_else(|| listener.url()),
             listener,

@@ -43,7 +43,7 @@ impl HttpServer {
         });
         let api = log_routes(
             &self.log,
-            &RequestMemory::new(clock),
+            &RequestMemory::new(self.listener.message_bytes(), clock),
             self.listener.login_options().clone(),
         )
         .fallback(|| async { ApiError::NoPath });

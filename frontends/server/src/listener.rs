@@ -63,6 +63,7 @@ pub struct ClientListener {
     /// Clients without encryption, or with TLS.
     incoming: Either<TcpListener, TlsListener>,
     limit: ConnectionLimit,
+    message_bytes: usize,
     logins: LoginOptions,
     allows_plain_secrets: bool,
 }
@@ -138,7 +139,7 @@ pub async fn serve_while_trusted<E: std::fmt::Display>(
 
 impl ClientListener {
     /// Listens at `asked` for a front end of `log`. Its clients get at most `descriptors` open
-    /// files, including those whose TLS handshake is in progress.
+    /// files, including those whose TLS handshake is in progress, and `message_bytes` of memory.
     ///
     /// # Errors
     /// [`ListenError`].
@@ -146,6 +147,7 @@ impl ClientListener {
         asked: SocketAddr,
         security: PortSecurity,
         descriptors: usize,
+        message_bytes: usize,
         log: &Log,
     ) -> Result<Self, ListenError> {
         if !log.caller().may(Role::Trusted) {
@@ -191,6 +193,7 @@ impl ClientListener {
             allows_plain_secrets,
             incoming,
             limit: ConnectionLimit::new(descriptors - handshakes_max),
+            message_bytes,
         })
     }
 
@@ -203,6 +206,11 @@ impl ClientListener {
     pub fn url(&self) -> String {
         let scheme = if self.is_encrypted() { "https" } else { "http" };
         format!("{scheme}://{}", self.address)
+    }
+
+    /// The memory that the front end may use for all large messages in flight at this port.
+    pub fn message_bytes(&self) -> usize {
+        self.message_bytes
     }
 
     /// True if clients need TLS.

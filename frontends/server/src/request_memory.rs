@@ -1,6 +1,6 @@
 //! Reads the bodies of requests, within a limit for all of them together.
 //!
-//! - BODY-1 Large requests that wait for their answer have [`BYTES_MAX`] together. One that does
+//! - BODY-1 Large requests that wait for their answer share the memory of a port. One that does
 //!   not fit is refused without effect. Small ones, such as those of leases and locks, are not
 //!   counted. A large message of a stream is counted until it is decoded.
 //!
@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 use milonga_host::Clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The bytes of all large requests together. Each has several copies on its way to the log.
+/// The bytes of all large requests together, at a front end without a port.
 pub const BYTES_MAX: usize = 256 << 20;
 /// Largest request that is not counted: a frame of HTTP/2.
 pub const SMALL_BYTES: usize = 16 << 10;
@@ -48,9 +48,9 @@ pub enum BodyError {
 }
 
 impl RequestMemory {
-    /// Creates memory that no request holds yet.
-    pub fn new(clock: &Clock) -> Self {
-        let free = Arc::new(Semaphore::new(BYTES_MAX));
+    /// Creates memory for requests of so many `bytes` together.
+    pub fn new(bytes: usize, clock: &Clock) -> Self {
+        let free = Arc::new(Semaphore::new(bytes));
         let clock = clock.clone();
         Self { free, clock }
     }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     fn memory() -> RequestMemory {
-        RequestMemory::new(&Clock::simulated(0, 0))
+        RequestMemory::new(BYTES_MAX, &Clock::simulated(0, 0))
     }
 
     /// A few clients that hang would lock all large requests out.

@@ -15,9 +15,9 @@ use crate::failure::Outcome;
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
 use crate::serve::catch_signals;
-use crate::serve::descriptors::PortShare;
 use crate::serve::front_ends::role::FrontendRole;
 use crate::serve::front_ends::table::FRONT_ENDS;
+use crate::serve::limits::read_limits;
 
 /// The readiness and the metrics of a front end, once it has started.
 type LateProbes = Arc<OnceLock<(ServingCheck, Arc<dyn Fn() + Send + Sync>)>>;
@@ -77,7 +77,11 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
 
     let early = role.must_hand_over().then(catch_signals);
     let mut opened = role
-        .start(&log, &context.cluster.config()?, PortShare::alone())
+        .start(
+            &log,
+            &context.cluster.config()?,
+            read_limits().budget_alone(),
+        )
         .await?;
     let shutdown = early.unwrap_or_else(catch_signals)?;
 

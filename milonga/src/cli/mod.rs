@@ -326,7 +326,7 @@ fn run(cli: Cli) -> Outcome {
         cli.command,
         Command::Cluster(_) | Command::Inspect(_) | Command::Dev(_)
     ) {
-        crate::serve::descriptors::raise_descriptors();
+        crate::serve::limits::raise_descriptors();
     }
     match cli.command {
         Command::Dev(dev) => dev.run(&context),

@@ -13,6 +13,7 @@ use crate::serve::admin::MetricsRegistry;
 use crate::serve::front_ends::role::FrontendRole;
 use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
+use crate::serve::limits::read_limits;
 
 /// The front ends that the flags ask for, with their defaults.
 #[derive(Debug)]
@@ -69,8 +70,9 @@ impl DevFrontends {
         // Before the client is made, so that its metrics are collected.
         MetricsRegistry::install()?;
         let config = ClusterConfig::load(cluster_file)?;
+        let budget = read_limits().budget_beside_servers(roles.len());
         for thread in FrontendThread::for_all(roles, &config, FrontendOwner::Dev) {
-            let front_end = SupervisedFrontend::start(thread, &Clock::real(), &self.tasks);
+            let front_end = SupervisedFrontend::start(thread, budget, &Clock::real(), &self.tasks);
             front_end.until_started().await?;
             self.running.push(front_end);
         }

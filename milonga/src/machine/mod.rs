@@ -44,7 +44,7 @@ use crate::serve::{self, systemd};
 
 /// Runs the machine until a signal stops it, or the cluster removes it.
 pub(crate) async fn run(settings: MachineSettings) -> Outcome {
-    serve::descriptors::raise_descriptors();
+    serve::limits::raise_descriptors();
     ignore_closed_stdout();
     let address = settings.advertised()?;
     let front_ends = PlannedFrontends::plan(&settings, &address)?;

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, CredentialFiles, Credentials, Disk, DiskThread, InlineJobs, Service};
-use milonga_node::{CaretakerFactory, Platform, PlatformError, RunningCaretaker};
+use milonga_node::{CaretakerFactory, Platform, PlatformError, ProcessLimits, RunningCaretaker};
 use milonga_wire::ServerName;
 
 use super::audit::AuditedService;
 use super::client_thread::ClientThread;
 use super::endpoint::Endpoint;
+use super::limits::read_limits;
 use crate::failure::Failure;
 
 /// The files and threads that the settings of a node give it.
@@ -55,6 +56,10 @@ pub(super) struct ProcessPlatform {
 }
 
 impl Platform for ProcessPlatform {
+    fn limits(&self) -> ProcessLimits {
+        read_limits()
+    }
+
     fn path_of(&self, server: &ServerName) -> String {
         let path = self.resources.directories.of(server);
         path.unwrap_or_default().display().to_string()

@@ -8,8 +8,8 @@ use milonga_sequencer::SequencerConfig;
 use milonga_wire::ServerKind;
 
 use super::admin::MetricsRegistry;
-use super::descriptors::raise_descriptors;
 use super::endpoint::Endpoint;
+use super::limits::raise_descriptors;
 use super::listening::ListeningNode;
 use super::platform::{NodeResources, ServerDirectories};
 use super::settings::{CaretakerConfig, DirectorySetting, ServerConfig};

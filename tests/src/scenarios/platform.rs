@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Credentials, Disk, DiskThread, Host, Random, Service, Tasks};
-use milonga_node::{CaretakerFactory, Node, Platform, PlatformError, Roles, RunningCaretaker};
+use milonga_node::{
+    CaretakerFactory, Node, Platform, PlatformError, ProcessLimits, Roles, RunningCaretaker,
+};
 use milonga_wire::{Caller, ServerName};
 
 use super::drive::Drive;
@@ -81,6 +83,10 @@ struct SimulatedPlatform {
 }
 
 impl Platform for SimulatedPlatform {
+    fn limits(&self) -> ProcessLimits {
+        ProcessLimits::UNLIMITED
+    }
+
     fn path_of(&self, server: &ServerName) -> String {
         server.to_string()
     }

@@ -61,6 +61,7 @@ impl KafkaClient {
             },
             partitions: 1,
             cache_bytes: 0,
+            response_bytes: 256 << 20,
             quota: None,
             logins: LoginOptions::default(),
             sasl: SaslOptions::default(),

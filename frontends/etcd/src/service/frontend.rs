@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Router;
 use milonga_client::Log;
 use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
-use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_frontend_server::request_memory::{self, RequestMemory};
 use milonga_host::{Host, Moment};
 use milonga_objects::OpenError;
 use milonga_objects::retention::RetentionTask;
@@ -65,18 +65,26 @@ impl Frontend {
     /// # Errors
     /// [`OpenError`].
     pub async fn open(log: &Log, name: &str, info: FrontendInfo) -> Result<Self, OpenError> {
-        Self::open_with_logins(log, name, info, LoginOptions::default()).await
+        Self::open_for_port(
+            log,
+            name,
+            info,
+            LoginOptions::default(),
+            request_memory::BYTES_MAX,
+        )
+        .await
     }
 
-    /// Like [`Frontend::open`], with the settings of its port for logins.
+    /// Like [`Frontend::open`], with the logins of its port, and its memory for large requests.
     ///
     /// # Errors
     /// [`OpenError`].
-    pub async fn open_with_logins(
+    pub async fn open_for_port(
         log: &Log,
         name: &str,
         info: FrontendInfo,
         options: LoginOptions,
+        request_bytes: usize,
     ) -> Result<Self, OpenError> {
         let replica = Replica::open(log, name, &info).await?;
         let served = ServedData::Keyspace(replica.view().stream());
@@ -96,7 +104,7 @@ impl Frontend {
             auth: Auth::new(&replica, &logins),
             logins,
             keyspace: name.into(),
-            request_memory: RequestMemory::new(&log.host().clock),
+            request_memory: RequestMemory::new(request_bytes, &log.host().clock),
             limits: DecodeLimits::new(info.limits.operations_max),
             replica,
             quota,

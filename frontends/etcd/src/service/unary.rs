@@ -126,7 +126,7 @@ mod tests {
     const BYTES_MAX: usize = 64;
 
     async fn read(request: impl Into<Body>) -> Result<RangeRequest, Status> {
-        let memory = RequestMemory::new(&milonga_host::Clock::simulated(0, 0));
+        let memory = RequestMemory::new(256 << 20, &milonga_host::Clock::simulated(0, 0));
         let limits = DecodeLimits {
             message_bytes_max: BYTES_MAX,
             items_max: 1,

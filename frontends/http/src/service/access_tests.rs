@@ -61,7 +61,7 @@ impl Fixture {
     async fn new() -> Self {
         let cluster = Cluster::new(1, 1, 64, 1);
         let (host, caller) = cluster.connect(Role::Control);
-        let memory = RequestMemory::new(&host.clock);
+        let memory = RequestMemory::new(256 << 20, &host.clock);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
         let options = LoginOptions {
             requires_login: true,

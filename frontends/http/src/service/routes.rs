@@ -186,7 +186,7 @@ mod tests {
 
     async fn status_of(cluster: &Cluster, request: Builder) -> u16 {
         let (host, caller) = cluster.connect(Role::Trusted);
-        let memory = RequestMemory::new(&host.clock);
+        let memory = RequestMemory::new(256 << 20, &host.clock);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
         let mut request = request.body(Body::from("a record")).unwrap();
         request

@@ -26,6 +26,8 @@ pub struct FrontendOptions {
     pub partitions: u16,
     /// Memory for all caches together: new batches, pages of the index, and values of maps.
     pub cache_bytes: u64,
+    /// Memory for the batches in all responses. Beyond that, responses are small.
+    pub response_bytes: usize,
     /// Write quota of each client.
     pub quota: Option<ChargeClient>,
     /// The settings of the port that concern logins.

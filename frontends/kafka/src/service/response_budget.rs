@@ -4,19 +4,17 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bytes of batches in all responses. Beyond that, responses are small.
-pub(crate) const RESPONSE_BUDGET_BYTES: usize = 256 << 20;
 /// One response takes this fraction of the free budget, or the minimum. It never waits for the
 /// budget, since a client that has stopped reading holds its share for a minute.
 const RESPONSE_SHARE_DIVISOR: usize = 8;
 const RESPONSE_BYTES_MIN: usize = 256 << 10;
 
-/// The part of [`RESPONSE_BUDGET_BYTES`] that is free.
+/// The bytes that are free.
 pub(crate) struct ResponseBudget(Arc<Semaphore>);
 
 impl ResponseBudget {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(RESPONSE_BUDGET_BYTES)))
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self(Arc::new(Semaphore::new(bytes)))
     }
 
     /// The bytes that the next response should have at most.

@@ -125,7 +125,7 @@ impl Services {
             feeds,
             topics,
             cleaner,
-            response_budget: ResponseBudget::new(),
+            response_budget: ResponseBudget::new(options.response_bytes),
             fetch_sessions: Mutex::default(),
             quota: options.quota,
             user_quotas: UserQuotas::new(&log.host().clock),

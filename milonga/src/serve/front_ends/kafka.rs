@@ -135,6 +135,7 @@ impl KafkaOptions {
             address: address.parse().map_err(Failure::usage)?,
             partitions: self.partitions,
             cache_bytes: self.cache_size,
+            response_bytes: listener.message_bytes(),
             logins: listener.login_options().clone(),
             sasl: self.sasl.clone().open(&log.host().clock).await,
             quota: self.client_bytes_per_second.map(|rate| -> ChargeClient {

@@ -7,11 +7,11 @@ use axum::http::Uri;
 use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::listener::{ClientListener, PortSecurity};
 use milonga_frontend_server::login::LoginOptions;
+use milonga_node::FrontendBudget;
 
 use super::port_files::CertificateFiles;
 use crate::failure::{Failure, Outcome};
 use crate::serve::audit::open_sink;
-use crate::serve::descriptors::PortShare;
 use crate::serve::local_path::local_path;
 
 /// The protection of a port. By default, clients of other machines need TLS and a certificate of
@@ -64,7 +64,7 @@ impl PortOptions {
 pub(super) async fn listen(
     address: SocketAddr,
     options: &PortOptions,
-    share: PortShare,
+    budget: FrontendBudget,
     log: &Log,
     config: &ClusterConfig,
 ) -> Outcome<ClientListener> {
@@ -84,7 +84,14 @@ pub(super) async fn listen(
         },
         allows_plain_secrets: options.plaintext_passwords,
     };
-    Ok(ClientListener::bind(address, security, share.0, log).await?)
+    Ok(ClientListener::bind(
+        address,
+        security,
+        budget.descriptors,
+        budget.message_bytes,
+        log,
+    )
+    .await?)
 }
 
 /// Refuses to advertise 0.0.0.0. `form` is that of the flag's value.

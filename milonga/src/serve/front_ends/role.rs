@@ -9,12 +9,11 @@ use futures_util::future::LocalBoxFuture;
 use milonga_client::{ClusterConfig, Log, SpaceClass};
 use milonga_frontend_server::listener::ClientListener;
 use milonga_host::BoxFuture;
-use milonga_node::ServingCheck;
+use milonga_node::{FrontendBudget, ServingCheck};
 use serde_json::Value;
 
 use super::port::{PortOptions, listen};
 use crate::failure::Outcome;
-use crate::serve::descriptors::PortShare;
 
 /// A front end as the command line knows it.
 #[derive(Debug)]
@@ -106,10 +105,10 @@ impl dyn FrontendRole + '_ {
         &self,
         log: &Log,
         config: &ClusterConfig,
-        share: PortShare,
+        budget: FrontendBudget,
     ) -> Outcome<OpenFrontend> {
         let (address, options) = self.port();
-        let listener = listen(address, &options, share, log, config).await?;
+        let listener = listen(address, &options, budget, log, config).await?;
         self.open(log, listener).await
     }
 }

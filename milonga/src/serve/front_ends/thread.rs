@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 use super::role::FrontendRole;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::notice;
-use crate::serve::descriptors::PortShare;
 
 /// The command that runs a front end beside servers.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -28,24 +27,21 @@ pub(crate) enum FrontendOwner {
 pub(crate) struct FrontendThread {
     role: Arc<dyn FrontendRole>,
     config: ClusterConfig,
-    share: PortShare,
     owner: FrontendOwner,
 }
 
 impl FrontendThread {
-    /// Prepares all front ends of this process, and divides its open files among them (NODE-1).
+    /// Prepares all front ends of this process.
     pub(crate) fn for_all(
         roles: Vec<Arc<dyn FrontendRole>>,
         config: &ClusterConfig,
         owner: FrontendOwner,
     ) -> Vec<Arc<dyn Frontend>> {
-        let share = PortShare::beside_servers(roles.len());
         let thread = |role| -> Arc<dyn Frontend> {
             let config = config.clone();
             Arc::new(Self {
                 role,
                 config,
-                share,
                 owner,
             })
         };
@@ -78,7 +74,7 @@ impl FrontendThread {
         let opened = tokio::select! {
             biased;
             () = run.stopped() => return Ok(()),
-            opened = self.role.start(log, &self.config, self.share) => opened?,
+            opened = self.role.start(log, &self.config, run.budget) => opened?,
         };
 
         if self.owner == FrontendOwner::Machine {

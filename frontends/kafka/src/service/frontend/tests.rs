@@ -45,7 +45,6 @@ use crate::service::namespace::Namespace;
 use crate::service::options::{ChargeClient, SaslOptions};
 use crate::service::partitions::Partitions;
 use crate::service::requests::{self, context::RequestContext};
-use crate::service::response_budget::RESPONSE_BUDGET_BYTES;
 use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
 
@@ -173,6 +172,7 @@ fn options(port: u16, quota: Option<ChargeClient>) -> FrontendOptions {
         },
         partitions: 1,
         cache_bytes: 1 << 20,
+        response_bytes: 256 << 20,
         quota,
         logins: LoginOptions::default(),
         sasl: SaslOptions::default(),
@@ -1161,7 +1161,7 @@ async fn responses_shrink_while_others_are_not_read() {
     let _others = front
         .services
         .response_budget
-        .take(RESPONSE_BUDGET_BYTES - 8_400_000);
+        .take(options(1, None).response_bytes - 8_400_000);
     let batches = async |client: &mut DuplexStream| client.read_u32().await.unwrap() / 100_000;
 
     let mut stalled = consumer(&front, 1).await;

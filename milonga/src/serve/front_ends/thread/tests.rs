@@ -80,7 +80,8 @@ async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
         FrontendOwner::Machine,
     );
     let (clock, tasks) = (Clock::real(), Tasks::new());
-    let supervised = SupervisedFrontend::start(threads.remove(0), &clock, &tasks);
+    let budget = crate::serve::limits::read_limits().budget_alone();
+    let supervised = SupervisedFrontend::start(threads.remove(0), budget, &clock, &tasks);
     let mut next_start = async || {
         clock
             .within(Duration::from_secs(60), starts.recv())

@@ -202,7 +202,7 @@ async fn a_port_that_requires_logins_counts_as_enabled_and_others_ignore_tokens(
         ..LoginOptions::default()
     };
     let log = it.front.replica.view().log().clone();
-    it.front = Frontend::open_with_logins(&log, "etcd", info(), options)
+    it.front = Frontend::open_for_port(&log, "etcd", info(), options, 1 << 20)
         .await
         .unwrap();
 
