@@ -69,12 +69,21 @@ impl Tasks {
         name: &'static str,
         future: impl Future<Output = ()> + Send + 'static,
     ) {
-        let set = Arc::downgrade(&self.0);
+        let guard = self.panic_guard(name);
         let future: BoxFuture<'static, ()> = Box::pin(future);
         self.spawn(async move {
-            let _guard = PanicGuard { name, set };
+            let _guard = guard;
             future.await;
         });
+    }
+
+    /// Makes a thread essential while it holds the result: [`Tasks::until_panic`] reports its panic
+    /// under this `name`.
+    pub fn panic_guard(&self, name: &'static str) -> impl Send + use<> {
+        PanicGuard {
+            name,
+            set: Arc::downgrade(&self.0),
+        }
     }
 
     /// Waits until an essential task has panicked, and names the first (NODE-2).

@@ -33,10 +33,7 @@ impl ServerThread {
             run(role, settings, report, stopped);
             let _ = ends.send(());
         };
-        let handle = std::thread::Builder::new()
-            .name(server.name.clone())
-            .spawn(work)
-            .map_err(|why| Failure::failed(format!("no thread for {}: {why}", server.name)))?;
+        let handle = crate::serve::threads::spawn(&server.name, work)?;
         let thread = Self {
             stop: Some(stop),
             ended,

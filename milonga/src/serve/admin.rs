@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::bounded::{self, LIFETIME};
-use super::process;
+use super::{process, threads};
 use crate::failure::{Failure, Outcome};
 
 /// Histogram buckets of metrics in `_seconds`: from a hand-over between threads to a lost server.
@@ -120,12 +120,7 @@ fn spawn_upkeep(handle: PrometheusHandle) -> Outcome {
         std::thread::park_timeout(UPKEEP);
         handle.run_upkeep();
     };
-    let spawned = std::thread::Builder::new()
-        .name("metrics".to_owned())
-        .spawn(upkeep);
-    spawned
-        .map(drop)
-        .map_err(|why| Failure::failed(format!("cannot start a thread: {why}")))
+    threads::spawn("metrics", upkeep).map(drop)
 }
 
 /// Serves `/metrics`, `/livez` and `/readyz` on `address` until `tasks` end, and returns the bound

@@ -18,11 +18,12 @@ use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 use milonga_admin::history::format_seconds;
 use milonga_frontend_server::login::audit::{AuditEvent, AuditSink};
 use milonga_host::net::NetworkRequest;
-use milonga_host::{Clock, Responder, Service};
+use milonga_host::{Clock, Responder, Service, Tasks};
 use milonga_wire::{Caller, Payload, Refusal, Reply, RequiredRole, ServerName, Term};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::threads::spawn_essential;
 use crate::failure::{Failure, Outcome};
 use crate::output::{json, printed};
 
@@ -82,13 +83,13 @@ impl AuditedService {
         server: ServerName,
         path: &Path,
         clock: Clock,
+        tasks: &Tasks,
     ) -> Outcome<Self> {
         let mut log = AuditLog::open(server, path, clock)?;
         // A slow file holds up audited answers only, not the thread that serves the network.
         let (answered, all) = channel();
-        let thread = std::thread::Builder::new().name("audit".to_owned());
-        let started = thread.spawn(move || log.run(&all));
-        started.map_err(Failure::failed)?;
+        spawn_essential("audit", tasks, move || log.run(&all))?;
+
         let room = Arc::new(Semaphore::new(WAITING_MAX));
         Ok(Self {
             service,
@@ -129,7 +130,12 @@ impl Service for AuditedService {
 
 /// Opens the audit log of a front end. Its clients do not wait for the file: events for which the
 /// queue has no room are counted as left out.
-pub(crate) fn open_sink(server: ServerName, path: &Path, clock: Clock) -> Outcome<AuditSink> {
+pub(crate) fn open_sink(
+    server: ServerName,
+    path: &Path,
+    clock: Clock,
+    tasks: &Tasks,
+) -> Outcome<AuditSink> {
     let mut log = AuditLog::open(server, path, clock)?;
     let (sender, events) = sync_channel::<AuditEvent>(WAITING_MAX);
     let dropped = Arc::new(AtomicU64::new(0));
@@ -142,8 +148,8 @@ pub(crate) fn open_sink(server: ServerName, path: &Path, clock: Clock) -> Outcom
             }
         }
     };
-    let thread = std::thread::Builder::new().name("audit".to_owned());
-    thread.spawn(run).map_err(Failure::failed)?;
+    spawn_essential("audit", tasks, run)?;
+
     Ok(Arc::new(move |event| {
         if sender.try_send(event).is_err() {
             dropped.fetch_add(1, Ordering::Relaxed);
@@ -276,7 +282,9 @@ mod tests {
         let file = Path::new("/dev/null");
         let service = Arc::<StalledService>::default();
         let server = "u-1".parse().unwrap();
-        let audited = AuditedService::open(service.clone(), server, file, Clock::real()).unwrap();
+        let audited =
+            AuditedService::open(service.clone(), server, file, Clock::real(), &Tasks::new())
+                .unwrap();
         let seal = || send(&audited, Role::Admin, Wanted::Unit(UnitRequest::Seal));
         (0..WAITING_MAX).for_each(|_| drop(seal()));
 
@@ -293,7 +301,8 @@ mod tests {
         let path = dir.path().join("audit.jsonl");
         let clock = Clock::real();
         let server = "u-1".parse().unwrap();
-        let audited = AuditedService::open(Arc::new(Trims), server, &path, clock).unwrap();
+        let audited =
+            AuditedService::open(Arc::new(Trims), server, &path, clock, &Tasks::new()).unwrap();
         let ask = |role, request| assert_eq!(send(&audited, role, request).recv().unwrap().id, 7);
         let lines = || {
             let text = std::fs::read_to_string(&path).unwrap();

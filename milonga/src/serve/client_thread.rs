@@ -6,11 +6,11 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::mpsc;
-use std::thread;
 
 use milonga_host::{Runtime, Transport};
 use tokio::sync::oneshot;
 
+use super::threads;
 use crate::failure::{Failure, Outcome};
 
 /// A thread with a client. It ends soon after a drop.
@@ -49,9 +49,8 @@ impl ClientThread {
                 let _ = report.send(Err(failure));
             }
         };
-        let failed = |why| Failure::failed(format!("no thread for {name}: {why}"));
-        let thread = thread::Builder::new().name(name.to_owned());
-        thread.spawn(run).map_err(failed)?;
+
+        threads::spawn(name, run)?;
         opened.recv().map_err(Failure::failed)??;
         Ok(Self { stop, ended })
     }

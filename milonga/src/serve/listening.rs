@@ -36,6 +36,7 @@ impl ListeningNode {
             resources,
             credentials: endpoint.credentials.clone(),
             clock: host.clock.clone(),
+            tasks: host.tasks.clone(),
         });
         let node = Arc::new(Node::start(host.clone(), caller.clone(), platform, roles)?);
 

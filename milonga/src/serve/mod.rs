@@ -17,6 +17,7 @@ pub(crate) mod settings;
 mod single;
 pub(crate) mod size;
 pub(crate) mod systemd;
+pub(crate) mod threads;
 pub(crate) mod time;
 
 use std::path::Path;

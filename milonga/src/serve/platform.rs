@@ -1,13 +1,12 @@
 //! The real disks and threads of a node, and its audit log.
-//!
-//! The servers share the thread that starts the node. Each log unit has another for its disk, and
-//! the caretaker and each front end have their own.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use milonga_host::fs::FsDisk;
-use milonga_host::{Clock, CredentialFiles, Credentials, Disk, DiskThread, InlineJobs, Service};
+use milonga_host::{
+    Clock, CredentialFiles, Credentials, Disk, DiskThread, InlineJobs, Service, Tasks,
+};
 use milonga_node::{CaretakerFactory, Platform, PlatformError, ProcessLimits, RunningCaretaker};
 use milonga_wire::ServerName;
 
@@ -53,6 +52,7 @@ pub(super) struct ProcessPlatform {
     pub(super) resources: NodeResources,
     pub(super) credentials: Credentials,
     pub(super) clock: Clock,
+    pub(super) tasks: Tasks,
 }
 
 impl Platform for ProcessPlatform {
@@ -94,7 +94,8 @@ impl Platform for ProcessPlatform {
         let Some(path) = &self.resources.audit else {
             return Ok(service);
         };
-        let audited = AuditedService::open(service, name.clone(), path, self.clock.clone())?;
+        let audited =
+            AuditedService::open(service, name.clone(), path, self.clock.clone(), &self.tasks)?;
         Ok(Arc::new(audited))
     }
 

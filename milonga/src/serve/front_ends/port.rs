@@ -72,10 +72,14 @@ pub(super) async fn listen(
     let tls = options
         .is_encrypted(address)
         .then(|| options.certificates.load(config, host));
-    let audit = options
-        .audit
-        .as_deref()
-        .map(|path| open_sink(log.caller().name.clone(), path, host.clock.clone()));
+    let audit = options.audit.as_deref().map(|path| {
+        open_sink(
+            log.caller().name.clone(),
+            path,
+            host.clock.clone(),
+            &host.tasks,
+        )
+    });
     let security = PortSecurity {
         tls: tls.transpose()?,
         logins: LoginOptions {

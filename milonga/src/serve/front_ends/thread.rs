@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log, Options};
-use milonga_host::{BoxFuture, Runtime, TaskPanic};
+use milonga_host::{BoxFuture, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
 use tokio::sync::oneshot;
 
 use super::role::FrontendRole;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::notice;
+use crate::serve::{runtime_with, threads};
 
 /// The command that runs a front end beside servers.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -100,21 +101,15 @@ impl Frontend for FrontendThread {
 
     fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {
         let name = self.role.name();
-        let no_thread =
-            move |why| classify(Failure::failed(format!("no thread for {name}: {why}")));
         let (report, ended) = oneshot::channel();
         let work = move || {
-            let runtime =
-                Runtime::with_threads(self.role.port().1.threads.into()).map_err(no_thread);
+            let runtime = runtime_with(self.role.port().1.threads).map_err(classify);
             let served = runtime.and_then(|runtime| runtime.block_on(self.connect_and_serve(&run)));
             let _ = report.send(served);
         };
 
         Box::pin(async move {
-            std::thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(work)
-                .map_err(no_thread)?;
+            threads::spawn(name, work).map_err(classify)?;
             ended.await.map_err(|_| after_panic(TaskPanic(name)))?
         })
     }
