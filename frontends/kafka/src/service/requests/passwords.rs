@@ -122,8 +122,17 @@ async fn alter_user(
             None => (None, PolicyChange::RemoveScramHash(user.clone(), mechanism)),
         });
     }
+
+    // Deletions come last: a user without a password loses its connections, perhaps this one.
+    changes.sort_by_key(|(added, _)| added.is_none());
+    let mut has_new_password = false;
     for (added, change) in changes {
-        change_users(context, added, change).await?;
+        match change_users(context, added, change).await {
+            // The new password has replaced all hashes if `milonga user` had set them.
+            Err(refusal) if has_new_password && refusal.error == KafkaError::ResourceNotFound => {}
+            other => other?,
+        }
+        has_new_password |= added.is_some();
     }
     Ok(())
 }

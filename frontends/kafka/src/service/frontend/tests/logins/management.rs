@@ -1,9 +1,9 @@
-//! ACLs and quotas, as Kafka's requests set them.
+//! ACLs, passwords and quotas, as Kafka's requests set them.
 
 use super::*;
 use crate::protocol::messages::security::{
-    AclPattern, AlterClientQuotasRequest, CreateAclsRequest, DeleteAclsRequest, QuotaAlteration,
-    QuotaChange, QuotaEntity,
+    AclPattern, AlterClientQuotasRequest, AlterUserScramCredentialsRequest, CreateAclsRequest,
+    DeleteAclsRequest, QuotaAlteration, QuotaChange, QuotaEntity, ScramDeletion, ScramUpsertion,
 };
 
 #[tokio::test(start_paused = true)]
@@ -98,5 +98,30 @@ async fn quotas_hold_for_a_client_that_ignores_them_and_connects_again() {
         }
 
         assert_eq!(bench.clock().now().since(began).as_secs(), 9, "{key}");
+    }
+}
+
+/// Regression: the deletion came first, and locked the user out before the new password was set.
+#[tokio::test(start_paused = true)]
+async fn a_user_moves_its_own_password_to_another_mechanism_in_one_request() {
+    let bench = LoginBench::new().await;
+    let mut client = bench.add("ann", &[(All, Kind::Cluster, "")]).await;
+
+    for (old, new) in [(1, 2), (2, 1)] {
+        let request = AlterUserScramCredentialsRequest {
+            deletions: vec![ScramDeletion {
+                name: "ann".into(),
+                mechanism: old,
+            }],
+            upsertions: vec![ScramUpsertion {
+                name: "ann".into(),
+                mechanism: new,
+                iterations: 4_096,
+                salt: Bytes::from_static(b"salt"),
+                salted_password: Bytes::from_static(b"salted"),
+            }],
+        };
+
+        assert_eq!(send(&mut client, request).await.results[0].error_code, 0);
     }
 }
