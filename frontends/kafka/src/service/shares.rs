@@ -139,6 +139,11 @@ impl Shares {
         sessions.advance(client, step)
     }
 
+    /// False once a member's session has ended, or has moved to another connection.
+    pub(crate) fn has_session(&self, client: &ShareClient, connection: u64) -> bool {
+        self.sessions.lock().is_at(client, connection)
+    }
+
     /// Releases the records of a member whose session has ended.
     pub(crate) async fn release(&self, client: &ShareClient) {
         self.end_expired(self.expire_locks(client)).await;

@@ -281,6 +281,13 @@ impl<'a> SessionTurn<'a> {
         let _following = services.follower.follow_closely();
         loop {
             let (handles, mut found) = self.open_all().await;
+            // A member that has connected again never reads this response.
+            if !services
+                .shares
+                .has_session(&self.client, self.context.connection)
+            {
+                return found;
+            }
             let mut changes: FuturesUnordered<_> =
                 handles.iter().map(|(_, it)| it.next_change()).collect();
             let left = until.since(clock.now());

@@ -98,6 +98,13 @@ impl ShareSessions {
         clients
     }
 
+    /// True if a member has a session at this connection.
+    pub(crate) fn is_at(&self, client: &ShareClient, connection: u64) -> bool {
+        self.all
+            .get(client)
+            .is_some_and(|session| session.connection == connection)
+    }
+
     /// True if a member has a session at another connection.
     pub(crate) fn is_elsewhere(&self, client: &ShareClient, connection: u64) -> bool {
         self.all

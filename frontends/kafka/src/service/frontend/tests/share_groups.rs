@@ -293,6 +293,27 @@ async fn a_waiting_fetch_ends_with_its_connection() {
     assert_eq!(Worker::at(&front, "w").fetch(1).await, [(1, 1, 1)]);
 }
 
+/// Regression: the fetch on a connection that its member had given up took the next record.
+#[tokio::test(start_paused = true)]
+async fn a_waiting_fetch_locks_nothing_once_its_member_has_connected_again() {
+    let front = queue(&Cluster::new(1, 2, 8, 1), 1, &[]).await;
+    let mut request = Worker::join(&front, "w").await.next_request(1);
+    request.max_wait_ms = 50_000;
+    let abandoned = async { send_frame(&mut connection_to(&front), &encode(2, &request)).await };
+    let reconnected = async {
+        pass(&front, 1).await;
+        let mut worker = Worker::at(&front, "w");
+        assert!(worker.fetch(1).await.is_empty());
+        produce(&front, &["new"]).await;
+        pass(&front, 1).await;
+        worker.fetch(1).await
+    };
+
+    let (_, fetched) = tokio::join!(abandoned, reconnected);
+
+    assert_eq!(fetched, [(1, 1, 1)]);
+}
+
 /// The sizes are those of Kafka 4.4.0.
 #[tokio::test(start_paused = true)]
 async fn records_that_keep_failing_come_in_smaller_parts_and_end_as_letters() {
