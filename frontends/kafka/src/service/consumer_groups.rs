@@ -24,7 +24,7 @@ use crate::service::namespace::Namespace;
 /// Time after which patterns are matched against all topics again.
 const MATCHES_KEPT: Duration = Duration::from_secs(5);
 /// Names that are matched against a pattern before other requests get the thread.
-const NAMES_PER_STEP: usize = 16;
+pub(crate) const NAMES_PER_STEP: usize = 16;
 
 /// The part of a group that only its coordinator has.
 struct CoordinatedGroup {

@@ -15,6 +15,7 @@ use crate::protocol::messages::producers::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction,
     ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, PartitionProducers,
 };
+use crate::service::consumer_groups::NAMES_PER_STEP;
 use crate::service::requests::by_topic::{answer_together, entries_in};
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
@@ -106,13 +107,19 @@ async fn find_transactions(
         });
         listed.collect::<Vec<_>>()
     };
-    let mut listed = services.namespace.transactions.read(list).await?;
+    let candidates = services.namespace.transactions.read(list).await?;
     let own = services.membership.broker_id();
     // Not while the objects are locked: a pattern may be slow.
-    listed.retain(|it| {
-        let id = &it.transactional_id;
-        services.groups.coordinator(id).0 == own && filter.passes_id(id)
-    });
+    let mut listed = vec![];
+    for (index, transaction) in candidates.into_iter().enumerate() {
+        if request.transactional_id_pattern.is_some() && index % NAMES_PER_STEP == 0 {
+            tokio::task::yield_now().await;
+        }
+        let id = &transaction.transactional_id;
+        if services.groups.coordinator(id).0 == own && filter.passes_id(id) {
+            listed.push(transaction);
+        }
+    }
     Ok(listed)
 }
 

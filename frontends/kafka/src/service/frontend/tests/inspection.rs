@@ -100,3 +100,28 @@ async fn a_partition_and_the_coordinator_describe_the_same_open_transaction() {
     assert_eq!(open.topics, [topic(vec![0])]);
     assert_eq!(transactions[1].error_code, 105);
 }
+
+/// Any user may send a pattern, and a large one is slow for each id.
+#[tokio::test(start_paused = true)]
+async fn matching_a_pattern_against_many_ids_yields_to_other_requests() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    for number in 0..320 {
+        begin(&front, &format!("p{number}")).await;
+    }
+    let request = ListTransactionsRequest {
+        transactional_id_pattern: Some("p.".into()),
+        ..Default::default()
+    };
+
+    let mut listing = Box::pin(exchange(&front, 2, request));
+    let mut polls = 0;
+    let response = std::future::poll_fn(|context| {
+        polls += 1;
+        listing.as_mut().poll(context)
+    })
+    .await;
+
+    assert_eq!(response.transactions.len(), 10);
+    assert!(polls >= 20, "{polls}");
+}
