@@ -552,7 +552,7 @@ impl Transactions {
             return;
         };
         let now = self.namespace.clock().now();
-        let open: Vec<(String, ProducerTransaction)> =
+        let open: BTreeMap<String, ProducerTransaction> =
             self.namespace.transactions.read_stale(|all| {
                 let open = all.all().filter(|(_, entry)| entry.unfinished().is_some());
                 open.map(|(id, entry)| (id.clone(), entry.clone()))
@@ -560,7 +560,7 @@ impl Transactions {
             });
         let due: Vec<_> = {
             let mut seen = self.open_since.lock();
-            seen.retain(|id, _| open.iter().any(|(open, _)| open == id));
+            seen.retain(|id, _| open.contains_key(id));
             let is_due = |(id, entry): &(String, ProducerTransaction)| {
                 let since = seen.entry(id.clone()).or_insert((entry.began, now));
                 if since.0 != entry.began {
