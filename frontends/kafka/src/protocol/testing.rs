@@ -1,8 +1,7 @@
 //! The structure of each request as data, from which tests generate requests. Pure.
 
 use bytes::Bytes;
-use milonga_store::topics::names::TopicId;
-use milonga_store::topics::names::TopicPartitions;
+use milonga_store::topics::names::{TopicId, TopicPartitions};
 
 use crate::protocol::messages::cluster::PartitionCursor;
 use crate::protocol::schema::Implied;

@@ -3,8 +3,7 @@
 //! Source: KIP-516.
 
 use milonga_store::topics::codec::{Malformed, Reader, Writer};
-use milonga_store::topics::names::TopicPartitions;
-use milonga_store::topics::names::{TopicId, TopicKey};
+use milonga_store::topics::names::{TopicId, TopicKey, TopicPartitions};
 
 use crate::protocol::schema::Field;
 

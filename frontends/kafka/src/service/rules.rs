@@ -15,8 +15,7 @@ mod offsets;
 mod topics;
 mod transactions;
 
-use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::names::{ByTopic, TopicKey, TopicPartitions};
 
 use crate::protocol::request::Request;
 use crate::protocol::topic_id::KeyedPartitions;

@@ -15,8 +15,7 @@ use milonga_store::topics::catalog::{ShareName, name_of, topic_id};
 use milonga_store::topics::consumer_group::PartitionId;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
-use milonga_store::topics::open::open_in_topic;
+use milonga_store::topics::open::{CONCURRENT_PARTITIONS_MAX, open_in_topic};
 use milonga_store::topics::partition::Partition;
 use milonga_store::topics::share::partition::SharePartition;
 
@@ -117,7 +116,7 @@ impl Shares {
     }
 
     /// False once the locks of a handle mean nothing: other front ends may have served its records.
-    pub(crate) fn is_current(&self, handle: &ShareHandle) -> bool {
+    fn is_current(&self, handle: &ShareHandle) -> bool {
         self.check_leader(&handle.name) == Ok(handle.period)
             && self.namespace.read_stale(|it| it.has_share(&handle.name))
             && !handle.view.is_removed()

@@ -109,3 +109,14 @@ messages! {
         error_code: i16,
     }
 }
+
+/// The answer for a partition that has no committed offset, or an error.
+pub(crate) fn no_offset(partition: i32, error_code: i16) -> FetchedOffset {
+    FetchedOffset {
+        partition,
+        offset: -1,
+        metadata: Some(String::new()),
+        error_code,
+        ..Default::default()
+    }
+}

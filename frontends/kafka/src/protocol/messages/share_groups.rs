@@ -1,7 +1,6 @@
 //! Messages of share groups. Pure.
 
-use milonga_store::topics::names::ByTopic;
-use milonga_store::topics::names::TopicId;
+use milonga_store::topics::names::{ByTopic, TopicId};
 
 use super::OPERATIONS_OMITTED;
 use super::consumer_groups::{DescribedAssignment, PartitionsById};

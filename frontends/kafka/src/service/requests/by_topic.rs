@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
-use milonga_store::topics::names::TopicId;
-use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::names::{ByTopic, TopicId, TopicPartitions};
 
 /// Answers that [`answer_together`] awaits at a time.
 const CONCURRENT_ANSWERS_MAX: usize = 16;

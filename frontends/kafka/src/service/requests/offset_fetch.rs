@@ -9,7 +9,7 @@ use milonga_store::topics::names::TopicKey;
 
 use crate::protocol::messages::offsets::{
     ByTopicKey, FetchedGroup, FetchedOffset, OffsetFetchGroup, OffsetFetchRequest,
-    OffsetFetchResponse,
+    OffsetFetchResponse, no_offset,
 };
 use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::requests::context::RequestContext;
@@ -152,14 +152,4 @@ fn list_partitions(
         }
     }
     distinct
-}
-
-fn no_offset(partition: i32, error_code: i16) -> FetchedOffset {
-    FetchedOffset {
-        partition,
-        offset: -1,
-        metadata: Some(String::new()),
-        error_code,
-        ..Default::default()
-    }
 }

@@ -2,8 +2,7 @@
 
 use milonga_store::topics::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::names::{ByTopic, TopicKey, TopicPartitions};
 use milonga_wire::Position;
 
 use crate::protocol::messages::offsets::{
@@ -61,11 +60,13 @@ pub(super) async fn commit(
             name: name.clone().unwrap_or_default(),
             partitions: it.partitions,
         });
-    let topics = map_each(named.collect(), |_, it| {
-        (
-            it.partition,
-            committed_offset(it.offset, it.leader_epoch, it.metadata),
-        )
+    let topics = map_each(named.collect(), |_, asked| {
+        let offset = CommittedOffset {
+            offset: asked.offset,
+            leader_epoch: asked.leader_epoch,
+            metadata: asked.metadata.unwrap_or_default(),
+        };
+        (asked.partition, offset)
     });
     let results = commit_known(context, topics, commit).await;
     let mut response = OffsetCommitResponse::default();
@@ -103,14 +104,6 @@ async fn find_names(
     }
     let found = namespace.read(find).await;
     found.unwrap_or_else(|error| (vec![Err(error); keys.len()], None))
-}
-
-fn committed_offset(offset: i64, leader_epoch: i32, metadata: Option<String>) -> CommittedOffset {
-    CommittedOffset {
-        offset,
-        leader_epoch,
-        metadata: metadata.unwrap_or_default(),
-    }
 }
 
 /// Passes the offsets of partitions that exist to `commit`, and refuses the others.

@@ -12,6 +12,7 @@ use crate::protocol::messages::settings::{
     OPERATION_DELETE, OPERATION_SET, OPERATION_SUBTRACT, RESOURCE_BROKER, RESOURCE_BROKER_LOGGER,
     RESOURCE_GROUP, RESOURCE_TOPIC,
 };
+use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
 use crate::service::topics::OtherSettings;
 use crate::state::copied_records::check_changes_by;
@@ -117,7 +118,7 @@ async fn configure_group(
 
 /// Checks that a name is not empty, and fits into a string of any response.
 pub(super) fn check_group_name(name: &str) -> Result<(), AdminError> {
-    if name.is_empty() || i16::try_from(name.len()).is_err() {
+    if !is_valid_id(name) {
         let why = "the name of the group is empty or too long";
         return Err(KafkaError::InvalidRequest.because(why.to_owned()));
     }

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use milonga_store::topics::catalog::topic_id;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::leader_epoch::LEADER_EPOCH;
-use milonga_store::topics::names::TopicId;
-use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::names::{ByTopic, TopicId, TopicPartitions};
 use milonga_store::topics::share::group::ShareGroupChange;
 use milonga_wire::Position;
 

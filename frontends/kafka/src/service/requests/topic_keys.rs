@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use milonga_store::topics::catalog::Catalog;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::names::{ByTopic, TopicKey, TopicPartitions};
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_wire::Position;
 

@@ -8,7 +8,7 @@ use super::{AccessRule, Verdict, amend, take, take_keyed, take_topics};
 use crate::protocol::messages::offsets::{
     ByTopicKey, FetchedGroup, FetchedOffset, OffsetCommitRequest, OffsetCommitResponse,
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse,
-    PartitionResult,
+    PartitionResult, no_offset,
 };
 use crate::protocol::messages::share_groups::{
     AlterShareOffsetsRequest, AlterShareOffsetsResponse, AlteredShareOffset, AlteredShareTopic,
@@ -117,16 +117,6 @@ fn hide_offsets(guard: &AccessGuard<'_>, topics: &mut ByTopicKey<FetchedOffset>,
     );
     if !is_listing {
         topics.extend(hidden);
-    }
-}
-
-fn no_offset(partition: i32, error_code: i16) -> FetchedOffset {
-    FetchedOffset {
-        partition,
-        offset: -1,
-        metadata: Some(String::new()),
-        error_code,
-        ..Default::default()
     }
 }
 
