@@ -76,7 +76,7 @@ impl Cleaner {
         }
     }
 
-    /// Runs both at the given time.
+    /// Runs retention and compaction at the given time.
     #[cfg(test)]
     pub(crate) async fn clean_up_at(&self, time_ms: u64) -> Result<(), KafkaError> {
         let end = self.namespace.catalog.played();

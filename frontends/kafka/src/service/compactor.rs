@@ -133,7 +133,7 @@ impl Compactor {
             let all = CopyWindow::new(Position(u64::MAX), share);
             round.window.insert(all)
         };
-        // By itself first, so that a batch which exceeds the share stops no other partition.
+        // Each partition is planned alone first, so that its oversized batch blocks no other.
         let own = find_window(partition, end, shared.bytes_max, &postponed).await?;
         if own.is_empty() {
             return Err(KafkaError::DiskFull);

@@ -31,9 +31,9 @@ use crate::state::retries::ConnectionSequences;
 
 /// Bytes of the largest request.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// The same for a write, as in Kafka: some clients fill that by default.
+/// Bytes of the largest `Produce` request, as in Kafka: some clients fill that by default.
 const WRITE_BYTES_MAX: usize = 100 << 20;
-/// The same during a login. Bearer tokens have a few kilobytes.
+/// Bytes of the largest request during a login. Bearer tokens have a few kilobytes.
 const LOGIN_BYTES_MAX: usize = 64 << 10;
 /// Longest wait of a request for the quota of its user. Clients give up after 30 seconds.
 const QUOTA_WAIT_MAX: Duration = Duration::from_secs(25);
@@ -141,7 +141,7 @@ async fn serve_frames(
                 clock.within(SEND_MAX, send(&mut writer, answer)).await??;
                 continue;
             }
-            // Ends it now: otherwise its next request is dropped, and may not be repeated.
+            // Close now, or the next request would be dropped, and the client may not retry it.
             _ = outages.changed(), if writes.is_empty() => return Err(ConnectionError::Outage),
             () = clock.sleep(wait.unwrap_or_default()), if wait.is_some() => continue,
             frame = clock.within(IDLE_TIMEOUT, frames.next()),
@@ -208,7 +208,7 @@ async fn serve_frames(
         let answer = tokio::select! {
             biased;
             answer = requests::answer(context, &request) => answer?,
-            // It would lock records for a client that has left, and so use up a delivery.
+            // A share fetch would lock records for a client that has left, and use up a delivery.
             None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
                 if header.api == ApiKey::ShareFetch => return Ok(()),
         };

@@ -47,7 +47,7 @@ struct Turn {
     brokers: Vec<i32>,
 }
 
-/// The coordinator of this front end's share of these groups.
+/// Coordinates the `consumer` groups that are assigned to this front end.
 pub(crate) struct ConsumerGroups {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
@@ -187,7 +187,7 @@ impl ConsumerGroups {
             )
         };
         let (group, generation, brokers) = self.namespace.read(read).await?;
-        // Again, now that the copy has all of `brokers`.
+        // Checked again, since the read may have changed the list of front ends.
         self.check_period(name, period)?;
         Ok(Turn {
             _permit: permit,
@@ -285,7 +285,7 @@ impl ConsumerGroups {
     /// Returns the present period between outages, if this front end coordinates the group.
     fn check_coordinator(&self, name: &str) -> Result<u64, KafkaError> {
         self.membership
-            .period_as_owner(&work_of(name))
+            .period_as_owner(&coordinator_key(name))
             .ok_or(KafkaError::NotCoordinator)
     }
 
@@ -308,7 +308,7 @@ async fn find_matches(pattern: &str, names: &[String]) -> Result<BTreeSet<String
     Ok(found)
 }
 
-/// The name under which the coordination of a group, of either protocol, falls to a front end.
-pub(crate) fn work_of(group: &str) -> String {
+/// The key that is hashed to choose the coordinator of a group, whatever its protocol.
+pub(crate) fn coordinator_key(group: &str) -> String {
     format!("group/{group}")
 }

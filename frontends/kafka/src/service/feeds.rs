@@ -52,7 +52,8 @@ pub(crate) struct Feeds {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
     partitions: Arc<Partitions>,
-    /// Apart from the users and the topics, since a writer of a map can delay its replay (AUTH-42).
+    /// The source maps. They are replayed separately from the users and the topics, since a writer
+    /// of a map can delay its replay (AUTH-42).
     maps: Objects,
     /// The feeds, by the name of their topic and the position that created it.
     running: Mutex<BTreeMap<(String, Position), DropGuard>>,
@@ -138,7 +139,7 @@ impl Feeds {
                 .map_err(|error| format!("{error:?}"))?;
             self.open_source(name, &first, source, None).await
         };
-        // Sources do that first. Loading a large one is left to the feed.
+        // A source retains changes before it loads, so a large one may time out here harmlessly.
         if let Ok(Err(why)) = self.namespace.clock().within(PAUSE, open).await {
             tracing::info!(name, why, "changes may be kept only once the feed runs");
         }

@@ -21,7 +21,7 @@ use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::group_state::GroupState;
 
 use crate::service::access::Access;
-use crate::service::consumer_groups::{ConsumerGroups, work_of};
+use crate::service::consumer_groups::{ConsumerGroups, coordinator_key};
 use crate::service::group_handle::GroupHandle;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
@@ -90,7 +90,7 @@ impl Groups {
 
     /// The front end that coordinates a group.
     pub(crate) fn coordinator(&self, group: &str) -> (i32, BrokerAddress) {
-        self.membership.owner_of(&work_of(group))
+        self.membership.owner_of(&coordinator_key(group))
     }
 
     /// Adds a client to a group and waits for the generation. Returns the member's id, too.
@@ -238,7 +238,7 @@ impl Groups {
         }
     }
 
-    /// KAFKA-63.
+    /// False if the group has changed its protocol since the handle was loaded (KAFKA-63).
     fn is_valid(&self, name: &str, group: &GroupHandle) -> bool {
         self.namespace
             .read_stale(|it| it.is_classic_since(name, group.origin))
@@ -259,7 +259,7 @@ impl Groups {
         Some(handle.change(|group, _| group.state())).filter(|it| *it != GroupState::Empty)
     }
 
-    /// The members of such a group.
+    /// The members of a classic group that is loaded here, including those not saved yet.
     fn present_members(&self, name: &str) -> Option<SavedGeneration> {
         let handle = self.handles.lock().get(name).cloned()?;
         Some(handle.change(|group, _| group.describe())).filter(|it| !it.members.is_empty())
@@ -328,7 +328,7 @@ impl Groups {
         Ok(group.change(|group, _| (group.describe(), group.state())))
     }
 
-    /// The groups that fall to this front end.
+    /// The groups that this front end coordinates.
     pub(crate) async fn list(&self) -> Result<Vec<GroupSummary>, KafkaError> {
         let summarize = |(name, group): (&String, &SavedGroup)| GroupSummary {
             name: name.clone(),

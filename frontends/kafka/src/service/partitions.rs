@@ -26,7 +26,7 @@ use crate::service::namespace::Namespace;
 
 /// Number of neighbouring partitions that a write opens together.
 const BLOCK_PARTITIONS: i32 = 100;
-/// Number of open partitions from which it does so.
+/// Number of open partitions from which a write also opens the neighbours of its partition.
 const MANY_PARTITIONS: usize = 64;
 /// A batch counts as at least so many produced bytes, since small ones fill the index as fast.
 const COUNTED_BYTES_MIN: usize = 2 << 10;

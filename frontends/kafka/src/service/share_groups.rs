@@ -9,7 +9,7 @@ use milonga_store::topics::catalog::{Catalog, CatalogUpdate};
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::share::group::{ShareGroup, ShareGroupChange, ShareHeartbeat};
 
-use crate::service::consumer_groups::work_of;
+use crate::service::consumer_groups::coordinator_key;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 
@@ -32,7 +32,7 @@ impl ShareGroups {
         }
     }
 
-    /// Returns the group once it has the effect of a heartbeat. Most have none, and append nothing.
+    /// Applies a heartbeat, and returns the group. Most heartbeats change and append nothing.
     pub(crate) async fn heartbeat(
         &self,
         name: &str,
@@ -112,7 +112,7 @@ impl ShareGroups {
 
     fn check_coordinator(&self, name: &str) -> Result<u64, KafkaError> {
         self.membership
-            .period_as_owner(&work_of(name))
+            .period_as_owner(&coordinator_key(name))
             .ok_or(KafkaError::NotCoordinator)
     }
 }

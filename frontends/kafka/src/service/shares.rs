@@ -115,7 +115,7 @@ impl Shares {
         Ok(known.clone())
     }
 
-    /// False once the locks of a handle mean nothing: other front ends may have served its records.
+    /// False once the locks of a handle are invalid: other front ends may have served its records.
     fn is_current(&self, handle: &ShareHandle) -> bool {
         self.check_leader(&handle.name) == Ok(handle.period)
             && self.namespace.read_stale(|it| it.has_share(&handle.name))
@@ -148,7 +148,7 @@ impl Shares {
         self.end_expired(self.expire_locks(client)).await;
     }
 
-    /// Closes what other front ends lead now, and ends the deliveries whose locks have expired.
+    /// Closes partitions that have another leader now, and ends deliveries with expired locks.
     pub(crate) async fn maintain(&self) {
         self.handles.lock().retain(|_, it| self.is_current(it));
         self.end_expired(self.list()).await;
@@ -205,7 +205,7 @@ impl Shares {
         if unused.is_empty() {
             return Ok(());
         }
-        // Read after the objects: an origin is older than its object.
+        // Read after the listing: a share partition enters the catalogue before its object exists.
         let mut used: Vec<_> = namespace
             .read(|it| it.shares.partitions().collect())
             .await?;

@@ -66,7 +66,7 @@ impl TokenIssuer {
             return;
         }
         let issuer = self.clone();
-        // This ends its work even if the client leaves.
+        // The closure stores the keys itself, so the load counts even if the client disconnects.
         let work = move || {
             let loaded = (issuer.load)().and_then(|it| {
                 KeySet::parse(&it).ok_or_else(|| "the document is no JWKS".to_owned())

@@ -146,7 +146,7 @@ impl Topics {
         }
     }
 
-    /// Gives a topic more partitions, so many in all.
+    /// Raises the number of partitions of a topic to `partitions`.
     pub(crate) async fn grow(
         &self,
         access: &Access,
@@ -312,8 +312,8 @@ impl Topics {
     }
 
     /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
-    /// exceed the limit together: in the catalogue, it would drop topics that were created without
-    /// it.
+    /// exceed the limit together. The catalogue cannot enforce it, since a replay would then drop
+    /// topics that were created before the limit existed.
     async fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
         let grown_total = |catalog: &Catalog| {
             let total: i64 = catalog

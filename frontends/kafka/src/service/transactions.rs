@@ -37,14 +37,15 @@ use crate::service::partitions::Partitions;
 const MARKERS_WITH_DECISION: usize = STREAMS_PER_ENTRY_MAX - 2;
 /// Groups of partitions that are written to at the same time.
 const CONCURRENT_GROUPS: usize = 32;
-/// Time for a front end to write the markers after its decision. Then the others do.
+/// Time after a decision from which any front end writes its missing markers.
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time that a transaction may stay open, as in Kafka.
 pub(crate) const TIMEOUT_MS_MAX: i32 = 900_000;
 /// Time after which a client may have repeated its request at another front end, and gone on.
 const LATE_AFTER: Duration = Duration::from_secs(1);
 
-/// The state of a front end when a request arrived. Requests do not name their transaction.
+/// The state of a front end when a request arrived. Requests do not name their transaction, so this
+/// is needed to keep a delayed one from changing the next transaction.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestArrival {
     at: Moment,
@@ -367,8 +368,8 @@ impl Transactions {
         self.membership.adopted().ok_or(KafkaError::NotCoordinator)
     }
 
-    /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no
-    /// entry, so theirs stay older than the adoption.
+    /// Checks that the producer with this id began in this cluster (KAFKA-9). Producers of the
+    /// original cluster change no entry here, so their entries stay older than the adoption.
     async fn check_cluster(&self, id: &str) -> Result<(), KafkaError> {
         let adopted = self.adopted()?;
         let is_foreign = |all: &TransactionTable| all.get(id).map(|it| it.is_older_than(adopted));
@@ -381,7 +382,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Notes that a request arrives now.
+    /// Captures the state against which `check_timely` later checks a request.
     pub(crate) fn arrival(&self) -> RequestArrival {
         RequestArrival {
             at: self.namespace.clock().now(),
@@ -566,7 +567,7 @@ impl Transactions {
                 if since.0 != entry.began {
                     *since = (entry.began, now);
                 }
-                // One of the original cluster can never commit, and blocks readers (KAFKA-9).
+                // Transactions of the original cluster cannot commit, and block readers (KAFKA-9).
                 entry.is_older_than(adopted)
                     || now.since(since.1)
                         >= entry.began.map_or(MARKERS_TIMEOUT, |_| entry.timeout())

@@ -125,7 +125,7 @@ impl Groups {
     ) -> Result<(), KafkaError> {
         let received = self.namespace.catalog.played();
         let generation = self.check_offsets(&name, &offsets).await?;
-        // Neither applies to transactions, whose producers would take the second error as fatal.
+        // Transactions skip these checks: their producers take `RebalanceInProgress` as fatal.
         match (generation, self.classic_state(&name.group)) {
             (None, Some(_)) => return Err(KafkaError::UnknownMember),
             (Some(_), Some(GroupState::CompletingRebalance)) => {

@@ -64,7 +64,7 @@ impl RequestContext<'_> {
         known.map(Access::from).ok_or(KafkaError::NotReadable)
     }
 
-    /// The same, or those with which the request began while the users are being loaded again.
+    /// Like [`Self::known_access`], but falls back on `access` while the users are being reloaded.
     pub(crate) fn latest_access(self) -> Access {
         self.known_access().unwrap_or_else(|_| self.access.clone())
     }

@@ -50,7 +50,7 @@ async fn fetch_group(
     require_stable: bool,
 ) -> FetchedGroup {
     let found = async {
-        // First: otherwise a commit between both reads would make the old offset look stable.
+        // Read before the offsets, or a commit in between would make an old offset look stable.
         let unstable = if require_stable {
             services
                 .transactions

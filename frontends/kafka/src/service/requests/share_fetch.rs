@@ -44,14 +44,14 @@ pub(super) async fn fetch(
     mut request: ShareFetchRequest,
     memory: &mut Option<OwnedSemaphorePermit>,
 ) -> ShareFetchResponse {
-    let named = name_partitions(std::mem::take(&mut request.topics));
+    let named = collect_by_partition(std::mem::take(&mut request.topics));
     let begun = async {
         check_fetch(&request, &named)?;
         let forgotten = request.forgotten_topics.drain(..);
         let step = SessionStep {
             connection: context.connection,
             epoch: request.share_session_epoch,
-            // A renewal of locks must not use up the turn of a partition.
+            // A renewal of locks must not advance the rotation of partitions.
             is_fetch: request.max_records > 0 || request.share_session_epoch == OPENING,
             added: named.keys().copied().collect(),
             forgotten: forgotten
@@ -137,7 +137,7 @@ pub(super) async fn acknowledge(
         }
     };
     let receipts = turn
-        .acknowledge(name_partitions(request.topics), request.is_renew_ack)
+        .acknowledge(collect_by_partition(request.topics), request.is_renew_ack)
         .await;
     let answers = receipts.into_iter().map(|((topic, partition), receipt)| {
         let (error_code, error_message) = AdminError::code_and_message(receipt);
@@ -171,7 +171,7 @@ struct SessionTurn<'a> {
     /// The partitions of the session.
     partitions: Vec<PartitionId>,
     is_last: bool,
-    /// `Ok` if the copies have all that was acknowledged before the request (KAFKA-51).
+    /// `Ok` if this front end has synced with the log since the request arrived (KAFKA-51).
     synced: Result<(), KafkaError>,
 }
 
@@ -220,7 +220,7 @@ impl<'a> SessionTurn<'a> {
             return Ok(());
         }
         let guard = AccessGuard::new(&access, &self.context.services.namespace);
-        // Clients know no error of the group in the answer for a partition.
+        // Clients do not handle `GroupForbidden` as the error of a partition.
         guard
             .group(Operation::Read, &self.client.group)
             .map_err(|_| KafkaError::TopicForbidden)?;
@@ -345,7 +345,7 @@ impl<'a> SessionTurn<'a> {
 async fn have_bytes(handles: &[(PartitionId, Arc<ShareHandle>)], bytes_min: i32) -> bool {
     let mut missing = u64::try_from(bytes_min).unwrap_or_default();
     for (_, handle) in handles {
-        // Any batch has one byte.
+        // Any batch meets a minimum of one byte, so that needs no lookup.
         if missing > 1 {
             missing = missing.saturating_sub(handle.available_bytes().await.unwrap_or(u64::MAX));
         }
@@ -370,7 +370,7 @@ fn check_fetch(request: &ShareFetchRequest, named: &NamedPartitions) -> Result<(
     Err(KafkaError::InvalidRequest.because(fault.to_owned()))
 }
 
-fn name_partitions(topics: Vec<AcknowledgedTopic>) -> NamedPartitions {
+fn collect_by_partition(topics: Vec<AcknowledgedTopic>) -> NamedPartitions {
     let mut named = NamedPartitions::new();
     for topic in topics {
         for entry in topic.partitions {

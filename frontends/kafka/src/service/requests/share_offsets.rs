@@ -93,7 +93,7 @@ async fn describe_group(
         .collect()
 }
 
-/// Resets offsets, and creates the group if there is none. Like commits, it is open to readers.
+/// Resets offsets, and creates the group if there is none. Like a commit, it needs only `Read`.
 pub(super) async fn alter(
     context: RequestContext<'_>,
     request: AlterShareOffsetsRequest,

@@ -25,7 +25,8 @@ pub(crate) struct ShareHandle {
     locks: Mutex<RecordLocks>,
     /// Held by the fetch that reads batches. Others would read the same ones in vain.
     pub(super) reading: tokio::sync::Mutex<()>,
-    /// Shared by updates, and exclusive for a transaction, which they could abort again and again.
+    /// Shared by plain updates. A transaction with dead letters holds it exclusively, since
+    /// concurrent updates could abort it again and again.
     pub(super) writing: tokio::sync::RwLock<()>,
     /// The last reason why dead letters were refused, so that it is logged once.
     pub(crate) obstacle: Mutex<Option<AdminError>>,

@@ -55,15 +55,15 @@ impl ShareHandle {
         let (dead, plain): (Vec<_>, _) = ended
             .into_iter()
             .partition(|(_, outcome)| outcome.is_dead() && topic.is_some());
-        // These come first: a missing topic must not make accepted records come back.
+        // Written first, so that accepted records stay accepted if the dead letters fail.
         if !plain.is_empty() {
             self.update(&ShareUpdate::End(plain)).await?;
         }
         let mut dead = VecDeque::from(dead);
         while let Some(topic) = topic.filter(|_| !dead.is_empty()) {
             let written = async {
-                let letterbox = Box::pin(self.open_letterbox(topic)).await?;
-                let letters = Box::pin(self.write_letters(settings, &mut dead)).await?;
+                let letterbox = Box::pin(self.open_dead_letter_partition(topic)).await?;
+                let letters = Box::pin(self.build_letters(settings, &mut dead)).await?;
                 Ok(Box::pin(self.commit(letters, letterbox)).await?)
             };
             written
@@ -88,7 +88,7 @@ impl ShareHandle {
     }
 
     /// The stream of the partition that gets the letters.
-    async fn open_letterbox(&self, topic: &str) -> Result<StreamId, AdminError> {
+    async fn open_dead_letter_partition(&self, topic: &str) -> Result<StreamId, AdminError> {
         let namespace = &self.namespace;
         let policy = Users::of(namespace.objects())
             .read(|it| it.policy().clone())
@@ -103,7 +103,7 @@ impl ShareHandle {
     }
 
     /// Takes as many of the `dead` records as one batch of letters holds.
-    async fn write_letters(
+    async fn build_letters(
         &self,
         settings: &ShareSettings,
         dead: &mut VecDeque<EndedDelivery>,

@@ -24,7 +24,7 @@ use crate::service::access::Access;
 pub(crate) struct QueuedBegins(Vec<oneshot::Receiver<AppendResult>>);
 
 impl QueuedBegins {
-    /// False if one may be missing. A batch that finds no transaction must then be sent again.
+    /// False if a `Begin` may be missing. A batch that finds no transaction must then be retried.
     pub(crate) async fn are_written(self) -> bool {
         for begin in self.0 {
             if !matches!(begin.await, Ok(Ok(_))) {

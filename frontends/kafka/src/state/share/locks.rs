@@ -1,6 +1,6 @@
 //! The locks of members on the records of a share partition, as its leader knows them. Pure.
 //!
-//! A lock belongs to one delivery, and goes once the log has an outcome for that. So an
+//! A lock belongs to one delivery, and is dropped once the log has its outcome. So an
 //! acknowledgement and an expiry need not know of each other: the log takes the first (KAFKA-50).
 
 use std::ops::Range;
@@ -22,7 +22,7 @@ use super::acknowledgements::{Acknowledgement, Acknowledgements};
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct RecordLock {
     member: Arc<str>,
-    /// The count of its delivery.
+    /// The delivery count of the locked records.
     count: i16,
     until: Moment,
 }
