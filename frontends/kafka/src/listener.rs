@@ -64,6 +64,7 @@ impl KafkaServer {
         let ended = CancellationToken::new();
         // The process may go on, and would acknowledge records of removed topics.
         let _close_connections = ended.clone().drop_guard();
+
         tokio::select! {
             biased;
             () = frontend.removed() => return Err(NamespaceRemoved),
@@ -72,6 +73,7 @@ impl KafkaServer {
             () = listed => {}
             () = stop => {}
         }
+
         frontend.hand_over().await;
         Ok(())
     }

@@ -248,6 +248,7 @@ impl RequestFrame {
             );
             Malformed(why)
         };
+
         let Some(&api) = ApiKey::ALL.iter().find(|api| **api as i16 == key) else {
             return Err(unsupported("its API key is not supported"));
         };
@@ -256,6 +257,7 @@ impl RequestFrame {
             version,
             correlation_id,
         };
+
         if header.is_served() {
             body.set_flexible(api.is_flexible(version));
             body.end()?;

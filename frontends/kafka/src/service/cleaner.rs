@@ -101,12 +101,14 @@ impl Cleaner {
             .trimmed()
             .await
             .map_err(PlayError::from)?;
+
         let listed = BTreeMap::from_iter(self.namespace.objects().all().await?);
         self.shares.clean_up(&listed).await?;
         let (led, deleted) = self.list_own_work(listed).await?;
         for folder in deleted {
             let _ = self.namespace.objects().remove(&folder).await;
         }
+
         let clean = |(topic, number): PartitionName| async move {
             // Its topic may have been deleted meanwhile.
             if let Err(error) = self
@@ -125,6 +127,7 @@ impl Cleaner {
         stream::iter(led)
             .for_each_concurrent(CONCURRENT_PARTITIONS_MAX, clean)
             .await;
+
         if self.membership.owns("unused") {
             self.feeds.remove_cursors().await?;
             self.forget_unused(now.time_ms).await?;
@@ -144,6 +147,7 @@ impl Cleaner {
         let namespace = &self.namespace;
         // Read after the objects: a topic is older than its folder.
         let topics = namespace.read(|catalog| catalog.topics.clone()).await?;
+
         let mut led = vec![];
         for (name, topic) in topics {
             listed.remove(&folder_of(&namespace.name, &name, topic.created));
@@ -155,6 +159,7 @@ impl Cleaner {
                 tokio::task::coop::consume_budget().await;
             }
         }
+
         listed.retain(|name, entry| {
             let is_own = entry.parent == Some(namespace.catalog.stream());
             is_own && entry.kind == Folder::KIND && self.membership.owns(name)
@@ -174,6 +179,7 @@ impl Cleaner {
         let Ok(_cleanup) = partition.cleanup.try_lock() else {
             return Ok(());
         };
+
         // After a forced trim, consumers would wait for batches that cannot be read. This copy was
         // synced after the trim point was read.
         let lost = partition.look_up(|it, loaded| it.index().end_below(trimmed, loaded));
@@ -186,6 +192,7 @@ impl Cleaner {
                 "a forced trim deleted records"
             );
         }
+
         self.apply_retention(&partition, now_ms).await?;
         self.transactions.abort_orphans(&partition.view).await
     }
@@ -209,6 +216,7 @@ impl Cleaner {
                     .await?,
             );
         }
+
         if let Some(below) = old {
             partition.update(&PartitionUpdate::Trim { below }).await?;
         }
@@ -223,6 +231,7 @@ impl Cleaner {
         if self.namespace.read(|_| ()).await.is_err() {
             return;
         }
+
         let mut round = CopyRound::default();
         let mut joined = vec![];
         for (number, partition) in self.partitions.list() {
@@ -234,6 +243,7 @@ impl Cleaner {
                 Err(error) => report_failed_compaction(&partition, number, error),
             }
         }
+
         for (number, partition, planned) in joined {
             let copied = async {
                 let _cleanup = partition.cleanup.lock().await;
@@ -261,6 +271,7 @@ impl Cleaner {
             .compactor
             .compact(partition, rules, now_ms.cast_signed(), front_ends, round)
             .await?;
+
         while let Some(page) = partition
             .look_up(|it, loaded| it.index().merged_page(loaded))
             .await?
@@ -292,6 +303,7 @@ impl Cleaner {
         if self.membership.adopted().is_none_or(|it| since <= it) {
             return Ok(());
         }
+
         let groups = self
             .namespace
             .read_stale(|catalog| catalog.unused_groups(since));
@@ -304,6 +316,7 @@ impl Cleaner {
             // It may have been used again.
             let _ = self.namespace.change(&delete).await;
         }
+
         let transactions = &self.namespace.transactions;
         for id in transactions.read_stale(|all| all.unused_ids(since)) {
             let unchanged_since = since;

@@ -71,6 +71,7 @@ impl CopyRound {
         if oldest.is_none_or(|oldest| oldest >= end) {
             return Ok(());
         }
+
         if planned.first_postponed.is_some_and(|first| first < end)
             && let Some(due) = due_compaction(partition, rules, now_ms).await?
         {
@@ -98,6 +99,7 @@ impl Compactor {
         if due.is_none() && due_relocation(partition, FULL_DISK_COST_MAX).is_none() {
             return Ok(None);
         }
+
         if !partition.view.log().has_full_unit().await {
             let result = compact_whole(partition, due).await;
             if result != Err(KafkaError::DiskFull) {
@@ -126,6 +128,7 @@ impl Compactor {
         else {
             return Ok(None);
         };
+
         let shared = if let Some(shared) = &mut round.window {
             shared
         } else {
@@ -133,6 +136,7 @@ impl Compactor {
             let all = CopyWindow::new(Position(u64::MAX), share);
             round.window.insert(all)
         };
+
         // Each partition is planned alone first, so that its oversized batch blocks no other.
         let own = find_window(partition, end, shared.bytes_max, &postponed).await?;
         if own.is_empty() {
@@ -156,6 +160,7 @@ impl Compactor {
         let Some(answers) = answers else {
             return Ok(0);
         };
+
         let free_bytes = answers.iter().map(|it| it.free_bytes).min().unwrap_or(0);
         let is_full = answers.iter().any(|it| it.refused_space.is_some());
         Ok(self.budget.lock().share(free_bytes, is_full, front_ends))
@@ -232,6 +237,7 @@ async fn compact_pages(
         };
         let found = take_step(page.batches_below(below).iter().rev());
         next = found.last().map(|it| it.offset);
+
         let mut changes = BatchChanges::new();
         let mut discarded = vec![];
         for (entry, batch) in read_all(partition, found).await? {
@@ -252,6 +258,7 @@ async fn compact_pages(
             changes.insert(entry.offset, rest);
             discarded.push(entry);
         }
+
         rewrite(
             partition,
             &page,
@@ -261,6 +268,7 @@ async fn compact_pages(
         )
         .await?;
     }
+
     // Otherwise the time of tombstones would run while older records are left (KAFKA-8).
     if postponed.end.is_none() {
         let done = due.finish(compaction.is_complete(), compaction.first_tombstone());
@@ -287,6 +295,7 @@ async fn relocate(
         let Some(page) = page.await? else {
             return Ok(());
         };
+
         let found = take_step(page.batches.iter().filter(|it| it.place.position < below));
         let stored = read_all(partition, found).await?.into_iter();
         let copies = stored.map(|(entry, batch)| (entry.offset, Some(batch)));
@@ -307,11 +316,13 @@ pub(crate) async fn give_up_lost(partition: &PartitionHandle) -> Result<(), Kafk
     if *partition.checked_losses.lock() == *spans {
         return Ok(());
     }
+
     partition.view.sync().await?;
     partition.write_pages(1).await?;
     let (pages, tail) = partition
         .view
         .read_local(|it| (it.index().pages().clone(), it.index().tail_summary()))?;
+
     for name in &pages {
         if !overlaps(spans, name.batches.lowest, name.place.position) {
             continue;
@@ -330,6 +341,7 @@ pub(crate) async fn give_up_lost(partition: &PartitionHandle) -> Result<(), Kafk
             }
             continue;
         }
+
         let page = partition
             .look_up(|_, loaded| loaded.get(name).cloned())
             .await?;
@@ -344,6 +356,7 @@ pub(crate) async fn give_up_lost(partition: &PartitionHandle) -> Result<(), Kafk
             report_loss(partition, &lost);
         }
     }
+
     // Batches of open transactions are in no page yet.
     if tail.is_none_or(|it| !overlaps(spans, it.lowest, Position(u64::MAX))) {
         partition.checked_losses.lock().clone_from(spans);
@@ -360,6 +373,7 @@ async fn rebuild_page(
     if overlaps(spans, lost.lowest, lost.highest) {
         return Ok(None);
     }
+
     let view = &partition.view;
     let mut builder = PageBuilder::new(lost);
     let span = Span::new(lost.lowest, lost.highest.next());
@@ -377,6 +391,7 @@ async fn rebuild_page(
             }
         }
     }
+
     let before = page_below(partition, lost.first).await?.unwrap_or_default();
     let next = view.read_local(|it| it.index().pages_from(lost.end).next().copied())?;
     if let Some(next) = next
@@ -403,11 +418,13 @@ async fn give_up_page(partition: &PartitionHandle, name: &PageRef) -> Result<(),
             );
         }
     }
+
     let stored = store(partition, &Vec::from_iter(batches), true).await?;
     let page = IndexPage::new(stored, &before.aborted);
     partition
         .update(&PartitionUpdate::page(lost, &page, &[]))
         .await?;
+
     tracing::error!(
         topic = partition.topic,
         stream = %partition.view.stream(),
@@ -429,6 +446,7 @@ async fn rewrite(
     let Some(old) = BatchSummary::of(&page.batches).filter(|_| !changes.is_empty()) else {
         return Ok(());
     };
+
     let mut batches = page.batches.clone();
     batches.retain(|it| !changes.contains_key(&it.offset));
     let new: Vec<_> = changes
@@ -437,6 +455,7 @@ async fn rewrite(
         .collect();
     batches.extend(store(partition, &new, is_urgent).await?);
     batches.sort_unstable_by_key(|it| it.offset);
+
     let page = IndexPage::new(batches, &page.aborted);
     partition
         .update(&PartitionUpdate::page(old, &page, discarded))
@@ -464,6 +483,7 @@ async fn store(
             let record = record.map_err(|_| KafkaError::BatchTooLarge)?;
             records.push(record);
         }
+
         let written = partition.view.update_batch(&records, space).await;
         for ((offset, batch), written) in batches.iter().zip(written) {
             let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;

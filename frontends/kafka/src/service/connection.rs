@@ -131,6 +131,7 @@ async fn serve_frames(
     };
     let mut sequences = ConnectionSequences::default();
     let connection = services.shares.connect();
+
     loop {
         *frames.get_mut().decoder_mut() = FrameDecoder::of(&login);
         let wait = quota.charge(login.client.principal.name().unwrap_or(host));
@@ -152,12 +153,14 @@ async fn serve_frames(
         let Ok(Some(frame)) = frame else {
             return Ok(());
         };
+
         services.follower.note_request();
         let frame = frame?.freeze();
         if login.expects_bare_message() {
             Box::pin(answer_bare_message(&mut login, &frame, &mut writer)).await?;
             continue;
         }
+
         let bytes = frame.len();
         let request = RequestFrame::parse(frame, host)?;
         let header = request.header;
@@ -166,11 +169,13 @@ async fn serve_frames(
             Box::pin(answer_login(clock, &mut login, &request, &mut writer)).await?;
             continue;
         }
+
         let mut access = login.admit(header.api).await?;
         if let Some(pause) = pause_for_quota(services, &access, header.api) {
             writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
             access = Box::pin(await_quota(services, &login, pause)).await?;
         }
+
         // The request may have waited in the socket while this process was suspended. Without
         // the log, answers would name this front end as a leader.
         if period.is_none() || services.follower.online_period() != period {
@@ -180,6 +185,7 @@ async fn serve_frames(
         if header.api != ApiKey::Produce && bytes > REQUEST_BYTES_MAX {
             return Err(Malformed("it has more than 16 MiB").into());
         }
+
         is_librdkafka |= names_librdkafka(&request);
         let context = RequestContext {
             services,
@@ -191,6 +197,7 @@ async fn serve_frames(
             connection: connection.id,
             is_librdkafka,
         };
+
         if header.api == ApiKey::Produce {
             // All its batches are queued behind those of earlier requests when this returns.
             quota.uncharged_bytes += bytes as u64;
@@ -204,6 +211,7 @@ async fn serve_frames(
             writes.push_back(async move { (bytes, answer.await) });
             continue;
         }
+
         writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
         let answer = tokio::select! {
             biased;
@@ -353,6 +361,7 @@ impl Decoder for FrameDecoder {
             );
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, why));
         }
+
         let missing = length.saturating_sub(rest.len());
         if missing == 0 {
             received.advance(size_of::<u32>());

@@ -80,6 +80,7 @@ impl ConsumerGroups {
             self.match_patterns(&turn, beat.pattern.as_ref(), |it| access.may_describe(it))
                 .await?
         };
+
         let (answer, change) = self.with_topics(&matches, |known| match &turn.generation {
             Some(generation) if beat.epoch == JOINING => {
                 turn.group.upgrade(generation, beat, known)
@@ -147,6 +148,7 @@ impl ConsumerGroups {
             }
             is_used || Arc::strong_count(local) > 1
         });
+
         let find_expired = |name: &str, group: &ConsumerGroup, period| {
             let settings = self.namespace.read_stale(|it| it.group_settings(name));
             let now = self.namespace.clock().now();
@@ -160,6 +162,7 @@ impl ConsumerGroups {
             let period = self.check_coordinator(name);
             period.is_ok_and(|it| !find_expired(name, group, it).is_empty())
         });
+
         for name in used.into_keys().collect::<Vec<_>>() {
             let expire = async {
                 let turn = self.take_turn(&name).await?;
@@ -179,6 +182,7 @@ impl ConsumerGroups {
         let local = self.local(name);
         let permit = local.turn.clone().acquire_owned().await;
         let permit = permit.map_err(|_| KafkaError::NotCoordinator)?;
+
         let read = |catalog: &Catalog| {
             (
                 catalog.consumer_base(name),
@@ -221,6 +225,7 @@ impl ConsumerGroups {
         let Some(change) = change else {
             return Ok(());
         };
+
         self.check_period(name, turn.period)?;
         let update = CatalogUpdate::ChangeConsumers {
             group: name.to_owned(),
@@ -251,6 +256,7 @@ impl ConsumerGroups {
         if patterns.iter().all(|it| cached.contains_key(*it)) {
             return Ok(cached);
         }
+
         let mut names: Vec<String> = self
             .namespace
             .read_stale(|it| it.topics.keys().cloned().collect());
@@ -263,6 +269,7 @@ impl ConsumerGroups {
             };
             matches.insert(pattern.clone(), found);
         }
+
         let matches = Arc::new(matches);
         // The time after matching, or slow matches would be too old for the next heartbeat.
         let oldest = if is_fresh { matched_at } else { clock.now() };

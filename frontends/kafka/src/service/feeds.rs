@@ -93,6 +93,7 @@ impl Feeds {
                     })
                     .collect()
             });
+
         let mut running = self.running.lock();
         let is_own = |(name, _): &(String, Position)| self.membership.owns(&format!("feed/{name}"));
         running.retain(|name, _| fed.contains_key(name) && is_own(name));
@@ -100,6 +101,7 @@ impl Feeds {
             if running.contains_key(&key) || !is_own(&key) {
                 continue;
             }
+
             let ended = CancellationToken::new();
             let name = key.0.clone();
             running.insert(key, ended.clone().drop_guard());
@@ -170,6 +172,7 @@ impl Feeds {
         let cursors = Cursors::of(self.namespace.objects());
         let all = cursors.all().await?;
         let front_ends = &self.namespace.name;
+
         // Read after the cursors: a topic is older than its cursor.
         let in_use = self
             .namespace
@@ -182,6 +185,7 @@ impl Feeds {
                     .collect::<BTreeSet<_>>()
             })
             .await?;
+
         for (name, cursor) in all {
             let own = name
                 .strip_prefix(front_ends.as_str())
@@ -281,6 +285,7 @@ async fn feed(
     let Some(opening) = owner.upgrade() else {
         return Ok(());
     };
+
     let mut partitions = vec![];
     for number in 0..topic.partitions {
         let partition = opening
@@ -293,6 +298,7 @@ async fn feed(
         }
         partitions.push(partition);
     }
+
     let first = partitions.first().ok_or("the topic has no partition")?;
     let objects = first.view.objects();
     let fed = first
@@ -303,6 +309,7 @@ async fn feed(
     let known = fed.map(|last| last.at);
     let mut changes = opening.open_source(name, first, source, known).await?;
     drop(opening);
+
     let mut fed = align(&partitions).await.map_err(failed)?;
     let mut last = None;
     while let Some(next) = changes.try_next().await? {
@@ -312,6 +319,7 @@ async fn feed(
             (id, shorten(record))
         });
         let new: Vec<_> = numbered.filter(|(id, _)| Some(*id) > fed).collect();
+
         let mut next = new.into_iter().peekable();
         let now_ms = objects.log().host().clock.wall_ms().cast_signed();
         while let Some(&(mut upto, _)) = next.peek() {
@@ -329,6 +337,7 @@ async fn feed(
                 records.entry(partition).or_default().push(record);
                 upto = id;
             }
+
             let mut writes = Writes::new();
             for (number, partition) in partitions.iter().enumerate() {
                 let update = PartitionUpdate::Feed {
@@ -338,6 +347,7 @@ async fn feed(
                 };
                 writes.update(&partition.view, &update);
             }
+
             if partitions.iter().any(|it| it.view.is_removed()) {
                 return Err("a partition was removed".to_owned());
             }
@@ -348,6 +358,7 @@ async fn feed(
                 .sum();
             let written = append_with_room(objects, writes, bytes).await;
             written.map_err(|error| error.to_string())?;
+
             let now = last_changes(&partitions).await;
             if owner.strong_count() == 0 {
                 return Ok(());

@@ -108,6 +108,7 @@ impl Groups {
         {
             return (joins.id, Err(KafkaError::InconsistentProtocol));
         }
+
         let member = joins.id.clone();
         let random = self.namespace.log().host().random.next();
         let prefix = joins.instance.as_ref().unwrap_or(&joins.client);
@@ -122,6 +123,7 @@ impl Groups {
             Some(Err(error)) => return (member, Err(error)),
             None => {}
         }
+
         let group = match self.group(name).await {
             Ok(group) => group,
             Err(error) => return (member, Err(error)),
@@ -174,6 +176,7 @@ impl Groups {
             name.check(group)?;
             group.sync(now, (&name.member, name.generation), assignments)
         });
+
         if let Some(saved) = assigned? {
             match self.save_group(&name.group, saved.clone()).await {
                 Err(KafkaError::BatchTooLarge) => {
@@ -184,6 +187,7 @@ impl Groups {
             }
             group.change(|group, now| group.stabilize(now, saved));
         }
+
         let assignment = |group: &mut ClassicGroup| group.assignment(&name.member, name.generation);
         self.wait(&group, assignment).await
     }
@@ -216,6 +220,7 @@ impl Groups {
                 return Err(KafkaError::GroupNotFound);
             }
         }
+
         let answer = self.consumers.heartbeat(access, name, beat).await;
         let classic = self.handles.lock().get(name).cloned();
         if let Some(classic) = classic {
@@ -315,6 +320,7 @@ impl Groups {
         if self.is_consumer_group(name) {
             return Ok((SavedGeneration::default(), GroupState::Dead));
         }
+
         self.flush(name).await;
         let is_here = self.handles.lock().contains_key(name);
         if !is_here {
@@ -324,6 +330,7 @@ impl Groups {
                 Some(_) => {}
             }
         }
+
         let group = self.group(name).await?;
         Ok(group.change(|group, _| (group.describe(), group.state())))
     }
@@ -357,10 +364,12 @@ impl Groups {
                 });
             catalog.groups.iter().map(summarize).chain(shares).collect()
         };
+
         let mut groups: Vec<_> = self.namespace.read(list).await?;
         groups.retain(|it| self.coordinator(&it.name).0 == self.membership.broker_id());
         let mut groups: BTreeMap<_, _> =
             groups.into_iter().map(|it| (it.name.clone(), it)).collect();
+
         let handles = self.handles.lock().clone();
         // Rebalances are not saved, nor is a group during its first one.
         for (name, handle) in handles {
@@ -404,12 +413,14 @@ impl Groups {
     pub(crate) async fn maintain(&self) {
         self.consumers.maintain().await;
         self.shares.maintain().await;
+
         // Members may have died with their coordinator, and never contact the next one.
         for name in self.namespace.read_stale(Catalog::used_groups) {
             if self.coordinates(&name) {
                 let _ = self.group(&name).await;
             }
         }
+
         let groups = self.handles.lock().clone();
         for (name, group) in groups {
             if self.coordinates(&name) {
@@ -448,12 +459,14 @@ impl Groups {
             self.close_group(name);
             return Err(KafkaError::NotCoordinator);
         }
+
         let known = self.handles.lock().get(name).cloned();
         match known {
             Some(known) if self.is_valid(name, &known) => return Ok(known),
             Some(known) => self.close_handle(name, &known),
             None => {}
         }
+
         let saved = self.saved_generation(name).await?.unwrap_or_default();
         let loaded = GroupHandle::new(saved, self.namespace.clock());
         if !self.is_valid(name, &loaded) {

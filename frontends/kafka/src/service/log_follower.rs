@@ -117,6 +117,7 @@ impl LogFollower {
             }
             return Err(error);
         }
+
         // Producers would keep trying here. Once the former source follows the new one, its
         // catalogue lists the front ends there, and leads clients to them.
         let own = &self.address;
@@ -124,6 +125,7 @@ impl LogFollower {
         if self.namespace.log().is_mirror() && self.namespace.read_stale(lists_own) {
             return Ok(());
         }
+
         if self.online_period().is_none() {
             self.outages.send_modify(|count| *count += 1);
         }

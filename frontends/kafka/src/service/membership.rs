@@ -76,6 +76,7 @@ impl Membership {
         let catalog = &namespace.catalog;
         let adopted = adopt(catalog).await?;
         check_reach(catalog, &address).await?;
+
         let incarnation = namespace.log().host().random.next();
         let join = CatalogUpdate::Join {
             address: address.clone(),
@@ -86,6 +87,7 @@ impl Membership {
         let Ok(CatalogOutcome::Joined { broker }) = joined else {
             unreachable!("the catalogue admits every front end that starts");
         };
+
         Ok(Self {
             namespace,
             follower,
@@ -236,9 +238,11 @@ impl Membership {
         let heartbeats = &self.heartbeats;
         let own = self.broker_id();
         let (is_due, expired) = find_due(&mut heartbeats.lock(), &listed, own, now);
+
         if is_due {
             self.renew().await;
         }
+
         // Its own entry may be silent because of an outage.
         let is_another = |(broker, _): &(i32, _)| *broker != own || self.is_replaced();
         for (broker, renewed) in expired.into_iter().filter(is_another) {
@@ -312,6 +316,7 @@ async fn check_reach(catalog: &View<Catalog>, own: &BrokerAddress) -> Result<(),
     if before.is_empty() {
         return Ok(());
     }
+
     // They may have crashed.
     catalog.log().host().clock.sleep(HEARTBEAT * 2).await;
     let mut now = catalog.read(others).await.map_err(OpenError::from)?;
@@ -319,6 +324,7 @@ async fn check_reach(catalog: &View<Catalog>, own: &BrokerAddress) -> Result<(),
     let Some((other, _)) = now.first() else {
         return Ok(());
     };
+
     let local = if is_local(&own.host) { own } else { other };
     let local = format!("{}:{}", local.host, local.port);
     Err(StartError::Unreachable { local })

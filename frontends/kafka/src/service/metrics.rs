@@ -57,6 +57,7 @@ fn lag(services: &Services) -> Vec<(GroupPartition, u64)> {
         if !services.membership.leads(topic, partition) {
             continue;
         }
+
         let (_, end) = handle.view.read_stale(Partition::bounds);
         let name = (topic.clone(), partition);
         services.namespace.read_stale(|catalog| {
@@ -71,6 +72,7 @@ fn lag(services: &Services) -> Vec<(GroupPartition, u64)> {
             }));
         });
     }
+
     for share in services.shares.list() {
         let name = &share.name;
         all.push((

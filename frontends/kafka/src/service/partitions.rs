@@ -97,6 +97,7 @@ impl Partitions {
         if self.namespace.catalog.is_removed() {
             return Err(KafkaError::NotWritten);
         }
+
         // A copy that a trim has stopped may be older than a transaction that needs its markers.
         let created = match self.namespace.catalog.read_local(find).unwrap_or(None) {
             Some(created) => created,
@@ -106,6 +107,7 @@ impl Partitions {
                 .await?
                 .ok_or(KafkaError::UnknownTopic)?,
         };
+
         let namespace = &self.namespace;
         let view = open_partition(&namespace.catalog, &namespace.name, topic, number, created)
             .await
@@ -187,6 +189,7 @@ impl Partitions {
         if all.is_empty() || self.handles.lock().len() < MANY_PARTITIONS {
             return all;
         }
+
         let blocks = all
             .iter()
             .map(|(topic, number)| (*topic, number / BLOCK_PARTITIONS));
@@ -293,6 +296,7 @@ async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
             .view
             .update_batch(&records, SpaceClass::Bulk)
             .await;
+
         // Another front end may have deleted and recreated the topic. This copy of the
         // catalogue is as new as the partition's, unless a trim has stopped it.
         let exists = |catalog: &Catalog| {
@@ -304,6 +308,7 @@ async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
             Err(_) => Box::pin(namespace.read(exists)).await.ok(),
         };
         let is_removed = namespace.is_removed() || partition.view.is_removed();
+
         for (answer, result) in answers.into_iter().zip(results) {
             let result = match result {
                 Ok(_) if exists == Some(false) => Err(KafkaError::UnknownTopic),

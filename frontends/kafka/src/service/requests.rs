@@ -64,6 +64,7 @@ pub(crate) async fn answer(
         access,
     };
     let mut memory = None;
+
     let response = match frame.header.api {
         ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
             unreachable!("the connection handles it")
@@ -133,6 +134,7 @@ pub(crate) async fn answer(
         ApiKey::OffsetFetch => call.serve(offset_fetch::fetch).await?,
         ApiKey::OffsetDelete => call.serve(offsets::delete).await?,
     };
+
     count_request(frame.header.api, clock.now().since(began));
     Ok(Answer {
         response,
@@ -167,6 +169,7 @@ impl<'a> Call<'a> {
         if let Verdict::Refused(response) = &verdict {
             return Ok(self.frame.header.respond::<R>(response));
         }
+
         let context = RequestContext {
             access: self.access.get_or_init(|| access),
             ..self.context

@@ -77,6 +77,7 @@ impl Services {
             options.logins,
         );
         logins.policy().await.map_err(OpenError::from)?;
+
         let follower = Arc::new(LogFollower::new(namespace.clone(), options.address.clone()));
         let membership =
             Arc::new(Membership::join(namespace.clone(), follower.clone(), options.address).await?);
@@ -113,6 +114,7 @@ impl Services {
             feeds.clone(),
             shares.clone(),
         );
+
         let services = Arc::new(Self {
             snapshots: Snapshots::new(namespace.clone(), partitions.clone()),
             namespace,

@@ -44,6 +44,7 @@ impl ShareGroups {
             self.change(name, ShareGroupChange::Heartbeat(beat.clone()))
                 .await?;
         }
+
         let now = self.namespace.clock().now();
         self.heard_at
             .lock()
@@ -89,6 +90,7 @@ impl ShareGroups {
             used.map(|(name, it)| (name.clone(), it.clone(), timeout_of(name)))
                 .collect()
         });
+
         let now = self.namespace.clock().now();
         let mut silent: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut heard_at = self.heard_at.lock();

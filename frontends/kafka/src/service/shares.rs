@@ -82,11 +82,13 @@ impl Shares {
         let namespace = &self.namespace;
         let name = namespace.read_stale(|it| it.find_share(group, &TopicKey::Id(id.0), id.1))?;
         let period = self.check_leader(&name)?;
+
         let key = (name.group.clone(), id);
         let known = self.handles.lock().get(&key).cloned();
         if let Some(known) = known.filter(|it| self.is_current(it)) {
             return Ok(known);
         }
+
         let source = self.partitions.open(&name.topic, name.number).await?;
         let object = name.object(&namespace.name);
         let view = open_in_topic(
@@ -107,6 +109,7 @@ impl Shares {
         if !self.is_current(&opened) {
             return Err(KafkaError::NotReadable);
         }
+
         let mut handles = self.handles.lock();
         let known = handles.entry(key).or_insert_with(|| opened.clone());
         if !self.is_current(known) {
@@ -172,6 +175,7 @@ impl Shares {
         let view = view.map_err(|_| KafkaError::NotReadable)?;
         let source = self.partitions.open(&name.topic, name.number).await?;
         let (start, end) = source.view.read(Partition::bounds).await?;
+
         let saved = match view {
             Some(view) => {
                 view.read(|it| Some((it.start()?, it.lag(start..end))))
@@ -205,16 +209,19 @@ impl Shares {
         if unused.is_empty() {
             return Ok(());
         }
+
         // Read after the listing: a share partition enters the catalogue before its object exists.
         let mut used: Vec<_> = namespace
             .read(|it| it.shares.partitions().collect())
             .await?;
         used.retain(|it| unused.remove(&it.object(&namespace.name)));
+
         for object in unused {
             if self.membership.owns(object) {
                 let _ = namespace.objects().remove(object).await;
             }
         }
+
         let open = |name: ShareName| async move {
             let id = (topic_id(&name.topic, name.created), name.number);
             let _ = self.open(&name.group, id).await;

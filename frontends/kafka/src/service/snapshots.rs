@@ -63,11 +63,13 @@ impl Snapshots {
         changed.retain(|(number, it)| {
             it.view.unsaved().updates > 0 && self.partitions.leads(*number, it)
         });
+
         let pending: Vec<_> = changed.into_iter().map(|(_, it)| prepare(it)).collect();
         let prepared: Vec<_> = stream::iter(pending)
             .buffer_unordered(CONCURRENT_WRITES_MAX)
             .collect()
             .await;
+
         let writes: Vec<_> = choose(prepared.into_iter().flatten().collect(), unsaved_max)
             .into_iter()
             .map(|(partition, balance)| save(partition, balance))
@@ -90,6 +92,7 @@ async fn prepare(
             "an index page is written later"
         );
     }
+
     let unsaved = stored_bytes(partition.view.unsaved());
     let saved = partition.saved_releases.load(Ordering::Relaxed);
     let balance = partition.view.read_local(|it| SnapshotBalance {

@@ -65,6 +65,7 @@ impl TokenIssuer {
         if *next_load > self.clock.now() {
             return;
         }
+
         let issuer = self.clone();
         // The closure stores the keys itself, so the load counts even if the client disconnects.
         let work = move || {

@@ -68,6 +68,7 @@ impl Topics {
             settings: settings.clone(),
         };
         let (created, _) = self.namespace.change_at(&create).await?;
+
         if let Some(source) = settings.get(CHANGES) {
             self.feeds.keep_changes(name, source).await;
         }
@@ -104,6 +105,7 @@ impl Topics {
             .read_stale(|catalog| catalog.check_not_refused(name))?;
         let checked = self.check_topic(name, None, TopicSettings::new()).await;
         let (partitions, _) = checked.map_err(|refusal| refusal.error)?;
+
         let create = CatalogUpdate::CreateOnUse {
             name: name.to_owned(),
             partitions,
@@ -129,6 +131,7 @@ impl Topics {
         if refusal.error == KafkaError::TopicExists || !could_create {
             return refusal;
         }
+
         tracing::warn!(
             topic = name,
             error = ?refusal.error,
@@ -166,6 +169,7 @@ impl Topics {
             })
         })?;
         self.check_total(&name, partitions).await?;
+
         if !validate_only {
             self.namespace
                 .change(&CatalogUpdate::AddPartitions { name, partitions })
@@ -188,6 +192,7 @@ impl Topics {
                 changes.entry(name.clone()).or_insert(SettingChange::Reset);
             }
         }
+
         let after = apply_changes(
             before.clone(),
             changes,
@@ -196,6 +201,7 @@ impl Topics {
         if after.get(CHANGES) != before.get(CHANGES) {
             return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
         }
+
         // Only the differences, so that concurrent changes of other settings stay.
         let settings: BTreeMap<_, _> = before
             .keys()
@@ -222,11 +228,13 @@ impl Topics {
         if !access.may_delete_any_topic() {
             access.check_topic(Operation::Delete, &name)?;
         }
+
         let delete = CatalogUpdate::DeleteTopic {
             name: name.clone(),
             created: topic.created,
         };
         self.namespace.change(&delete).await?;
+
         let folder = folder_of(&self.namespace.name, &name, topic.created);
         if let Err(error) = self.namespace.objects().remove(&folder).await {
             tracing::info!(%error, name, "the records of a deleted topic are removed later");
@@ -289,6 +297,7 @@ impl Topics {
         self.namespace
             .read_stale(|catalog| check_collision(catalog, name))?;
         self.check_total(name, partitions).await?;
+
         let changes = settings
             .into_iter()
             .map(|(name, value)| (name, SettingChange::Set(value)));
@@ -297,6 +306,7 @@ impl Topics {
             changes,
             self.namespace.log_replicas().await?,
         )?;
+
         if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
             && let Some(listed) = self
                 .namespace

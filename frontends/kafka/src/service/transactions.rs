@@ -103,6 +103,7 @@ impl Transactions {
         if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
             return Err(KafkaError::InvalidTransactionTimeout);
         }
+
         let fresh = self.fresh_producer_id();
         let arrival = self.arrival();
         let adopted = self.adopted()?;
@@ -110,6 +111,7 @@ impl Transactions {
             let find = |all: &TransactionTable| all.get(id).cloned();
             let before = self.namespace.transactions.read(find).await?;
             self.check_timely(arrival, before.as_ref())?;
+
             if let (Some(before), Some(_)) = (&before, expected)
                 && Some(before.producer) != expected
             {
@@ -123,6 +125,7 @@ impl Transactions {
                     return Ok(before.producer);
                 }
             }
+
             let next = before.as_ref().map(|it| it.next_producer(adopted, fresh));
             let producer = next.unwrap_or(ProducerName::first(fresh));
             let begin = TransactionUpdate::Begin {
@@ -154,6 +157,7 @@ impl Transactions {
         // Another front end may have created a topic again.
         self.namespace.catalog.sync().await?;
         let streams = self.existing_streams(&added).await?;
+
         let began = self
             .extend(arrival, producer, &self.extension(id, producer, added))
             .await?;
@@ -226,6 +230,7 @@ impl Transactions {
                 }
                 Ok::<_, KafkaError>((began, ending))
             });
+
             let extended = extended.await?;
             let (began, ending) = extended.value;
             match extended.position {
@@ -298,6 +303,7 @@ impl Transactions {
             newest_topic,
         )
         .await?;
+
         // Members of a generation that was saved meanwhile may have read the old offsets.
         self.groups
             .recheck_offsets(&name, checked, &partitions)
@@ -319,6 +325,7 @@ impl Transactions {
             let find = |all: &TransactionTable| all.of(id, producer).cloned();
             let found = self.namespace.transactions.read(find).await??;
             self.check_timely(arrival, Some(&found))?;
+
             if found.began.is_none() {
                 // The answer to an earlier request may have been lost, or its front end.
                 self.finish(id, found.ending).await?;
@@ -327,6 +334,7 @@ impl Transactions {
                     .then_some(())
                     .ok_or(KafkaError::InvalidTransactionState);
             }
+
             // A repeated request has ended it meanwhile, and this is the producer's next one.
             if *began.get_or_insert(found.began) != found.began {
                 return Err(KafkaError::NotCoordinator);
@@ -431,12 +439,14 @@ impl Transactions {
                 access.check_group(Operation::Read, group)?;
             }
         }
+
         let mut markers = known.markers_after(update);
         let with_decision = match markers.take_if(|it| it.partitions.len() <= MARKERS_WITH_DECISION)
         {
             Some(few) => Some((self.streams_of(&few).await?, few)),
             None => None,
         };
+
         let transactions = &self.namespace.transactions;
         let catalog = &self.namespace.catalog;
         let decision = catalog.objects().transaction().publish_in_background();
@@ -464,6 +474,7 @@ impl Transactions {
             }
             Ok(true)
         });
+
         match ended.await {
             Ok(ended) if ended.value => self.finish(update.id(), markers).await.map(|()| true),
             Ok(_) | Err(TransactError::Conflict(_)) => Ok(false),
@@ -522,6 +533,7 @@ impl Transactions {
         if orphans.is_empty() {
             return Ok(());
         }
+
         // In this order: an entry knows a transaction from before its begin until after its marker.
         // If the marker has come meanwhile, the abort has no effect.
         let spare_known = |all: &TransactionTable| {
@@ -533,6 +545,7 @@ impl Transactions {
         if self.namespace.is_removed() {
             return Ok(());
         }
+
         for (transaction, producer) in orphans {
             let abort = PartitionUpdate::End {
                 producer,
@@ -559,6 +572,7 @@ impl Transactions {
                 open.map(|(id, entry)| (id.clone(), entry.clone()))
                     .collect()
             });
+
         let due: Vec<_> = {
             let mut seen = self.open_since.lock();
             seen.retain(|id, _| open.contains_key(id));
@@ -574,12 +588,14 @@ impl Transactions {
             };
             open.into_iter().filter(is_due).collect()
         };
+
         for (id, entry) in due {
             if entry.ending.is_some() {
                 let finished = self.finish(&id, entry.ending).await;
                 tracing::info!(id, ?finished, "a transaction lacked its markers");
                 continue;
             }
+
             if !self.membership.owns(&format!("transaction/{id}")) {
                 continue;
             }

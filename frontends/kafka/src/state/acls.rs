@@ -90,6 +90,7 @@ pub(crate) fn parse_acl(acl: &AclPattern) -> Result<(Grantee, Grant), &'static s
         PREFIXED => NamePattern::Prefix(name.into()),
         _ => return Err("the pattern must be literal or prefixed"),
     };
+
     let grantee = match acl.principal.as_deref().and_then(|it| it.split_once(':')) {
         Some(("User", "*")) => Grantee::AllUsers,
         Some(("User", name)) => Grantee::User(name.to_owned()),
@@ -104,6 +105,7 @@ pub(crate) fn parse_acl(acl: &AclPattern) -> Result<(Grantee, Grant), &'static s
                 .map_err(|_| "the host must be * or one IP address")?,
         ),
     };
+
     let operation =
         decode(&OPERATIONS, acl.operation).ok_or("no request here has this operation")?;
     let effect = decode(&EFFECTS, acl.permission_type).ok_or("an ACL must allow or deny")?;
@@ -138,6 +140,7 @@ impl ListedAcl<'_> {
                 .host
                 .map_or(host == "*", |it| host.parse() == Ok(it))
         };
+
         has_name
             && (filter.pattern_type == MATCH || has_code(filter.pattern_type, acl.pattern_type))
             && has_code(filter.resource_type, acl.resource_type)

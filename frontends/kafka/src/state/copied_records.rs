@@ -46,6 +46,7 @@ pub(crate) fn check_changes_by(
             .get(name)
             .cloned()
             .unwrap_or_else(|| given.get(name).cloned());
+
         let mut author = None;
         if let Some(((user, rights), value)) = user.zip(value.as_ref().filter(|it| !it.is_empty()))
         {
@@ -61,6 +62,7 @@ pub(crate) fn check_changes_by(
                 rights.client().address
             ));
         }
+
         // Both or neither, so that a concurrent change cannot give a value another author.
         if author != last_author || changed.contains_key(name) {
             changed.extend([(name.to_owned(), value), (hidden.to_owned(), author)]);
@@ -100,6 +102,7 @@ pub(crate) fn check_letter_author(
         // The setting has just changed, and its author with it.
         return Err(KafkaError::NotWritten.into());
     }
+
     let may_write =
         |author| policy.allows(author, Write, Resource::named(ResourceKind::Topic, topic));
     if given

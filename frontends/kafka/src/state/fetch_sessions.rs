@@ -97,12 +97,14 @@ impl FetchSessions {
                 .then(|| self.open(request, owner, now, random))
                 .flatten());
         }
+
         known
             .ok_or(KafkaError::UnknownFetchSession)?
             .check(request)?;
         let mut session = self.remove(id).ok_or(KafkaError::UnknownFetchSession)?;
         session.apply(request, now);
         request.topics = session.list_partitions();
+
         if session.partitions.is_empty() {
             return Ok(None);
         }
@@ -127,6 +129,7 @@ impl FetchSessions {
         if session.next_epoch != turn.next_epoch {
             return Err(KafkaError::InvalidFetchSessionEpoch);
         }
+
         answers.retain_mut(|KeyedPartitions { topic, partitions }| {
             let mut key = (topic.clone(), 0);
             partitions.retain(|answer| {
@@ -150,6 +153,7 @@ impl FetchSessions {
         if id == 0 || count == 0 || self.sessions.contains_key(&id) || !self.make_room(count, now) {
             return None;
         }
+
         let mut session = FetchSession {
             owner: owner.map(str::to_owned),
             next_epoch: OPENING_EPOCH,
@@ -244,6 +248,7 @@ impl FetchSession {
             self.last_rank += 1;
             known.rank = self.last_rank;
         }
+
         let is_served = answer.error_code == 0 && answer.diverging_epoch == EpochEnd::default();
         let offsets = is_served.then_some([
             answer.high_watermark,

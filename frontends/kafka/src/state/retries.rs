@@ -20,6 +20,7 @@ impl ConnectionSequences {
         let Some(header) = header.filter(is_tracked) else {
             return SendOrder::Unknown;
         };
+
         // A forgotten entry costs one more retry at most.
         if self.0.len() as u64 > TOTAL_PARTITIONS_MAX.cast_unsigned() {
             self.0.clear();

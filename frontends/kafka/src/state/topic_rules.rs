@@ -74,6 +74,7 @@ pub(crate) fn check_replicas(
         }
         return Ok(Some(topic.num_partitions).filter(|count| *count != -1));
     }
+
     if topic.num_partitions != -1 || topic.replication_factor != -1 {
         let why =
             "with assignments, the number of partitions and the replication factor must be -1";
@@ -85,6 +86,7 @@ pub(crate) fn check_replicas(
         let why = "the assigned partitions must be numbered from 0, without gaps or repetitions";
         return Err(KafkaError::InvalidReplicaAssignment.because(why.to_owned()));
     }
+
     for assignment in &topic.assignments {
         check_assignment(&assignment.broker_ids, brokers, counts)?;
     }

@@ -105,6 +105,7 @@ impl<'a> SignedToken<'a> {
         rules.set_audience(&[&expected.audience]);
         // The library would ask the system's clock.
         rules.validate_exp = false;
+
         for key in keys.candidates(self) {
             let Err(error) = decode::<IgnoredAny>(self.text, key, &rules) else {
                 return self.time_left(Duration::from_millis(now_ms));

@@ -70,6 +70,7 @@ impl ScramChallenge {
         // Older releases of librdkafka put their own nonce before the whole one.
         let is_answer = fields.next()?.strip_prefix("c=")? == self.binding
             && fields.next()?.strip_prefix("r=")?.ends_with(&self.nonce);
+
         let algorithm = match self.hash.mechanism {
             ScramMechanism::Sha256 => hmac::HMAC_SHA256,
             ScramMechanism::Sha512 => hmac::HMAC_SHA512,
@@ -83,6 +84,7 @@ impl ScramChallenge {
         {
             *byte ^= mask;
         }
+
         let stored_key = digest::digest(algorithm.digest_algorithm(), &client_key);
         let is_proved = bool::from(stored_key.as_ref().ct_eq(&self.hash.stored_key.0));
         (is_answer && is_proved).then(|| {

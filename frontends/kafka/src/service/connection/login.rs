@@ -70,6 +70,7 @@ impl<'a> ConnectionLogin<'a> {
                 Standing::LogsInBy(services.namespace.clock().now().plus(LOGIN_TIMEOUT))
             }
         };
+
         Ok(Self {
             services,
             client,
@@ -124,6 +125,7 @@ impl<'a> ConnectionLogin<'a> {
         if self.exchange.is_some() || self.expires.is_some_and(|it| it <= self.now()) {
             return Err(ConnectionError::NotLoggedIn);
         }
+
         let logins = &self.services.logins;
         let mut rights = logins.rights(&self.client).await?;
         if api != ApiKey::ApiVersions && (self.is_due() || !rights.is_admitted()) {
@@ -141,6 +143,7 @@ impl<'a> ConnectionLogin<'a> {
             self.standing
                 .send_replace(Standing::StaysAdmitted(self.client.clone()));
         }
+
         let access = Access::from(rights);
         self.is_producer = self.is_producer || access.may_produce();
         Ok(access)
@@ -196,6 +199,7 @@ impl<'a> ConnectionLogin<'a> {
                 Ok(())
             }
         };
+
         SaslHandshakeResponse {
             error_code: KafkaError::code_of(&begun),
             mechanisms: offered
@@ -231,6 +235,7 @@ impl<'a> ConnectionLogin<'a> {
                 "a handshake must come first",
             ));
         };
+
         let (progress, reply) = match exchange
             .step
             .advance(self.services, self.client.address, message)
@@ -242,6 +247,7 @@ impl<'a> ConnectionLogin<'a> {
             }
             Err(why) => return Err(ConnectionError::Unchecked(why.to_string())),
         };
+
         let mut response = SaslAuthenticateResponse {
             auth_bytes: reply.into(),
             ..Default::default()

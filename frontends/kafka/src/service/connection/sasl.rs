@@ -90,6 +90,7 @@ async fn check_token(
 ) -> Result<SaslProgress, SaslFailure> {
     let issuer = services.sasl.issuer.as_ref().ok_or(SaslFailure::NoKeys)?;
     let keys = issuer.keys_for(token).await.ok_or(SaslFailure::NoKeys)?;
+
     let name = token
         .user(&issuer.expected)
         .filter(|it| acts_as.is_empty() || acts_as == *it);
@@ -107,6 +108,7 @@ async fn check_token(
                 .ok()
         });
     let (name, lifetime) = checked.await?;
+
     let user = services
         .logins
         .admit_name(name)

@@ -32,6 +32,7 @@ impl Groups {
             Some(present) => &present.subscribed_among(topics)? | &saved.unwrap_or_default(),
             None => saved.ok_or(KafkaError::GroupNotFound)?,
         };
+
         partitions.retain(|(topic, _)| !subscribed.contains(topic));
         if is_saved && !partitions.is_empty() {
             let group = name.to_owned();
@@ -63,6 +64,7 @@ impl Groups {
         if name.generation < 0 && name.member.is_empty() {
             return Ok(None);
         }
+
         if self.is_consumer_group(&name.group) {
             let partitions = offsets.iter().map(|(partition, _)| partition);
             let checked = self
@@ -72,6 +74,7 @@ impl Groups {
                 return checked.map(|()| Some(name.generation));
             }
         }
+
         let group = self.group(&name.group).await?;
         let saved = || {
             self.namespace
@@ -80,6 +83,7 @@ impl Groups {
         if saved().is_none() && group.change(|group, _| group.is_idle()) {
             return Err(KafkaError::GroupNotFound);
         }
+
         group.change(|group, now| {
             name.check(group)?;
             // Counts as a heartbeat, but only real heartbeats report a rebalance.
@@ -105,6 +109,7 @@ impl Groups {
         if checked.is_none() {
             return Ok(());
         }
+
         let check = |catalog: &Catalog| match name.check_epoch(catalog, partitions.iter()) {
             Some(Err(KafkaError::StaleMemberEpoch)) => Err(KafkaError::IllegalGeneration),
             Some(checked) => checked,
@@ -133,6 +138,7 @@ impl Groups {
             }
             (None | Some(_), _) => {}
         }
+
         offsets.retain(|(_, it)| check_metadata(&it.metadata).is_ok());
         let commit = CatalogUpdate::Commit {
             broker: self.membership.broker_id(),

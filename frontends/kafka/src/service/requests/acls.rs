@@ -31,6 +31,7 @@ pub(super) async fn describe(
         operation: request.operation,
         permission_type: request.permission_type,
     };
+
     let users = read_users(context).await;
     let all = users.iter().flat_map(|it| list_acls(it.policy()));
     let mut resources: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -47,6 +48,7 @@ pub(super) async fn describe(
             permission_type: acl.permission_type,
         });
     }
+
     let describe = |((resource_type, resource_name, pattern_type), acls)| ResourceAcls {
         resource_type,
         resource_name,
@@ -69,6 +71,7 @@ pub(super) async fn create(
     for (grantee, grant) in parsed.iter().flatten().cloned() {
         grants.entry(grantee).or_default().insert(grant);
     }
+
     let mut outcomes = BTreeMap::new();
     for (grantee, granted) in grants {
         let user = match &grantee {
@@ -83,6 +86,7 @@ pub(super) async fn create(
         let outcome = change_users(context, user, change).await;
         outcomes.insert(grantee, outcome);
     }
+
     let results = parsed.into_iter().map(|parsed| {
         let outcome = parsed
             .map_err(invalid)
@@ -107,6 +111,7 @@ pub(super) async fn delete(
     if request.filters.is_empty() {
         return DeleteAclsResponse::default();
     }
+
     let users = read_users(context).await;
     let mut left: Vec<_> = users.iter().flat_map(|it| list_acls(it.policy())).collect();
     let mut matched: Vec<Vec<_>> = vec![];
@@ -114,6 +119,7 @@ pub(super) async fn delete(
         matched.push(left.extract_if(.., |it| it.matches(filter)).collect());
         tokio::task::yield_now().await;
     }
+
     let mut grants = GrantsByHolder::new();
     for listed in matched.iter().flatten() {
         grants
@@ -121,6 +127,7 @@ pub(super) async fn delete(
             .or_default()
             .insert(listed.grant.clone());
     }
+
     let mut outcomes = BTreeMap::new();
     for (grantee, revoked) in grants {
         let change = PolicyChange::ChangeGrants {
@@ -135,6 +142,7 @@ pub(super) async fn delete(
         };
         outcomes.insert(grantee, outcome);
     }
+
     let results = matched.into_iter().map(|acls| DeletedAcls {
         error_code: KafkaError::code_of(&users),
         error_message: None,

@@ -31,6 +31,7 @@ pub(super) async fn find_coordinator(
             ..Default::default()
         }
     };
+
     let single = find(request.key);
     FindCoordinatorResponse {
         error_code: single.error_code,

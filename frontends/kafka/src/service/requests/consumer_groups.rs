@@ -33,6 +33,7 @@ pub(super) async fn heartbeat(
         Ok(parsed) => parsed,
         Err(refusal) => return refuse(refusal.error, refusal.message),
     };
+
     let answer = match context
         .services
         .groups
@@ -42,6 +43,7 @@ pub(super) async fn heartbeat(
         Ok(answer) => answer,
         Err(error) => return refuse(error, explain(error).map(str::to_owned)),
     };
+
     let assignment = answer.assignment.map(|assigned| {
         let topics = by_topic_id(assigned.iter().copied()).into_iter();
         let topics = topics.map(|(topic_id, partitions)| PartitionsById {
@@ -88,6 +90,7 @@ fn parse_heartbeat(
         let random = &context.services.namespace.log().host().random;
         request.member_id = format!("{:016x}{:016x}", random.next(), random.next());
     }
+
     let rebalance_ms = u32::try_from(request.rebalance_timeout_ms).ok();
     let has_invalid_id = [&request.group_id, &request.member_id]
         .into_iter()
@@ -111,6 +114,7 @@ fn parse_heartbeat(
     if let Some(fault) = fault {
         return Err(KafkaError::InvalidRequest.because(fault.to_owned()));
     }
+
     let find_assignor = |name: String| {
         let message = "the assignors are uniform and range";
         Assignor::named(&name).ok_or(KafkaError::UnsupportedAssignor.because(message.to_owned()))
@@ -177,6 +181,7 @@ fn describe_group(group: &ConsumerGroup, catalog: &Catalog) -> DescribedConsumer
             topic_partitions: named.collect(),
         }
     };
+
     let describe = |(id, member): (&String, &ConsumerMember)| DescribedConsumer {
         member_id: id.clone(),
         instance_id: member.instance.clone(),

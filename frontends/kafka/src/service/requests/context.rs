@@ -43,6 +43,7 @@ impl RequestContext<'_> {
                 return (outcome, self.access.clone());
             }
         }
+
         let _ = Box::pin(
             namespace
                 .clock()

@@ -91,6 +91,7 @@ pub(super) async fn fetch(
     let sessions = &services.fetch_sessions;
     request.max_bytes = limit_fetch(context.access, request.max_bytes);
     let owner = context.client.principal.name();
+
     let serve = async {
         let turn =
             sessions
@@ -103,6 +104,7 @@ pub(super) async fn fetch(
         Ok((turn.map_or(0, |it| it.id), topics))
     };
     let served = serve.await;
+
     let error_code = KafkaError::code_of(&served);
     let (session_id, topics) = served.unwrap_or_default();
     let parts = topics
@@ -128,6 +130,7 @@ async fn read_partitions(
     if request.topics.is_empty() {
         return vec![];
     }
+
     let services = context.services;
     let membership = &services.membership;
     let catalog = &services.namespace.catalog;
@@ -135,6 +138,7 @@ async fn read_partitions(
     if !membership.is_offline() && catalog.objects().age().is_none_or(|age| age > STALE_MAX) {
         let _ = clock.within(CHECK_INTERVAL, catalog.sync()).await;
     }
+
     let (keys, mut topics) = with_names(services, std::mem::take(&mut request.topics)).await;
     mark_forbidden(context, &mut topics, |guard, it| {
         guard.topic(Operation::Read, &it.name)
@@ -142,6 +146,7 @@ async fn read_partitions(
     .await;
     let names = named_entries(&topics).map(|(topic, it)| (topic, it.partition));
     services.partitions.open_all(names).await;
+
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
     let until = clock.now().plus(wait.min(WAIT_MAX));
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or_default();
@@ -150,6 +155,7 @@ async fn read_partitions(
         let share = services.response_budget.share();
         let mut found = find_batches(services, &request, &topics, share).await;
         withhold_forbidden(context, &mut found);
+
         let partitions = || entries_in(&found).map(|(_, (_, found))| found);
         let bytes: usize = partitions().map(FoundPartition::bytes).sum();
         let is_failed =
@@ -160,11 +166,13 @@ async fn read_partitions(
             *memory = services.response_budget.take(bytes);
             break found;
         }
+
         let changed = membership
             .shutdown()
             .run_until_cancelled(await_change(&found));
         let _ = clock.within(left.min(CHECK_INTERVAL), changed).await;
     };
+
     let read_committed = request.isolation_level == READ_COMMITTED;
     let read = |_: &str, (number, found)| read_batches(number, found, read_committed);
     with_keys(keys, answer_together(found, read).await)
@@ -202,6 +210,7 @@ async fn read_batches(
         (Ok(batches), Some(handle)) if !batches.is_empty() => handle.stored_batches(batches).await,
         (batches, _) => batches.map(|_| vec![]),
     };
+
     let [high_watermark, last_stable_offset, log_start_offset] =
         if read.is_ok() { found.bounds } else { [-1; 3] };
     let diverging_epoch = found.is_diverged.then_some(EpochEnd {
@@ -253,6 +262,7 @@ async fn find_batches(
             let bytes_max = allowed
                 .min(share.saturating_sub(taken))
                 .max(usize::from(taken == 0));
+
             let found = find_in(
                 services,
                 (&topic.name, *target),
@@ -269,6 +279,7 @@ async fn find_batches(
                 // The client gets a code that makes it look for another front end.
                 _ => FoundPartition::failed(KafkaError::NotReadable),
             });
+
             if taken > 0 && found.bytes() > allowed {
                 found.batches = Ok(vec![]);
                 found.aborted.clear();
@@ -298,6 +309,7 @@ async fn find_in(
     }
     let partition = target.open(services, topic, wanted.partition).await?;
     check_leader_epoch(wanted.current_leader_epoch)?;
+
     let look = |state: &Partition, loaded: &LoadedPages| {
         state.attach_cache(&partition.cache);
         find(state, wanted, bytes_max, read_committed, loaded)
@@ -331,6 +343,7 @@ fn find(
         Ok(offset) => partition.batches_from(offset, wanted_end, bytes_max, loaded)?,
         Err(_) => Err(KafkaError::OffsetOutOfRange),
     };
+
     let aborted = page.iter().flat_map(|it| &it.aborted);
     let last = page.as_ref().ok().and_then(|it| it.batches.last());
     Ok(FoundPartition {

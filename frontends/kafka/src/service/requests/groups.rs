@@ -35,6 +35,7 @@ pub(super) async fn join(
             .collect(),
         assignment: Bytes::new(),
     };
+
     let requires_id = request.requires_member_id.holds();
     let (member_id, joined) = context
         .services
@@ -53,12 +54,14 @@ pub(super) async fn join(
             ..Default::default()
         };
     };
+
     // New assignments of a restarted leader would be ignored (KIP-814).
     let skip_assignment = joined.is_assigned && joined.leader == member_id;
     if skip_assignment && !request.can_skip_assignment.holds() {
         joined.leader.clear();
         joined.members.clear();
     }
+
     let describe = |(member_id, group_instance_id, metadata)| JoinedMember {
         member_id,
         group_instance_id,
@@ -91,6 +94,7 @@ pub(super) async fn sync(
         .into_iter()
         .map(|it| (it.member_id, it.assignment))
         .collect();
+
     let groups = &context.services.groups;
     let assigned = async {
         let ((protocol_type, protocol_name), ready) =
@@ -105,6 +109,7 @@ pub(super) async fn sync(
         {
             return Err(KafkaError::InconsistentProtocol);
         }
+
         Ok(SyncGroupResponse {
             assignment: match ready {
                 Some(assignment) => assignment,
@@ -153,6 +158,7 @@ pub(super) async fn leave(
             ..Default::default()
         };
     }
+
     let members: Vec<_> = request
         .members
         .into_iter()
@@ -187,6 +193,7 @@ pub(super) async fn describe(
             }
             other => other,
         };
+
         let error_code = KafkaError::group_code_of(&found);
         let error_message = matches!(found, Err(KafkaError::GroupNotFound))
             .then(|| format!("there is no classic group {group_id}"));
@@ -195,6 +202,7 @@ pub(super) async fn describe(
             // The protocol is about to change, and with it the metadata of the members.
             group.protocol.clear();
         }
+
         let members = group.members.into_iter().map(|member| DescribedMember {
             metadata: member.metadata(&group.protocol),
             member_id: member.id,
@@ -235,6 +243,7 @@ pub(super) async fn list(
         filter.is_empty() || filter.contains(&name.to_ascii_lowercase())
     };
     let is_asked = |it: &GroupSummary| passes(&states, it.state.name()) && passes(&kinds, it.kind);
+
     let describe = |it: GroupSummary| ListedGroup {
         group_id: it.name,
         protocol_type: it.protocol_type,

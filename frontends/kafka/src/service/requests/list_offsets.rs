@@ -27,6 +27,7 @@ pub(super) async fn list_offsets(
     let names = entries_in(&topics).map(|(topic, it)| (topic, it.partition));
     services.partitions.open_all(names).await;
     let synced = sync(services).await;
+
     let mut searched = BTreeSet::new();
     let find = |topic: &str, asked: ListOffsetsPartition| {
         let name = (topic.to_owned(), asked.partition);
@@ -54,6 +55,7 @@ pub(super) async fn list_offsets(
             }
         }
     };
+
     ListOffsetsResponse {
         topics: answer_each(topics, find).await,
         ..Default::default()
@@ -69,6 +71,7 @@ pub(super) async fn find_epoch_ends(
     let names = entries_in(&request.topics).map(|(topic, it)| (topic, it.partition));
     services.partitions.open_all(names).await;
     let synced = sync(services).await;
+
     let find = |topic: &str, asked: EpochEndPartition| {
         let name = (topic.to_owned(), asked.partition);
         async move {
@@ -89,6 +92,7 @@ pub(super) async fn find_epoch_ends(
             }
         }
     };
+
     EpochEndsResponse {
         topics: answer_each(request.topics, find).await,
         ..Default::default()

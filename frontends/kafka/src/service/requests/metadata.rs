@@ -55,6 +55,7 @@ pub(super) async fn list(
         .map(|asked| asked.into_iter().map(key_of).collect());
     let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
     let (brokers, mut found) = services.membership.list_brokers(find).await;
+
     let access = &context.latest_access();
     let context = RequestContext { access, ..context };
     hide_topics(access, keys.as_ref(), &mut found);
@@ -65,6 +66,7 @@ pub(super) async fn list(
             }
         }
     }
+
     let placement = PartitionPlacement::new(services, &brokers).await;
     let mut response = MetadataResponse {
         cluster_id: Some(services.namespace.log().caller().cluster.to_string()),
@@ -75,6 +77,7 @@ pub(super) async fn list(
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = context.access.cluster_operations();
     }
+
     for lookup in found {
         let mut listed = MetadataTopic::default();
         match lookup {
@@ -153,6 +156,7 @@ fn list_brokers(
                 .or_insert(running.clone().unwrap_or(address));
         }
     }
+
     let describe = |(node_id, address): (i32, BrokerAddress)| MetadataBroker {
         node_id,
         host: address.host,
@@ -174,9 +178,11 @@ pub(super) async fn describe_page(
     });
     let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
     let (brokers, mut found) = context.services.membership.list_brokers(find).await;
+
     let access = &context.latest_access();
     let context = RequestContext { access, ..context };
     hide_topics(access, keys.as_ref(), &mut found);
+
     let placement = PartitionPlacement::new(context.services, &brokers).await;
     let mut room = request
         .response_partition_limit
@@ -187,6 +193,7 @@ pub(super) async fn describe_page(
         name: Some(name),
         ..Default::default()
     };
+
     for lookup in found {
         let topic = match lookup {
             Ok(topic) if topic.name >= start.topic_name => topic,
@@ -201,6 +208,7 @@ pub(super) async fn describe_page(
             response.topics.push(refused);
             continue;
         }
+
         let is_continued = topic.name == start.topic_name;
         let first = topic
             .partitions
@@ -216,6 +224,7 @@ pub(super) async fn describe_page(
                 ..Default::default()
             });
         }
+
         room -= end - first;
         if end < topic.partitions {
             response.next_cursor = Some(PartitionCursor {
@@ -285,6 +294,7 @@ pub(super) async fn describe_cluster(
             ..Default::default()
         };
     }
+
     let services = context.services;
     let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
     let describe = |(broker_id, address): (i32, BrokerAddress)| DescribedBroker {

@@ -32,6 +32,7 @@ pub(super) async fn fetch(
             ..Default::default()
         };
     }
+
     let mut response = OffsetFetchResponse::default();
     // Each group once: a short request could otherwise ask for any number of copies.
     let mut answered = BTreeSet::new();
@@ -59,6 +60,7 @@ async fn fetch_group(
         } else {
             BTreeSet::new()
         };
+
         let find = |catalog: &Catalog| {
             // Admin tools name no member.
             let member = asked.member_id.as_deref().unwrap_or_default();
@@ -72,6 +74,7 @@ async fn fetch_group(
         services.namespace.read(find).await?
     };
     let found = found.await;
+
     let error_code = KafkaError::offsets_code_of(&found);
     // The oldest version has no error for the group.
     let refuse = |it: KeyedPartitions<i32, 10>| KeyedPartitions {
@@ -116,6 +119,7 @@ fn find_offsets(
             None => no_offset(partition, 0),
         }
     };
+
     let describe_topic = |(topic, numbers): (TopicKey, BTreeSet<i32>)| KeyedPartitions {
         partitions: numbers.into_iter().map(|it| describe(&topic, it)).collect(),
         topic,

@@ -27,6 +27,7 @@ pub(super) async fn commit(
     let knows_member_epochs = request.knows_member_epochs.holds();
     let keys: Vec<_> = request.topics.iter().map(|it| it.topic.clone()).collect();
     let (names, newest_topic) = find_names(context, &keys).await;
+
     let commit = |offsets| async move {
         let namespace = &context.services.namespace;
         namespace.read_stale(|it| it.shares.check_absent(&member.group))?;
@@ -39,6 +40,7 @@ pub(super) async fn commit(
         if !knows_member_epochs && namespace.read_stale(has_epoch) {
             return Err(KafkaError::UnsupportedVersion);
         }
+
         match context
             .services
             .groups
@@ -51,6 +53,7 @@ pub(super) async fn commit(
             other => other,
         }
     };
+
     // No topic has the empty name, so nothing is committed for an id that was not found.
     let named = request
         .topics
@@ -69,6 +72,7 @@ pub(super) async fn commit(
         (asked.partition, offset)
     });
     let results = commit_known(context, topics, commit).await;
+
     let mut response = OffsetCommitResponse::default();
     for ((topic, name), result) in keys.into_iter().zip(names).zip(results) {
         let mut partitions = result.partitions;
@@ -118,11 +122,13 @@ async fn commit_known<F: Future<Output = Result<(), KafkaError>>>(
     let names = offsets.iter().map(|(name, _)| name.clone()).collect();
     let unknown = context.services.topics.find_unknown(names).await;
     offsets.retain(|(name, _)| !unknown.contains(name));
+
     let committed = if offsets.is_empty() {
         Ok(())
     } else {
         commit(offsets).await
     };
+
     map_each(topics, |topic, (partition, offset)| PartitionResult {
         partition,
         error_code: if unknown.contains(&(topic.to_owned(), partition)) {
@@ -141,6 +147,7 @@ pub(super) async fn delete(
     let names = || entries_in(&request.topics).map(|(topic, number)| (topic.to_owned(), *number));
     let unknown = services.topics.find_unknown(names().collect()).await;
     let known = names().filter(|name| !unknown.contains(name)).collect();
+
     let deleted = services
         .groups
         .delete_offsets(context.access, &request.group_id, known)
@@ -151,6 +158,7 @@ pub(super) async fn delete(
             ..Default::default()
         };
     };
+
     let result = |topic: &str, partition| PartitionResult {
         partition,
         error_code: if unknown.contains(&(topic.to_owned(), partition)) {

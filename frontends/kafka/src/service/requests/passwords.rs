@@ -39,6 +39,7 @@ pub(super) async fn describe(
     let Ok(rights) = rights else {
         return response;
     };
+
     let users = rights.policy().users();
     let mut names: Vec<_> = request.users.into_iter().map(|it| it.name).collect();
     if names.is_empty() {
@@ -47,6 +48,7 @@ pub(super) async fn describe(
             .filter(|(_, it)| !credentials_of(it).is_empty());
         names.extend(with_hashes.map(|(name, _)| name.clone()));
     }
+
     for (user, count) in count_each(names, String::clone) {
         let found = users
             .get(&user)
@@ -92,6 +94,7 @@ pub(super) async fn alter(
             .or_default()
             .push((it.mechanism, Some(it)));
     }
+
     let mut response = AlterUserScramCredentialsResponse::default();
     for (user, changes) in asked {
         let (error_code, error_message) =

@@ -47,6 +47,7 @@ async fn measure_led(
     let led: Vec<_> = selected
         .filter(|(topic, number)| services.membership.leads(topic, *number))
         .collect();
+
     let mut topics: BTreeMap<&String, Vec<_>> = BTreeMap::new();
     for some in led.chunks(CONCURRENT_PARTITIONS_MAX) {
         let sizes = join_all(some.iter().map(|name| measure(services, name))).await;
@@ -58,6 +59,7 @@ async fn measure_led(
             }
         }
     }
+
     let topics = topics.into_iter().map(|(name, partitions)| {
         let name = name.clone();
         TopicPartitions { name, partitions }
@@ -162,6 +164,7 @@ async fn refuse_each<P>(
         };
         asked.iter().map(answer_topic).collect()
     };
+
     let current = services.namespace.read(&answer).await;
     current.unwrap_or_else(|_| services.namespace.read_stale(answer))
 }

@@ -82,6 +82,7 @@ pub(crate) async fn produce(
     })
     .await;
     let context = RequestContext { access, ..context };
+
     let closed = services
         .partitions
         .list_to_open(named_entries(&topics).map(|(topic, it)| (topic, it.partition)));
@@ -92,6 +93,7 @@ pub(crate) async fn produce(
         }
         Some(_) | None => Ok(QueuedBegins::default()),
     };
+
     let options = WriteOptions {
         added: added.as_ref().map(drop).map_err(|error| *error),
         acks: request.acks,
@@ -110,6 +112,7 @@ pub(crate) async fn produce(
     };
     services.namespace.log().expect_append();
     let queued = answer_each(topics, enqueue).await;
+
     let knows_storage_errors = request.knows_storage_errors.holds();
     let knows_abortable = request.knows_transaction_abortable.holds();
     let clock = services.namespace.clock().clone();
@@ -128,10 +131,12 @@ pub(crate) async fn produce(
         })
         .await;
         count_request(header.api, clock.now().since(began));
+
         if options.acks == 0 {
             let error = entries_in(&outcomes).find_map(|(_, (_, stored))| stored.err());
             return error.map_or(Ok(None), Err);
         }
+
         let answers = map_each(outcomes, |_, (partition, stored)| ProducedPartition {
             partition,
             error_code: KafkaError::produce_code_of(&stored, knows_storage_errors),
@@ -178,6 +183,7 @@ async fn await_stored(
     } = pending?;
     // A write that was cut off may have taken place.
     let offset = offset.await.unwrap_or(Err(KafkaError::TimedOut))?;
+
     // A retry gets the time of its original, as long as that is there.
     if append_ms.is_some()
         && let Ok(Some(stored)) = partition
@@ -186,6 +192,7 @@ async fn await_stored(
     {
         append_ms = Some(stored.latest_ms);
     }
+
     let log_start = partition.view.read_stale(|it| it.bounds().0);
     Ok(StoredBatch {
         offset,
@@ -211,6 +218,7 @@ async fn write(
         return Err(KafkaError::NotWritten);
     }
     options.added?;
+
     // First, since this may bring the topic into this copy of the catalogue.
     let partition = target.open(services, &topic, partition).await?;
     let log_replicas = services.namespace.log_replicas().await?;
@@ -231,6 +239,7 @@ async fn write(
         limits: limits.ok_or(KafkaError::UnknownTopic)??,
         now_ms: services.namespace.clock().wall_ms().cast_signed(),
     };
+
     if rules.decompresses(&batch) {
         tokio::task::yield_now().await;
     }
@@ -261,6 +270,7 @@ async fn refuse_unless_stored(
         .ok_or(refusal)?;
     let original = partition.view.read(|it| it.offset_of(&header));
     let offset = original.await?.ok_or(refusal)?;
+
     let stored = partition
         .look_up(|it, loaded| it.batch_at(offset, loaded))
         .await?;
@@ -273,6 +283,7 @@ async fn refuse_unless_stored(
             .await;
         replicated.map_err(|_| KafkaError::TimedOut)?;
     }
+
     let (answer, answered) = oneshot::channel();
     let _ = answer.send(Ok(offset));
     Ok(answered)

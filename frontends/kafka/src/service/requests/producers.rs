@@ -42,6 +42,7 @@ pub(super) async fn describe(
             }
         }
     };
+
     let asked = group_by_topic(entries_in(&request.topics));
     DescribeProducersResponse {
         topics: answer_together(asked, describe).await,
@@ -67,6 +68,7 @@ pub(super) async fn describe_transactions(
         };
         ids.iter().map(describe).collect()
     };
+
     let table = &context.services.namespace.transactions;
     let found = table.read(describe_all).await.map_err(KafkaError::from);
     DescribeTransactionsResponse {
@@ -98,6 +100,7 @@ async fn find_transactions(
 ) -> Result<Vec<ListedTransaction>, KafkaError> {
     let now_ms = services.namespace.clock().wall_ms().cast_signed();
     let filter = TransactionFilter::new(request, now_ms)?;
+
     let list = |all: &TransactionTable| {
         let passed = all.all().filter(|(_, entry)| filter.passes_entry(entry));
         let listed = passed.map(|(id, entry)| ListedTransaction {
@@ -108,6 +111,7 @@ async fn find_transactions(
         listed.collect::<Vec<_>>()
     };
     let candidates = services.namespace.transactions.read(list).await?;
+
     let own = services.membership.broker_id();
     // Not while the objects are locked: a pattern may be slow.
     let mut listed = vec![];

@@ -34,6 +34,7 @@ pub(super) async fn describe(
         [filter] => filter.entity_type == USER && matches(filter, name),
         [..] => false,
     };
+
     let rights = read_users(context).await;
     let all = rights.iter().flat_map(|it| {
         let own = it
@@ -106,6 +107,7 @@ async fn alter_entry(
             ));
         }
     };
+
     let rights = read_users(context).await?;
     let before = match user {
         Some(name) => rights
@@ -116,6 +118,7 @@ async fn alter_entry(
             .unwrap_or_default(),
         None => rights.policy().default_rates(),
     };
+
     let mut rates = before;
     for change in &entry.changes {
         let found = KEYS.into_iter().find(|(key, _)| *key == change.key);
@@ -125,6 +128,7 @@ async fn alter_entry(
             .then(|| parse_rate(change.value))
             .transpose()?;
     }
+
     if validate_only || rates == before {
         return Ok(());
     }

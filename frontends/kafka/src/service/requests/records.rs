@@ -48,6 +48,7 @@ async fn delete_below(
     {
         return Err(KafkaError::PolicyViolation);
     }
+
     // -1 stands for all. Clients use other negative numbers for offsets that they do not know.
     let below = if below == -1 {
         end
@@ -61,6 +62,7 @@ async fn delete_below(
     if below > end {
         return Err(KafkaError::OffsetOutOfRange);
     }
+
     partition
         .view
         .update(&PartitionUpdate::Trim { below })

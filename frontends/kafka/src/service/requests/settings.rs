@@ -67,6 +67,7 @@ async fn alter(
                 let why = "the request names this resource twice".to_owned();
                 return Err(KafkaError::InvalidRequest.because(why));
             }
+
             let changes = parse_changes(resource.configs)?;
             if resource.resource_type == RESOURCE_GROUP {
                 return configure_group(context, &name, changes, others, request.validate_only)
@@ -76,6 +77,7 @@ async fn alter(
                 .configure(&name, changes, others, request.validate_only)
                 .await
         };
+
         let (error_code, error_message) = AdminError::code_and_message(altered.await);
         response.results.push(AlteredResource {
             error_code,
@@ -102,11 +104,13 @@ async fn configure_group(
             changes.entry(name.clone()).or_insert(SettingChange::Reset);
         }
     }
+
     let settings = check_changes_by(context.latest_access().user(), given, changes)?;
     let why = "the settings of all groups are too large together; delete those of unused groups";
     namespace
         .read_stale(|it| it.changed_settings(group, settings.clone()))
         .map_err(|error| error.because(why.to_owned()))?;
+
     if !validate_only && !settings.is_empty() {
         let group = group.to_owned();
         namespace

@@ -77,7 +77,9 @@ pub(super) async fn fetch(
             };
         }
     };
+
     let mut receipts = turn.acknowledge(named, request.is_renew_ack).await;
+
     request.max_bytes = limit_fetch(context.access, request.max_bytes);
     let mut found = turn.acquire(&request).await;
     for (id, taken) in found.iter_mut().filter(|(_, it)| it.is_ok()) {
@@ -85,9 +87,11 @@ pub(super) async fn fetch(
             *taken = Err(error);
         }
     }
+
     let batches = found.values().flatten().flat_map(|it| &it.batches);
     let bytes = batches.map(|(_, it)| it.len()).sum();
     *memory = context.services.response_budget.take(bytes);
+
     for id in receipts.keys() {
         found
             .entry(*id)
@@ -136,6 +140,7 @@ pub(super) async fn acknowledge(
             };
         }
     };
+
     let receipts = turn
         .acknowledge(collect_by_partition(request.topics), request.is_renew_ack)
         .await;
@@ -191,6 +196,7 @@ impl<'a> SessionTurn<'a> {
             group,
             member: member.into(),
         };
+
         let services = context.services;
         let is_last = step.epoch == CLOSING;
         let partitions = services.shares.advance_session(&client, step)?;
@@ -275,6 +281,7 @@ impl<'a> SessionTurn<'a> {
         if room.is_full() || self.partitions.is_empty() {
             return Acquisitions::new();
         }
+
         let clock = services.namespace.clock();
         let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
         let until = clock.now().plus(wait.min(WAIT_MAX));
@@ -288,6 +295,7 @@ impl<'a> SessionTurn<'a> {
             {
                 return found;
             }
+
             let mut changes: FuturesUnordered<_> =
                 handles.iter().map(|(_, it)| it.next_change()).collect();
             let left = until.since(clock.now());
@@ -305,6 +313,7 @@ impl<'a> SessionTurn<'a> {
                     }
                 }
             }
+
             if left.is_zero() || !found.is_empty() {
                 return found;
             }
@@ -328,6 +337,7 @@ impl<'a> SessionTurn<'a> {
         let mut opened = stream::iter(self.partitions.clone())
             .map(open)
             .buffered(CONCURRENT_PARTITIONS_MAX);
+
         let mut handles = vec![];
         let mut failed = Acquisitions::new();
         while let Some((id, handle)) = opened.next().await {

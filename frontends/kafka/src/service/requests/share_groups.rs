@@ -58,6 +58,7 @@ async fn answer_heartbeat(
         topics: request.subscribed_topic_names.map(BTreeSet::from_iter),
     };
     let group = services.groups.shares.heartbeat(&name, &beat).await?;
+
     let mut response = ConsumerGroupHeartbeatResponse {
         member_id: Some(beat.member.clone()),
         member_epoch: LEAVING,
@@ -66,6 +67,7 @@ async fn answer_heartbeat(
     if beat.epoch == LEAVING {
         return Ok(response);
     }
+
     let interval = services
         .namespace
         .read_stale(|it| it.group_settings(&name).share.heartbeat_interval);
@@ -111,6 +113,7 @@ pub(super) async fn describe(
 ) -> ShareGroupDescribeResponse {
     let namespace = &context.services.namespace;
     let synced = namespace.read(|_| ()).await;
+
     let mut response = ShareGroupDescribeResponse::default();
     for group_id in BTreeSet::from_iter(request.group_ids) {
         let found =

@@ -64,6 +64,7 @@ async fn describe_group(
         });
         all.collect()
     });
+
     let describe = |topic: &str, partition| {
         let name =
             namespace.read_stale(|it| it.find_share(group, &topic.to_owned().into(), partition));
@@ -102,6 +103,7 @@ pub(super) async fn alter(
     let altered = async {
         check_group_id(&request.group_id)?;
         services.namespace.read(|_| ()).await?;
+
         let mut offsets = vec![];
         let mut newest_topic = Position::FIRST;
         let results = map_each(request.topics, |topic, asked| {
@@ -124,6 +126,7 @@ pub(super) async fn alter(
             }
             result
         });
+
         let reset = ShareGroupChange::Reset {
             offsets,
             newest_topic,
@@ -136,6 +139,7 @@ pub(super) async fn alter(
             .map(|()| results)
     };
     let altered = altered.await;
+
     let identify = |it: TopicPartitions<_>| AlteredShareTopic {
         topic_id: id_of(services, &it.name),
         topic_name: it.name,
@@ -161,6 +165,7 @@ pub(super) async fn delete(
             .namespace
             .read(|it| it.shares.find(name).cloned())
             .await??;
+
         let mut known = vec![];
         let mut results = vec![];
         for topic_name in request.topics.into_iter().map(|it| it.topic_name) {
@@ -177,6 +182,7 @@ pub(super) async fn delete(
                 ..result
             });
         }
+
         services
             .groups
             .shares
@@ -185,6 +191,7 @@ pub(super) async fn delete(
             .map(|()| results)
     };
     let deleted = deleted.await;
+
     DeleteShareOffsetsResponse {
         error_code: KafkaError::group_code_of(&deleted),
         error_message: deleted.as_ref().err().copied().and_then(explain),

@@ -43,6 +43,7 @@ pub(super) async fn describe(
         }
         described
     };
+
     let mut response = DescribeConfigsResponse::default();
     let key_of = |it: &DescribeConfigsResource| (it.resource_type, it.resource_name.clone());
     // Each once, or a small request could have an answer of gigabytes.
@@ -51,6 +52,7 @@ pub(super) async fn describe(
             Ok(()) => settings_of(services, resource.resource_type, &resource.resource_name).await,
             Err(error) => Err(error.into()),
         };
+
         let wanted = BTreeSet::from_iter(resource.configuration_keys.unwrap_or_default());
         let mut configs = vec![];
         let (error_code, error_message) = AdminError::code_and_message(found.map(|mut all| {
@@ -132,6 +134,7 @@ pub(super) async fn list_resources(
         response.error_code = KafkaError::UnsupportedVersion.code();
         return response;
     }
+
     let membership = &context.services.membership;
     let names = |it: &Catalog| -> [Vec<String>; 2] {
         [
@@ -141,6 +144,7 @@ pub(super) async fn list_resources(
     };
     let (brokers, [topics, groups]) = membership.list_brokers(names).await;
     let brokers = brokers.keys().map(i32::to_string).collect();
+
     for (resource_type, names) in [
         (RESOURCE_GROUP, groups),
         (RESOURCE_BROKER, brokers),

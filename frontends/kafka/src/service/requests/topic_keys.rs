@@ -67,6 +67,7 @@ pub(super) async fn with_names<P, const IDS_SINCE: i16>(
     {
         missing = KafkaError::NotReadable;
     }
+
     let find = |catalog: &Catalog, key: &TopicKey| match catalog.find_topic(key) {
         Ok((name, topic)) => (name.to_owned(), TopicTarget::CreatedAt(topic.created)),
         Err(_) => (String::new(), TopicTarget::Missing(missing)),
@@ -94,6 +95,7 @@ pub(super) async fn mark_forbidden<P>(
     let check_all =
         |guard: &AccessGuard<'_>| topics.iter().map(|it| check(guard, it)).collect::<Vec<_>>();
     let (permissions, access) = context.decide(check_all).await;
+
     for (topic, permission) in topics.iter_mut().zip(permissions) {
         for (target, _) in &mut topic.partitions {
             // Only the refusal of a transaction outweighs an unknown id.

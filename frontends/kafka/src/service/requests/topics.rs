@@ -47,6 +47,7 @@ pub(super) async fn create(
                 }
             }
         };
+
         if response.topics.len() >= SHOWN_TOPICS_MAX && answer.configs.take().is_some() {
             answer.topic_config_error_code = KafkaError::PolicyViolation.code();
         }
@@ -68,6 +69,7 @@ async fn create_one(
     {
         return Err(KafkaError::TopicExists.into());
     }
+
     let counts = namespace.replica_counts().await;
     let partitions = check_replicas(&topic, brokers, counts)?;
     let name = topic.name;
@@ -76,6 +78,7 @@ async fn create_one(
         let value = value.ok_or_else(|| refuse(&name, "must have a value"))?;
         settings.insert(name, value);
     }
+
     let (topic_id, (num_partitions, settings)) = if validate_only {
         let checked = topics.validate_creation(&name, partitions, settings);
         (TopicId::default(), checked.await?)
@@ -83,6 +86,7 @@ async fn create_one(
         let created = topics.create(&name, partitions, settings).await?;
         (created.id(&name), (created.partitions, created.settings))
     };
+
     let show = |setting: ShownSetting| CreatedConfig {
         name: setting.name.to_owned(),
         value: Some(setting.value),
@@ -109,6 +113,7 @@ pub(super) async fn delete(
         name: Some(name),
         ..Default::default()
     }));
+
     let mut response = DeleteTopicsResponse::default();
     for (topic, count) in count_each(asked, |it| (it.name.clone(), it.topic_id)) {
         let mut answer = DeletedTopic {
@@ -140,6 +145,7 @@ async fn delete_one(
             return Err(KafkaError::InvalidRequest.because(why));
         }
     };
+
     let topics = &context.services.topics;
     let (name, topic) = topics.find(&key).await?;
     let id = topic.id(&name);
@@ -182,6 +188,7 @@ async fn check_new_replicas(
     if assignments.is_empty() {
         return Ok(());
     }
+
     let services = context.services;
     let topic = services.namespace.current_topic(&asked.name).await?;
     let added = usize::try_from(asked.count.saturating_sub(topic.partitions)).unwrap_or(0);
@@ -193,6 +200,7 @@ async fn check_new_replicas(
         let why = format!("each of the {added} new partitions needs one assignment");
         return Err(KafkaError::InvalidReplicaAssignment.because(why));
     }
+
     let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
     let brokers: Vec<_> = brokers.into_keys().collect();
     let counts = services.namespace.replica_counts().await;

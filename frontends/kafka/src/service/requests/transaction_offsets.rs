@@ -30,6 +30,7 @@ pub(super) async fn commit(
         )
     };
     let (mut found, mut newest_topic) = namespace.read_stale(find);
+
     let added = async {
         let has_ids = request
             .topics
@@ -43,6 +44,7 @@ pub(super) async fn commit(
     };
     // The outer error concerns all partitions, the inner one those that exist.
     let added: Result<_, KafkaError> = added.await;
+
     let topics = request.topics.into_iter().zip(found).map(|(asked, found)| {
         let partitions = asked.partitions.iter().zip(found);
         let results = partitions.map(|(asked, found)| {
@@ -99,6 +101,7 @@ async fn add(
         generation: request.generation_id,
         instance: request.group_instance_id.clone(),
     };
+
     let asked = request.topics.iter().flat_map(|topic| &topic.partitions);
     let offsets = asked.zip(found.iter().flatten()).filter_map(|(it, name)| {
         let offset = CommittedOffset {
@@ -112,6 +115,7 @@ async fn add(
     if offsets.is_empty() {
         return Ok(());
     }
+
     let id = &request.transactional_id;
     let transactions = &context.services.transactions;
     let added = async {

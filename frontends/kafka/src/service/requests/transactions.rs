@@ -34,6 +34,7 @@ pub(super) async fn init_producer(
         }
         None => Ok(ProducerName::first(transactions.fresh_producer_id())),
     };
+
     InitProducerIdResponse {
         error_code: code_of(producer, request.knows_producer_fenced),
         producer_id: producer.map_or(-1, |it| it.id),
@@ -63,11 +64,13 @@ pub(super) async fn add_partitions(
             .await
     };
     let added = added.await;
+
     let unknown = if added == Err(KafkaError::UnknownTopic) {
         services.topics.find_unknown(names().collect()).await
     } else {
         BTreeSet::new()
     };
+
     let describe = |topic: &str, partition| {
         let is_known = !unknown.is_empty() && !unknown.contains(&(topic.to_owned(), partition));
         let error_code = if is_known {
@@ -123,6 +126,7 @@ pub(super) async fn end(context: RequestContext<'_>, request: EndTxnRequest) -> 
         }
     };
     let next = next.await;
+
     EndTxnResponse {
         error_code: code_of(next, request.knows_producer_fenced),
         producer_id: next.map_or(-1, |it| it.id),

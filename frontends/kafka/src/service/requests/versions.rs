@@ -72,6 +72,7 @@ fn offer() -> ApiVersionsResponse {
         max_version_level: level,
         min_version_level: level,
     };
+
     ApiVersionsResponse {
         api_keys: ApiKey::ALL.iter().map(range).collect(),
         supported_features: FEATURES.iter().map(supported).collect(),

@@ -63,6 +63,7 @@ impl AccessRule for FindCoordinatorRequest {
                 ..Default::default()
             });
         }
+
         let refused = take(&mut self.keys, check, |key, error_code| FoundCoordinator {
             key,
             error_code,

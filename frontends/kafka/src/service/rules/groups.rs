@@ -91,6 +91,7 @@ impl AccessRule for ConsumerGroupDescribeRequest {
             ..Default::default()
         };
         let refused = take(&mut self.group_ids, |it| guard.group(Describe, it), refuse);
+
         amend(move |response: &mut Self::Response, guard| {
             let check = |group: &DescribedConsumerGroup| {
                 group
@@ -117,6 +118,7 @@ impl AccessRule for ShareGroupDescribeRequest {
             ..Default::default()
         };
         let refused = take(&mut self.group_ids, |it| guard.group(Describe, it), refuse);
+
         amend(move |response: &mut Self::Response, guard| {
             let check = |group: &DescribedShareGroup| {
                 group

@@ -29,6 +29,7 @@ impl AccessRule for OffsetCommitRequest {
                 error_code,
             },
         );
+
         if self.topics.is_empty() {
             return Verdict::Refused(OffsetCommitResponse {
                 topics,
@@ -52,6 +53,7 @@ impl AccessRule for TxnOffsetCommitRequest {
                 error_code,
             },
         );
+
         if self.topics.is_empty() {
             return Verdict::Refused(TxnOffsetCommitResponse {
                 topics,
@@ -79,11 +81,13 @@ impl AccessRule for OffsetFetchRequest {
                     ..Default::default()
                 });
             }
+
             let is_listing = self.topics.is_none();
             return amend(move |response: &mut Self::Response, guard| {
                 hide_offsets(guard, &mut response.topics, is_listing);
             });
         }
+
         let refused = take(
             &mut self.groups,
             |it| guard.group(Describe, &it.group_id),
@@ -93,12 +97,14 @@ impl AccessRule for OffsetFetchRequest {
                 error_code,
             },
         );
+
         let listed: BTreeSet<_> = self
             .groups
             .iter()
             .filter(|it| it.topics.is_none())
             .map(|it| it.group_id.clone())
             .collect();
+
         amend(move |response: &mut Self::Response, guard| {
             for group in &mut response.groups {
                 hide_offsets(guard, &mut group.topics, listed.contains(&group.group_id));
@@ -128,6 +134,7 @@ impl AccessRule for OffsetDeleteRequest {
                 ..Default::default()
             });
         }
+
         let refused = take_topics(
             &mut self.topics,
             |it| guard.topic(Read, it),
@@ -155,12 +162,14 @@ impl AccessRule for DescribeShareOffsetsRequest {
                 ..Default::default()
             },
         );
+
         let listed: BTreeSet<_> = self
             .groups
             .iter()
             .filter(|it| it.topics.is_none())
             .map(|it| it.group_id.clone())
             .collect();
+
         amend(move |response: &mut Self::Response, guard| {
             for group in &mut response.groups {
                 let hidden = take(
@@ -199,6 +208,7 @@ impl AccessRule for AlterShareOffsetsRequest {
                 ..Default::default()
             });
         }
+
         let refused = take_topics(
             &mut self.topics,
             |it| guard.topic(Read, it),
@@ -213,6 +223,7 @@ impl AccessRule for AlterShareOffsetsRequest {
             partitions: it.partitions,
             ..Default::default()
         });
+
         if self.topics.is_empty() && refused.len() > 0 {
             // The handler would create the group.
             return Verdict::Refused(AlterShareOffsetsResponse {
@@ -232,6 +243,7 @@ impl AccessRule for DeleteShareOffsetsRequest {
                 ..Default::default()
             });
         }
+
         let refused = take(
             &mut self.topics,
             |it| guard.topic(Read, &it.topic_name),

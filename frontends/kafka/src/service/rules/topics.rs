@@ -108,6 +108,7 @@ impl AccessRule for CreateTopicsRequest {
             error_code,
             ..Default::default()
         });
+
         amend(|response: &mut Self::Response, guard| {
             for topic in response.topics.iter_mut().filter(|it| it.error_code == 0) {
                 if let Err(error) = guard.topic(DescribeConfigs, &topic.name) {
@@ -134,6 +135,7 @@ impl AccessRule for DeleteTopicsRequest {
         if guard.access.may_delete_any_topic() {
             return Verdict::Allowed;
         }
+
         let check = |topic: &TopicToDelete| {
             let key = topic
                 .name

@@ -54,6 +54,7 @@ impl AccessRule for AddPartitionsToTxnRequest {
         if whole.is_ok() && topics.is_empty() {
             return Verdict::Allowed;
         }
+
         topics.extend(take_topics(
             &mut self.topics,
             |_| Err(KafkaError::NotAttempted),
@@ -92,6 +93,7 @@ impl AccessRule for DescribeTransactionsRequest {
                 ..Default::default()
             },
         );
+
         amend(|response: &mut Self::Response, guard| {
             for transaction in &mut response.transactions {
                 transaction

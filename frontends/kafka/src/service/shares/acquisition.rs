@@ -28,6 +28,7 @@ impl ShareHandle {
             let skip = ShareUpdate::Skip(std::mem::take(&mut taken.skipped));
             outcome = outcome.and(self.update(&skip).await);
         }
+
         // Records that are locked must reach their member, whatever has failed since.
         if taken.batches.is_empty() {
             outcome?;
@@ -42,6 +43,7 @@ impl ShareHandle {
         {
             return Ok(());
         }
+
         let (start, end) = self.source.view.read(Partition::bounds).await?;
         let offset = match (self.name.origin.offset, self.settings().offset_reset) {
             (Some(offset), _) => offset,
@@ -71,6 +73,7 @@ impl ShareHandle {
         let Some(first) = available.first().map(|it| it.offsets.start) else {
             return Ok(0);
         };
+
         let summary = self.source.look_up(|it, loaded| {
             let from = it
                 .batch_at(first, loaded)?
@@ -111,6 +114,7 @@ impl ShareHandle {
         taken
             .skipped
             .extend(deleted.into_iter().map(|it| it.offsets));
+
         for _ in 0..READS_MAX {
             let Some(offered) = self.read_available(&settings, rest.clone(), room).await? else {
                 break;
@@ -134,6 +138,7 @@ impl ShareHandle {
         let Some(wanted) = self.decide(settings, |it| it.next_wanted(offsets, room))? else {
             return Ok(None);
         };
+
         let from = wanted.start;
         let page = self.source.look_up(|it, loaded| {
             it.attach_cache(&self.source.cache);
@@ -146,6 +151,7 @@ impl ShareHandle {
         if page.batches.is_empty() {
             return Ok(None);
         }
+
         let batches = self.source.stored_batches(page.batches).await?;
         Ok(Some(OfferedBatches {
             from,

@@ -55,10 +55,12 @@ impl ShareHandle {
         let (dead, plain): (Vec<_>, _) = ended
             .into_iter()
             .partition(|(_, outcome)| outcome.is_dead() && topic.is_some());
+
         // Written first, so that accepted records stay accepted if the dead letters fail.
         if !plain.is_empty() {
             self.update(&ShareUpdate::End(plain)).await?;
         }
+
         let mut dead = VecDeque::from(dead);
         while let Some(topic) = topic.filter(|_| !dead.is_empty()) {
             let written = async {
@@ -115,6 +117,7 @@ impl ShareHandle {
             copies_records: settings.copies_dead_records && self.may_copy(settings).await?,
             time_ms: self.namespace.clock().wall_ms().cast_signed(),
         };
+
         let mut letters = DeadLetters::default();
         while let Some((next, _)) = dead.front().filter(|_| !letters.is_full()) {
             let offset = next.offsets.start;
@@ -129,6 +132,7 @@ impl ShareHandle {
                 Some(entry) => self.source.stored_batches(vec![entry]).await?.pop(),
                 None => None,
             };
+
             // Decompression may take milliseconds.
             tokio::task::yield_now().await;
             letters.take(&head, dead, source.as_ref());
@@ -147,6 +151,7 @@ impl ShareHandle {
             .namespace
             .topic(topic, |it| it.settings.get(CHANGES).cloned());
         let source = source.ok_or(KafkaError::UnknownTopic)?;
+
         let is_allowed = may_copy(
             &policy,
             &given,
@@ -166,6 +171,7 @@ impl ShareHandle {
         if dead.letters.is_empty() {
             return self.update(&end).await;
         }
+
         let append = PartitionUpdate::Append {
             batch: of_records(&dead.letters),
             order: SendOrder::Unknown,

@@ -58,6 +58,7 @@ impl Transactions {
             if !header.is_transactional() || *producer.get_or_insert(sender) != sender {
                 continue;
             }
+
             let partition = match self.partitions.open(&name.0, name.1).await {
                 Ok(partition) => partition,
                 Err(KafkaError::UnknownTopic) => continue,
@@ -68,6 +69,7 @@ impl Transactions {
                 missing.push(name);
             }
         }
+
         let Some(producer) = producer.filter(|_| !missing.is_empty()) else {
             return Ok(QueuedBegins::default());
         };
@@ -95,6 +97,7 @@ impl Transactions {
         let arrival = self.arrival();
         self.check_cluster(id).await?;
         self.check_timely(arrival, None)?;
+
         let transactions = &self.namespace.transactions;
         // This also brings the catalogue up to date.
         let (at, extended) = transactions
@@ -144,6 +147,7 @@ impl Transactions {
         let mut known = transactions
             .read_stale(find)
             .filter(|it| it.producer == producer && it.began.is_some());
+
         loop {
             let found = match known.take() {
                 Some(known) => Some(known),

@@ -38,6 +38,7 @@ pub(crate) fn parse_acknowledgements(
             types if types == records => 1,
             _ => return Err(refuse("a batch needs one type, or one for each offset")),
         };
+
         for (number, code) in (0..).zip(&batch.types) {
             let verdict = match code {
                 // 0 is for an offset whose record a compaction has removed.

@@ -167,6 +167,7 @@ impl CurrentLocks<'_> {
             };
             let hidden = self.available(from..first).into_iter();
             taken.skipped.extend(hidden.map(|it| it.offsets));
+
             from = entry.end();
             for delivery in self.available(first..from) {
                 self.lock(member, delivery, (entry, &batch), room, taken)?;
@@ -191,6 +192,7 @@ impl CurrentLocks<'_> {
         if wanted == 0 || !fits || suspects_max.is_some() && !room.is_unused {
             return None;
         }
+
         // The rest of a batch may be a million records, each with a verdict of its own.
         let taken_max = if room.is_exact {
             wanted
@@ -201,6 +203,7 @@ impl CurrentLocks<'_> {
             .min(taken_max)
             .min(suspects_max.unwrap_or(u64::MAX));
         let locked = offsets.start..offsets.start + records;
+
         self.hold(member, locked.clone(), count);
         taken.counts.insert(locked, count);
         if !is_included {
@@ -268,6 +271,7 @@ impl CurrentLocks<'_> {
                 ));
             }
         }
+
         let mut ended = vec![];
         for (delivery, verdict) in held {
             match verdict {

@@ -66,6 +66,7 @@ impl ShareSessions {
             Some(known) if step.epoch == known.next_epoch => {}
             None | Some(_) => return Err(KafkaError::InvalidShareSessionEpoch),
         }
+
         let mut partitions = step.added;
         partitions.extend(known.iter().flat_map(|it| &it.partitions));
         for partition in &step.forgotten {
@@ -75,6 +76,7 @@ impl ShareSessions {
         if known.is_none_or(|it| it.connection != step.connection || it.partitions.len() < count) {
             self.check_room(client, step.connection, count)?;
         }
+
         let session = self.all.entry(client.clone()).or_default();
         session.connection = step.connection;
         session.next_epoch = step.epoch.checked_add(1).unwrap_or(1);
