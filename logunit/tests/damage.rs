@@ -61,6 +61,23 @@ fn a_store_that_was_reset_is_blank_and_takes_entries_again() {
     );
 }
 
+/// The status advises a reset for a removed unit whose disk is full.
+#[test]
+fn a_store_is_reset_on_a_disk_without_free_space() {
+    let disk = disk(12);
+    let mut store = used(&disk);
+    let sizes = disk
+        .names()
+        .into_iter()
+        .map(|name| disk.bytes(&name).unwrap().len() as u64);
+    disk.set_capacity(sizes.sum());
+
+    store.reset(NEW).unwrap();
+
+    is_blank(&store);
+    store.commit(&[entry(7, 9, 40)]).unwrap();
+}
+
 /// 3.7: a crash leaves the old server untouched, or a blank one with another identity. Never the
 /// old identity with less data, nor the new one with old data.
 #[test]

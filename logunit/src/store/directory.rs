@@ -2,7 +2,7 @@
 
 use std::io;
 
-use milonga_host::disk::replace_file;
+use milonga_host::disk::{is_full, replace_file};
 use milonga_host::{Disk, Random};
 use milonga_wire::{ClusterId, Identity, Position, ServerName, UnreadableFormat};
 
@@ -355,7 +355,7 @@ fn write_owner(disk: &dyn Disk, owned: &DirectoryOwner) -> io::Result<()> {
 /// old identity, and never reappears.
 pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -> io::Result<()> {
     if !names.iter().any(|name| name == RESET) {
-        drop(disk.create(RESET, PAGE)?);
+        create_reset_marker(disk, names)?;
         disk.sync_names()?;
     }
     let ours = |name: &&String| {
@@ -363,13 +363,25 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
             [STREAMS, STREAMS_NEW, STREAMS_OLD, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
         kept || FileName::parse(name).is_some() || LastRewind::parse(name).is_some()
     };
-    for name in names.iter().filter(ours) {
+    for name in disk.list()?.iter().filter(ours) {
         disk.remove(name)?;
     }
     disk.sync_names()?;
     write_owner(disk, owned)?;
     disk.remove(RESET)?;
     disk.sync_names()
+}
+
+/// Only the marker's name counts, so on a full disk a spare file serves as the marker.
+fn create_reset_marker(disk: &dyn Disk, names: &[String]) -> io::Result<()> {
+    let spare = names
+        .iter()
+        .find(|name| matches!(FileName::parse(name), Some(FileName::Spare(_))));
+
+    match (disk.create(RESET, PAGE), spare) {
+        (Err(error), Some(spare)) if is_full(&error) => disk.rename(spare, RESET),
+        (created, _) => created.map(drop),
+    }
 }
 
 /// Finishes an interrupted reset, if `names` contains its note.

@@ -489,6 +489,10 @@ impl UnitStore {
             name: self.options.name.as_str().to_owned(),
             rewind: None,
         };
+
+        // A removed file keeps its space while it is open, and the new store needs that space.
+        self.files.clear();
+        self.space.spares.clear();
         directory::reset(&*self.disk, &names, &owned)
             .map_err(OpenError::io("empty the directory"))?;
         self.reopen()
