@@ -47,6 +47,8 @@ const BACKDATED: Duration = Duration::hours(1);
 /// Default validity of a member's certificate, in days.
 pub const DAYS: u32 = 365;
 const DAYS_MAX: u32 = 36_500;
+/// File names, without extension, of the authority and of its successor during a rotation.
+const RESERVED_NAMES: [&str; 2] = ["ca", "ca-next"];
 const HINT: &str = "name its folder with `--dir` (`milonga-dev/certs` where `milonga dev` runs), or make an authority with `milonga certs init`";
 
 /// Reason why no certificate was issued.
@@ -96,7 +98,7 @@ pub enum IssueError {
         host: String,
     },
     /// The name is reserved for the authority's files.
-    #[error("the name `ca` is reserved for the authority; choose another one")]
+    #[error("the names `ca` and `ca-next` are reserved for the authority; choose another one")]
     ReservedName,
     /// A validity out of range.
     #[error("{days} days; expected 1 to {DAYS_MAX}")]
@@ -387,7 +389,7 @@ pub fn issue(
     force: bool,
 ) -> Result<IssuedFiles, IssueError> {
     let name = member.name.as_str();
-    if name == "ca" {
+    if RESERVED_NAMES.contains(&name) {
         return Err(IssueError::ReservedName);
     }
     let _lock = lock_directory(dir);

@@ -21,8 +21,8 @@ use rcgen::PKCS_ECDSA_P256_SHA256;
 use serde::Serialize;
 
 use super::{
-    BACKDATED, CertificatePair, DAYS, HINT, IssueError, Validity, cluster_of, details,
-    lock_directory, self_sign, sign, write_new,
+    BACKDATED, CertificatePair, DAYS, HINT, IssueError, RESERVED_NAMES, Validity, cluster_of,
+    details, lock_directory, self_sign, sign, write_new,
 };
 
 /// Files of the new authority, until it issues certificates.
@@ -174,7 +174,7 @@ fn leaves(dir: &Path) -> Result<Vec<MemberCertificate>, CertificateError> {
             certificate.is_ok_and(|it| matches!(it.subject, CertificateSubject::Member(member) if member.cluster == cluster))
         };
         let is_leaf = path.extension().is_some_and(|end| end == "pem")
-            && !matches!(&*name, "ca" | "ca-next")
+            && !RESERVED_NAMES.contains(&&*name)
             && (path.with_extension("key").exists() || is_member());
         if is_leaf {
             let pem = read(&path, HINT)?;
@@ -368,6 +368,19 @@ mod tests {
             rotate(dir, step, &clock, 30).unwrap();
         }
         assert_eq!(have_p256(), [true; 2]);
+    }
+
+    /// Regression: the next rotation took that member's files for the new authority.
+    #[test]
+    fn no_member_gets_the_name_of_the_next_authority() {
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Clock::real();
+        create_authority(dir.path(), &clock, &Random::real(), 30, false).unwrap();
+        let member = ClusterMember::new(Role::Reader, "ca-next".parse().unwrap());
+
+        let issued = issue(dir.path(), &member, &clock, 20, false);
+
+        assert!(matches!(issued, Err(IssueError::ReservedName)));
     }
 
     /// Regression: the next rotation installed an authority of the earlier cluster.
