@@ -113,8 +113,9 @@ pub fn rotate(
     let path = dir.join("ca.pem");
     write_new(&path, trusted.concat().as_bytes(), 0o644)?;
     if step == RotationPhase::Reissue {
-        // Removed last, so that an interrupted step can be repeated.
-        for file in next {
+        // Removed last, so that an interrupted step can be repeated. The key goes first, so that no
+        // copy of it stays behind.
+        for file in next.into_iter().rev() {
             fs::remove_file(&file).map_err(|why| CertificateError::File { path: file, why })?;
         }
     }
@@ -128,7 +129,7 @@ pub fn rotate(
 
 /// True if there is a new authority that has not issued certificates yet.
 pub(super) fn is_begun(dir: &Path) -> bool {
-    dir.join(NEXT[1]).exists()
+    NEXT.iter().all(|name| dir.join(name).exists())
 }
 
 /// Makes the new authority, unless an interrupted attempt has made it.
@@ -138,7 +139,7 @@ fn begin(
     clock: &Clock,
     days: u32,
 ) -> Result<CertificatePair, IssueError> {
-    if next[1].exists() {
+    if is_begun(dir) {
         return Ok(CertificatePair::load(&next[0], &next[1], HINT)?);
     }
     let cluster = cluster_of(&read(&dir.join("ca.pem"), HINT)?)?;
@@ -381,6 +382,25 @@ mod tests {
         let issued = issue(dir.path(), &member, &clock, 20, false);
 
         assert!(matches!(issued, Err(IssueError::ReservedName)));
+    }
+
+    /// Regression: with only the key left, all three steps failed.
+    #[test]
+    fn a_rotation_finishes_after_a_reissue_that_removed_only_one_of_its_files() {
+        for name in NEXT {
+            let dir = tempfile::tempdir().unwrap();
+            let clock = Clock::real();
+            let rotate = |step| rotate(dir.path(), step, &clock, 30).unwrap();
+            create_authority(dir.path(), &clock, &Random::real(), 30, false).unwrap();
+            rotate(RotationPhase::Begin);
+            let leftover = dir.path().join(name);
+            let content = fs::read(&leftover).unwrap();
+            rotate(RotationPhase::Reissue);
+            write_new(&leftover, &content, 0o600).unwrap();
+
+            assert_eq!(rotate(RotationPhase::Finish).trusted.len(), 1);
+            assert_eq!(rotate(RotationPhase::Begin).trusted.len(), 2);
+        }
     }
 
     /// Regression: the next rotation installed an authority of the earlier cluster.
