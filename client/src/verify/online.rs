@@ -70,7 +70,6 @@ pub fn verify<'a>(
     Box::pin(async move {
         let log = &log.with_outdated_reads();
         log.newest_layout().await?;
-        let end = log.end().await?.counter;
         let verification = OnlineVerification {
             log: log.clone(),
             options: options.clone(),
@@ -78,8 +77,7 @@ pub fn verify<'a>(
             numbers: Mutex::default(),
         };
         let mut findings = VerificationResult::default();
-        let start = verification.read_trim_points(end, &mut findings).await?;
-        let all = Span::new(start.min(end), end);
+        let all = verification.read_untrimmed(&mut findings).await?;
         let mut trails =
             StreamTrails::new(verification.read_stream_trims().await?, BTreeSet::new());
         let mut again = verification
@@ -140,12 +138,8 @@ struct PositionAnswers<'a> {
 }
 
 impl OnlineVerification {
-    /// The highest trim point of any unit. Positions below it may be missing anywhere.
-    async fn read_trim_points(
-        &self,
-        end: Position,
-        findings: &mut VerificationResult,
-    ) -> Result<Position, Unavailable> {
+    /// The positions from the highest trim point of any unit to the end of the log.
+    async fn read_untrimmed(&self, findings: &mut VerificationResult) -> Result<Span, Unavailable> {
         let decided = self.log.layout().await?;
         let units = &decided.layout.units;
         let calls = &self.log.calls;
@@ -154,12 +148,12 @@ impl OnlineVerification {
             Some((unit.name.as_str(), found.trimmed))
         });
         let trims: Vec<_> = join_all(described).await.into_iter().flatten().collect();
+
+        // Read last, since a concurrent trim may pass an earlier end.
+        let end = self.log.end().await?.counter;
         findings.trims(&trims, end);
-        Ok(trims
-            .iter()
-            .map(|(_, trimmed)| *trimmed)
-            .max()
-            .unwrap_or_default())
+        let highest = trims.iter().map(|(_, trimmed)| *trimmed).max();
+        Ok(Span::new(highest.unwrap_or_default().min(end), end))
     }
 
     async fn read_stream_trims(&self) -> Result<TrimTable, Unavailable> {
@@ -422,10 +416,7 @@ impl OnlineVerification {
         let mut aside = VerificationResult::default();
         self.scan(all, &mut trails, &mut aside, &|_, _| {}).await?;
         let after = self.list_positions(all, &trims, units, &doubted).await;
-        let mut trimmed = self
-            .read_trim_points(Position(u64::MAX), &mut aside)
-            .await?;
-        trimmed = trimmed.max(all.start);
+        let trimmed = self.read_untrimmed(&mut aside).await?.start.max(all.start);
         for unit in units.iter().filter(|unit| !self.is_silent(unit)) {
             for stream in &doubted {
                 let key = (unit.identity, *stream);

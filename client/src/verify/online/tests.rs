@@ -3,7 +3,7 @@
 use milonga_wire::{Payload, Position, Role, Span, StreamId};
 
 use super::*;
-use crate::testing::{Cluster, Fault, Slot};
+use crate::testing::{Cluster, Fault, Gate, Slot, once};
 
 async fn verified(cluster: &Cluster) -> VerificationResult {
     let reader = cluster.client(Role::Reader);
@@ -119,6 +119,25 @@ async fn damage_and_silence_are_reported_by_unit() {
     let findings = verified(&cluster).await;
     let silent: Vec<_> = findings.unreachable.keys().cloned().collect();
     assert_eq!(silent, ["u-02"]);
+    assert_eq!(findings.violations, vec![]);
+}
+
+/// K1. Regression: a unit's trim point was compared with an end from before that trim.
+#[tokio::test(start_paused = true)]
+async fn a_concurrent_trim_of_new_records_is_no_violation() {
+    let cluster = Cluster::new(1, 1, 1);
+    let log = filled(&cluster, 3).await;
+    let gate = Gate::new();
+    cluster.rule(once("u-00", "describe", Fault::Hold(gate.clone())));
+    let trim = async {
+        gate.arrived().await;
+        let position = log.append("new").await.unwrap();
+        log.trim(position.next()).await.unwrap();
+        gate.open();
+    };
+
+    let (findings, ()) = tokio::join!(biased; verified(&cluster), trim);
+
     assert_eq!(findings.violations, vec![]);
 }
 
