@@ -42,7 +42,7 @@ impl ComparedRecord {
 }
 
 /// A checksum of streams and backpointers.
-pub fn links_crc(links: &[StreamLink]) -> u32 {
+fn links_crc(links: &[StreamLink]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for link in links {
         hasher.update(&link.stream.0);

@@ -16,7 +16,7 @@ mod streams;
 pub use background::BackgroundComparison;
 pub use compare::{
     ChainAnswer, ComparedRecord, DamagedPositions, InvariantViolation, UnitAnswer,
-    VerificationResult, judge, links_crc,
+    VerificationResult, judge,
 };
 pub use online::{ProgressCallback, VerifyOptions, verify};
 pub use streams::{PositionSum, StreamTrails};

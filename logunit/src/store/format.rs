@@ -135,13 +135,6 @@ impl FileKey {
     pub(super) fn is_tag(&self, bytes: &[u8]) -> bool {
         bytes.len() >= 4 && matches!(u32_at(bytes, 0) ^ self.tag, 0 | BATCH_TAG)
     }
-
-    fn crc_of_two(&self, first: &[u8], second: &[u8]) -> u32 {
-        let mut hasher = Hasher::new_with_initial(self.seed);
-        hasher.update(first);
-        hasher.update(second);
-        hasher.finalize()
-    }
 }
 
 /// Why a file cannot be used.
@@ -723,7 +716,7 @@ impl BatchBuffer {
         head[56..60].copy_from_slice(&payload_crc.to_le_bytes());
         head[60..62].copy_from_slice(&streams.to_le_bytes());
         head[62] = kind;
-        let sum = key.crc_of_two(&head[8..RECORD_HEAD], &head[RECORD_HEAD..]);
+        let sum = key.crc(&head[8..]);
         head[4..8].copy_from_slice(&sum.to_le_bytes());
         self.digest.update(&sum.to_le_bytes());
         self.bytes += whole as u64;

@@ -90,12 +90,7 @@ impl OpenSlots {
                 slots[index] = slot;
                 return;
             }
-            if index == slots.len() && !self.runs.contains_key(&position) {
-                let (_, slots) = self
-                    .runs
-                    .range_mut(..=position)
-                    .next_back()
-                    .expect("as above");
+            if index == slots.len() {
                 slots.push(slot);
                 self.count += 1;
                 return;

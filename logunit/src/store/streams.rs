@@ -413,8 +413,7 @@ impl Tail {
     fn put(&mut self, position: Position) {
         let at = self.positions.partition_point(|other| *other > position);
         if at < BACKPOINTERS && self.positions.get(at) != Some(&position) {
-            self.positions
-                .truncate(BACKPOINTERS - 1 + usize::from(self.positions.len() < BACKPOINTERS));
+            self.positions.truncate(BACKPOINTERS - 1);
             self.positions.insert(at, position);
         }
         self.unknown &= self.positions.len() < BACKPOINTERS;
