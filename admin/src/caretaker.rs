@@ -76,7 +76,7 @@ pub struct Caretaker {
     watchdog: ClusterWatchdog,
     placement: SequencerPlacement,
     health: CaretakerHealth,
-    /// Time of the last read of the layout, or of the last excuse.
+    /// Time of the last read of the layout, or of the last check while its server was not ready.
     last_read: Moment,
 }
 

@@ -48,7 +48,7 @@ pub(crate) enum ReadMode {
     Final,
     /// Below the watermark, a near one. Its "unwritten" and "unknown" do not count.
     Spread,
-    /// The same for positions that were just issued. Units wait for their writes (5.6).
+    /// Like `Spread`, for positions that were just issued: units wait for their writes (5.6).
     Recent,
 }
 

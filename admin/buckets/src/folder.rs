@@ -48,7 +48,7 @@ impl FolderStore {
                 && let Ok(modified) = entry.metadata().and_then(|it| it.modified())
                 && modified.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
             {
-                // It only takes space.
+                // A failure is harmless: the file only takes space.
                 let _ = fs::remove_file(entry.path());
             }
         }

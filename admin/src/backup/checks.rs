@@ -112,7 +112,7 @@ pub(super) async fn check_mirror(
     for object in &incomplete {
         observer.notify(BackupNotice::IncompleteObject(object.clone()));
     }
-    // After a forced trim of the source this lasts, so other backups go on.
+    // A forced trim leaves objects incomplete forever, so only a backup that drops records fails.
     if replaces && !incomplete.is_empty() {
         return Err(BackupError::MirrorLacksRecords);
     }

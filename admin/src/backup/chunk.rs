@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::object::{CHUNKS, ObjectRef};
 
-/// The usual weight of a full chunk.
+/// The default size of a full chunk, as estimated bytes in memory (its *weight*).
 pub(super) const CHUNK_BYTES: u64 = 4 << 20;
 /// The weight of a part, and of each of its streams.
 const PART_BYTES: u64 = 48;

@@ -193,7 +193,7 @@ impl BackupDraft {
 
     /// Deletes the uploads since the last commit, as far as the store answers.
     pub(super) async fn discard(self) {
-        // Otherwise a later commit does it.
+        // After a failure, a later commit deletes them.
         let _ = self.delete_all(&self.uncommitted).await;
     }
 

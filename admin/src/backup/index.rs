@@ -45,7 +45,7 @@ pub struct BackupSummary {
 pub struct RestorableRange {
     /// The lowest position to restore up to.
     pub lowest: Position,
-    /// The highest one.
+    /// The highest position to restore up to.
     pub highest: Position,
     /// The earliest time, as in RFC 3339.
     pub since: String,

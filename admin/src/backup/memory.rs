@@ -9,7 +9,7 @@ use milonga_host::BoxFuture;
 use super::outcome::StoreError;
 use super::store::{BackupStore, Creation, SharedStore, StoreFuture};
 
-/// The fate of one call.
+/// A fault that is injected into one call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum StoreFault {
     /// It fails without effect.

@@ -51,7 +51,7 @@ impl BackupPin {
 
     pub(super) async fn release(&mut self) {
         if let Some(name) = self.name.take() {
-            // Otherwise its lease ends it.
+            // After a failure, the pin expires with its lease.
             let _ = self.policy.unpin(name).await;
         }
     }

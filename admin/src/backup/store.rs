@@ -11,7 +11,7 @@ use super::outcome::StoreError;
 
 /// The folder of the objects with which a store is tested.
 const PROBES: &str = "probes";
-/// Writes that race for one name in that test.
+/// Concurrent writes of one name with which a store is tested.
 const RIVALS: u8 = 4;
 
 /// The answer of a store.

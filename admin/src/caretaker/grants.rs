@@ -8,7 +8,7 @@ use milonga_objects::users::{StreamOwners, Users};
 use milonga_objects::{Object, Objects, PlayError, View};
 use milonga_wire::{LayoutReply, Position, Refusal, Reply, StreamId};
 
-/// Questions that one look at the log answers.
+/// Maximum number of questions that are answered after one read of the log.
 const ROUND_QUESTIONS_MAX: usize = 1_024;
 
 /// Answers until the future is dropped. Reads nothing before the first question.

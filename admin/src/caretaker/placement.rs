@@ -13,7 +13,7 @@ use milonga_wire::{Layout, ServerEntry, ServerKind, Term, TokenRequests};
 /// within one term: an operator's recent choice stays.
 const INTERVAL: Duration = Duration::from_secs(3_600);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Requests in that time, below which a move is not worth a term.
+/// Token requests per interval, below which a move is not worth a term.
 const REQUESTS_MIN: u64 = 3_600;
 
 /// Moves the sequencer to where its clients are.

@@ -20,7 +20,7 @@ const LARGEST_SHOWN: usize = 3;
 const RECORD_BYTES: u64 = 16;
 /// The kind of the object with the transactional ids of a Kafka namespace.
 const TRANSACTIONS_KIND: &str = "kafka-transactions";
-/// A full unit that takes no new records limits no deletion.
+/// Used if the full unit is only in closed segments, where it limits no deletion.
 const CLOSED_DISK: FullDisk = FullDisk {
     free_bytes: u64::MAX,
     reserve_bytes: 0,

@@ -572,7 +572,7 @@ async fn write_slice(
     let layout = &decided.layout;
     let (chain, _) = layout.chain_of(slice.first);
     let chain = log.chain(layout, chain);
-    // Boxed, like all rare cases.
+    // Rare cases are boxed, which keeps this future small.
     if !is_sent
         && log.shared.full.any(log.calls.space)
         && let Some(why) = Box::pin(full_unit_of(log, &chain)).await

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 const WAIT_MAX: Duration = Duration::from_millis(10);
 /// Fewer appends than this are not worth a wait.
 const GATHERED_MIN: usize = 8;
-/// The wait for them takes at most this many times as long as the last round.
+/// The longest wait for expected appends, as a multiple of the last round's duration.
 const GATHER_ROUNDS: u32 = 2;
 
 /// The rounds of one client.

@@ -16,8 +16,9 @@ use crate::log::Log;
 /// Bytes that one window reads of each copy of the log, counting [`HEAD_BYTES`] for each record.
 const WINDOW_BYTES: u64 = 128 << 10;
 const HEAD_BYTES: u64 = 64;
-/// Positions that one request asks for, and the same after a request that met few records.
+/// Positions that the first request of a window asks for.
 const READ_POSITIONS: u64 = 1 << 10;
+/// Positions that a request asks for after one that met few records.
 const SPARSE_READ_POSITIONS: u64 = 1 << 16;
 /// Rounds of requests in one window.
 const ROUNDS_MAX: u32 = 16;
@@ -30,7 +31,7 @@ type UnitEntries<'a> = (&'a ServerEntry, Vec<(Span, UnitAnswer)>);
 pub struct BackgroundComparison {
     /// The next position of the sweep.
     next: Position,
-    /// The units that were listed when the sweep began. Others need another one.
+    /// The units that were listed when the sweep began. If they change, a new sweep follows.
     swept: Vec<Incarnation>,
     found: Option<Divergence>,
 }

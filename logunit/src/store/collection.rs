@@ -51,7 +51,7 @@ pub(super) struct Collection {
     pub(super) retired: BTreeMap<u64, Position>,
     /// Files that the checkpoint no longer lists.
     pub(super) unlisted: Vec<u64>,
-    /// The facts of the last choice. Without a change there is nothing new to choose.
+    /// The inputs of the last choice of files, which is repeated only after they have changed.
     chosen_with: Option<ChoiceInputs>,
     /// False until the first commit. A unit that has just started must write no batch of its own:
     /// its number could hide that the directory is an old copy.
@@ -85,7 +85,7 @@ struct CollectionJob {
 }
 
 impl UnitStore {
-    /// Takes up the files whose survivors were moved just before a crash. They look as live as
+    /// Collects the files whose survivors were moved just before a crash. They look as live as
     /// before, and a full disk has no room to move them twice.
     pub(super) fn resume_collection(&mut self) {
         let moved = self.files.values().filter(|file| file.key.is_moved());
@@ -298,13 +298,13 @@ impl UnitStore {
         } else {
             file.summary.data_end
         };
-        let is_worth = |usage: FileUsage| {
+        let gains_space = |usage: FileUsage| {
             usage.bytes >= usage.live + size / 2
                 && room >= usage.live + size
                 && usage.is_sparse(pressure, |number| self.expiring_bytes(number))
         };
         self.may_collect(number, u64::MAX)
-            && self.usage_of(number, bytes).is_some_and(is_worth)
+            && self.usage_of(number, bytes).is_some_and(gains_space)
             && self.roll(0).is_ok()
             && self.commit(&[StorageChange::Probe]).is_ok()
     }
@@ -316,12 +316,12 @@ impl UnitStore {
         let Some(&number) = job.sources.get(job.done) else {
             return self.finish_job(job).map(|()| true);
         };
-        let is_moved = match (self.next_survivors(number, &mut job), &mut job.target) {
+        let may_continue = match (self.next_survivors(number, &mut job), &mut job.target) {
             (Some(batch), _) if batch.is_empty() => true,
             (Some(batch), Some(target)) => target.append(&batch, &[])?,
             (None, _) | (Some(_), None) => false,
         };
-        if is_moved {
+        if may_continue {
             self.collection.job = Some(job);
         } else if let Some(target) = job.target {
             self.discard(target)?;
@@ -427,7 +427,7 @@ impl UnitStore {
     }
 }
 
-/// Upper bound for the space that the survivors of `file` and so many spans of junk need elsewhere.
+/// Upper bound for the space that the survivors of `file` and `junk` spans need in a new file.
 fn moved_bytes_max(file: &FileIndex, junk: u64) -> u64 {
     let live = file.live;
     if live.records + junk == 0 {

@@ -13,13 +13,13 @@ pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
 /// The checkpoint: trim points of streams, their tails, and tombstones.
 pub(super) const STREAMS: &str = "streams";
-/// A copy of it, or its next version.
+/// A copy of the checkpoint, or its next version.
 pub(super) const STREAMS_NEW: &str = "streams.new";
 /// The checkpoint before, while the two swap names.
 pub(super) const STREAMS_OLD: &str = "streams.old";
 /// Progress of the store at the last save.
 pub(super) const PROGRESS: &str = "progress";
-/// The same, incomplete.
+/// The next version of the progress file, while it is written.
 pub(super) const PROGRESS_NEW: &str = "progress.new";
 /// Exists while a reset empties the directory. Found at the start, the reset is finished first.
 pub(super) const RESET: &str = "reset";
@@ -349,19 +349,19 @@ fn write_owner(disk: &dyn Disk, owned: &DirectoryOwner) -> io::Result<()> {
 /// Empties the directory and makes `owned` its owner.
 ///
 /// ```text
-/// note ─▶ files removed ─▶ identity replaced ─▶ note removed    (each step is durable)
+/// marker ─▶ files removed ─▶ identity replaced ─▶ marker removed    (each step is durable)
 /// ```
-/// The next start repeats all steps if it finds the note. So the old content is removed before the
-/// old identity, and never reappears.
+/// The next start repeats all steps if it finds the marker. So the old content is removed before
+/// the old identity, and never reappears.
 pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -> io::Result<()> {
     if !names.iter().any(|name| name == RESET) {
         create_reset_marker(disk, names)?;
         disk.sync_names()?;
     }
     let ours = |name: &&String| {
-        let kept =
+        let is_metadata =
             [STREAMS, STREAMS_NEW, STREAMS_OLD, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
-        kept || FileName::parse(name).is_some() || LastRewind::parse(name).is_some()
+        is_metadata || FileName::parse(name).is_some() || LastRewind::parse(name).is_some()
     };
     for name in disk.list()?.iter().filter(ours) {
         disk.remove(name)?;
@@ -384,7 +384,7 @@ fn create_reset_marker(disk: &dyn Disk, names: &[String]) -> io::Result<()> {
     }
 }
 
-/// Finishes an interrupted reset, if `names` contains its note.
+/// Finishes an interrupted reset, if `names` contains its marker.
 fn finish_reset(
     disk: &dyn Disk,
     names: &[String],

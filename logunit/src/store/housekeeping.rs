@@ -59,7 +59,7 @@ impl UnitStore {
 
     /// The next data file, prepared now if necessary; `None` if the disk is full.
     fn next_file(&mut self, needed: u64) -> io::Result<Option<DataFile>> {
-        // Only housekeeping raises it, which also finds out whether a quota withholds it.
+        // Only housekeeping raises the known free space, since a quota may withhold it.
         let free = self.disk.free_bytes()?.min(self.space.free_bytes);
         self.space.measure(free, &self.options, &self.files);
         // A file prepared when the log was shorter may be too small.
@@ -123,7 +123,7 @@ impl UnitStore {
         Ok(self.space.spares.pop())
     }
 
-    /// Takes an unused file of at least `size`, and the one for the next appends last.
+    /// Takes an unused file of at least `size`. The one for the next appends is the last choice.
     fn take_unused(&mut self, size: u64) -> io::Result<Option<SpareFile>> {
         let fits = |spare: &SpareFile| spare.file.size() >= size;
         if let Some(index) = self.space.spares.iter().rposition(fits) {

@@ -45,7 +45,7 @@ pub(super) struct FileIndex {
     pub(super) all: RecordTally,
     /// Records that are neither trimmed nor collected.
     pub(super) live: RecordTally,
-    /// Positions whose record a newer file has, too (INDEX-1). A limit of size would delete too
+    /// Positions whose record a newer file has, too (INDEX-1). Retention by size would delete too
     /// much if both counted.
     pub(super) replaced: SpanMap<()>,
 }
@@ -100,8 +100,8 @@ impl FileIndex {
         self.put_links(position, slot.payload(), links);
     }
 
-    /// Also for a damaged record: if the tail of its stream omitted it, readers would skip it
-    /// (TAIL-1).
+    /// Lists `position` under its streams, even if the record is damaged: readers would skip a
+    /// record that the tail of its stream omits (TAIL-1).
     pub(super) fn put_links(&mut self, position: Position, len: u32, links: &[StreamLink]) {
         let (_, streams) = self.growing();
         for link in links {
@@ -135,7 +135,7 @@ impl FileIndex {
         }
     }
 
-    /// Upper bound for the part of a footer with its live records and so many spans of junk.
+    /// Upper bound for the part of a footer with its live records and `junk` spans of junk.
     pub(super) fn moved_index_bytes_max(&self, junk: u64) -> u64 {
         let RecordTally { records, links, .. } = self.live;
         8 + 24 * junk + 20 * records + self.streams.part_bytes_max(records + links)

@@ -392,7 +392,7 @@ impl UnitStore {
         for change in stream_changes(batch) {
             self.index.apply(change);
             if matches!(change, StreamChange::Forget(_)) {
-                // It could end with neither the stream's tombstones nor its trim point.
+                // A half-encoded checkpoint could lack both its tombstones and its trim point.
                 self.checkpoint.take_if(|pending| pending.from.is_some());
             }
         }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// Smaller batches stay in the cache for as long as the kernel likes.
 const BULK_BATCH_BYTES: u64 = 128 << 10;
-/// Bytes of the newest larger ones that stay.
+/// Bytes of the newest bulk batches that stay in the cache.
 const CACHED_BYTES: u64 = 64 << 20;
 /// Adjacent batches are dropped together, up to this size.
 const RANGE_BYTES: u64 = 8 << 20;

@@ -54,7 +54,7 @@ impl UnitStore {
 
     /// Frees all files with entries from `to` on.
     fn delete_from(&mut self, to: Position) -> Result<(), RewindError> {
-        // Those that have left the index count, too: a start would find them again.
+        // Files that have left the index count, too: a start would find them again.
         let reaches_beyond = |store: &Self, number: &u64| {
             let file = store.index.file(*number);
             file.is_none_or(|file| file.end > to)

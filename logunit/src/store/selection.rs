@@ -3,7 +3,7 @@
 //! A file is rewritten once its survivors take at most 40 % of it, so collection writes at most two
 //! bytes for every three that it frees. A disk that fills up accepts a worse rate.
 
-/// Files that one job collects.
+/// Maximum number of files that one job collects.
 const SOURCES_MAX: usize = 16;
 /// Small files of survivors are merged once so many have a similar size. The result is of the next
 /// size, so a record is merged a few times at most.
@@ -15,9 +15,9 @@ const EXPIRING_WEIGHT: u64 = 8;
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) enum SpacePressure {
     Low,
-    /// Bulk will soon be refused.
+    /// Appends of the bulk class will soon be refused.
     High,
-    /// Bulk is refused.
+    /// Appends of the bulk class are refused.
     Full,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn choose(
         .filter(|file| file.is_sparse(pressure, &expiring))
         .take(SOURCES_MAX)
     {
-        // Dead files do not wait for survivors to be moved.
+        // Files without survivors get a job of their own, which frees them at once.
         let live_max = if live == 0 { 0 } else { room.min(file_bytes) };
         live += file.live;
         if !chosen.is_empty() && live > live_max {

@@ -198,13 +198,13 @@ impl ClosedStreams {
         count > 0 && (&mut list).count() as u64 == count
     }
 
-    fn open(&self, chunk: &StreamChunk) -> Option<(Backpointers, List<'_>)> {
+    fn open(&self, chunk: &StreamChunk) -> Option<(Backpointers, ChunkPositions<'_>)> {
         let bytes = self.blob.get(chunk.at as usize..)?;
         let (before, len) = decode_before(bytes)?;
         let bytes = &bytes[len..];
         let left = chunk.count.into();
         let next = Some(chunk.first);
-        Some((before, List { bytes, left, next }))
+        Some((before, ChunkPositions { bytes, left, next }))
     }
 
     fn chunks_of(&self, stream: StreamId) -> &[StreamChunk] {
@@ -215,13 +215,13 @@ impl ClosedStreams {
 }
 
 /// Positions of a chunk.
-struct List<'a> {
+struct ChunkPositions<'a> {
     bytes: &'a [u8],
     left: u64,
     next: Option<Position>,
 }
 
-impl Iterator for List<'_> {
+impl Iterator for ChunkPositions<'_> {
     type Item = Position;
 
     fn next(&mut self) -> Option<Position> {
@@ -299,7 +299,7 @@ impl Streams {
         }
     }
 
-    /// Upper bound for the frozen form of so many of its positions.
+    /// Upper bound for the encoded size of any `links` of its stream positions.
     pub(super) fn part_bytes_max(&self, links: u64) -> u64 {
         let chunks = match self {
             Self::Growing(growing) => growing.chunks,

@@ -78,7 +78,7 @@ impl SurvivorFile {
         Ok(true)
     }
 
-    /// Gives up its content.
+    /// Discards what was written, and returns the file for reuse.
     pub(super) fn into_spare(self) -> SpareFile {
         SpareFile {
             name: self.name,

@@ -14,7 +14,7 @@ pub(super) struct TrimPoint {
     pub(super) to: Position,
     /// The sweep has passed all lower records.
     pub(super) swept: Position,
-    /// Passed records that other streams keep.
+    /// Number of records below `swept` that stay, since they are live in another stream.
     shared: u64,
     /// Number of its last change, from 1.
     change: u64,
@@ -38,7 +38,7 @@ pub(super) struct TrimPoints {
     changes: u64,
     /// Streams whose sweep is behind their trim point.
     unswept: VecDeque<StreamId>,
-    /// Records of several streams, with those that have passed them.
+    /// Positions of records with several streams, paired with each stream that has swept them.
     passed: BTreeSet<(Position, StreamId)>,
     /// The highest trim point that any stream ever had.
     pub(super) highest: Position,
@@ -139,7 +139,7 @@ impl TrimPoints {
         self.passed_in(Span::one(position)).count() == links
     }
 
-    /// Drops the notes about records in `span`, which are no longer held.
+    /// Forgets which streams have swept the records in `span`, since those are no longer held.
     pub(super) fn release(&mut self, span: Span) {
         for passed in self.passed_in(span).collect::<Vec<_>>() {
             self.passed.remove(&passed);
