@@ -94,6 +94,7 @@ impl Caretaker {
         if !role.includes(Role::Control) {
             return Err(CaretakerRoleError(role));
         }
+
         // Terms are started by the periodic check, not by errors while holes are filled.
         let log = log.with_options(Options {
             reconfigure: false,
@@ -122,6 +123,7 @@ impl Caretaker {
             let clock = &log.host().clock;
             let reports = Arc::clone(&self.reports);
             let (holes, reported) = mpsc::channel(HOLE_REPORTS_MAX);
+
             let checks = restart_after_panic(
                 clock,
                 (self, goes_on, holes),
@@ -137,6 +139,7 @@ impl Caretaker {
             let grants = restart_after_panic(clock, (&log, reports), |(log, reports)| {
                 Box::pin(answer_grants(log, reports))
             });
+
             // Only the checks ever end.
             tokio::select! {
                 biased;
@@ -167,9 +170,11 @@ impl Caretaker {
                 // Readers repeat a report that finds no room.
                 let _ = fills.try_send(spans);
             }
+
             for suspect in suspects {
                 self.watchdog.check_suspect(&suspect).await;
             }
+
             let outcome = self.watchdog.check().await;
             self.publish_health(outcome);
             if outcome == CheckOutcome::Serving {
@@ -188,6 +193,7 @@ impl Caretaker {
         {
             self.last_read = now;
         }
+
         let failing = Some(now.since(self.last_read));
         let credentials = self.health.credentials.as_ref();
         self.health.status.send_replace(CaretakerStatus {
@@ -300,6 +306,7 @@ async fn export_status(log: &Log) {
     // A code stays, with 0, once its issues have ended.
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let quick = log.with_deadline(REPORTED_AFTER);
+
     loop {
         let status = ClusterStatus::of(&quick)
             .await

@@ -150,6 +150,7 @@ impl MirrorProcess {
                 Err(_) => self.mirror.host().clock.sleep(RETRY_PAUSE).await,
             }
         };
+
         let compared = metrics::gauge!("milonga_mirror_compared_position");
         let mut comparison = MirrorComparison::new(&self.source, &self.mirror, from);
         let limit = self
@@ -173,6 +174,7 @@ impl MirrorProcess {
                     comparison = MirrorComparison::new(source, mirror, at);
                 }
             }
+
             if bytes > limit / 8 {
                 self.pause_after(bytes, Some(limit)).await;
                 bytes = 0;
@@ -219,6 +221,7 @@ impl MirrorProcess {
                     }
                 }
             }
+
             if let Err(error) = trimmer.trim(&self.source, &self.mirror).await
                 && let Err(failure) = self.pause_or_fail(error).await
             {
@@ -246,6 +249,7 @@ impl MirrorProcess {
             "milonga_mirror_compared_position",
             "Positions below this one were compared with the source since the start."
         );
+
         let clock = &self.mirror.host().clock;
         // Time of the oldest record that the mirror lacks, or may lack.
         let mut behind_since = clock.wall_ms();

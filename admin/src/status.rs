@@ -209,6 +209,7 @@ impl ClusterStatus {
             }
             Err(error) => return Err(error),
         };
+
         let layout = &decided.layout;
         let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
         let (machines, probe, removed, metrics, end, watermark, alone, histories) = tokio::join!(
@@ -222,6 +223,7 @@ impl ClusterStatus {
             control::find_sole_copies(&quick, ANSWER_TIMEOUT),
             find_history_issues(log, layout)
         );
+
         let mut issues = find_issues(layout, &probe);
         // Another history explains why a server is silent, or lags behind.
         issues.retain(|issue| {
@@ -238,11 +240,13 @@ impl ClusterStatus {
             issues.retain(|issue| !["half-done", "restarted"].contains(&issue.code));
             issues.push(stale);
         }
+
         // No term can begin while servers are awaited, so none is advised.
         let waits = issues
             .iter()
             .any(|issue| ["waits", "too-few-units"].contains(&issue.code));
         issues.retain(|issue| !waits || !["half-done", "restarted"].contains(&issue.code));
+
         if let Err(error) = &end {
             issues.push(missing_end(&probe, waits, error));
         }
@@ -259,6 +263,7 @@ impl ClusterStatus {
         // The issue of a machine that is down covers its units, which return by themselves.
         let is_on_machine = |unit: &&ProbedServer| layout.machines.host_of(&unit.listed).is_some();
         let removed = removed.iter().filter(|unit| !is_on_machine(unit));
+
         Ok(Self {
             machines,
             health: health(layout, &probe, &issues),
@@ -435,6 +440,7 @@ impl RemovedUnit {
                 "after answering and writing for a while it is emptied and becomes a spare, unless it may hold missing records",
             ),
         };
+
         let ServerEntry { name, address, .. } = &probed.listed;
         Self {
             name: name.to_string(),

@@ -156,12 +156,14 @@ pub(crate) fn read_first<'a>(
                 }
                 Err(trouble) => log.on_error(&mut backoff, layout.term, trouble).await?,
             }
+
             let before = rest.len();
             remove_found(&mut rest, &some);
             if rest.len() == before {
                 some = resolve_front(log, &rest).await?;
                 remove_found(&mut rest, &some);
             }
+
             let payloads = some.iter().filter_map(Entry::payload);
             bytes += payloads.map(bytes::Bytes::len).sum::<usize>();
             entries.extend(some);
@@ -169,6 +171,7 @@ pub(crate) fn read_first<'a>(
                 break;
             }
         }
+
         entries.sort_by_key(|entry| entry.position);
         Ok(front_of(positions, entries))
     })
@@ -271,6 +274,7 @@ async fn try_read_round(
     if is_found(&found) {
         return Ok(Some(ReadRound::Entries(leading_entries(span.start, found))));
     }
+
     if let Some(UnitContent::Unknown(unknown) | UnitContent::Damaged(unknown)) =
         front(&found, span.start)
     {
@@ -281,6 +285,7 @@ async fn try_read_round(
             span: *unknown,
         });
     }
+
     // Unwritten at the tail: beyond the end, in flight, or a hole.
     let end = match log.shared.ends.confirmed_in(layout.term) {
         Some(known) if span.start < known.end => known,
@@ -293,6 +298,7 @@ async fn try_read_round(
             }
         }
     };
+
     if end.term != layout.term {
         return Ok(None);
     }
@@ -300,6 +306,7 @@ async fn try_read_round(
         check_current_in(log, layout)?;
         return Ok(Some(ReadRound::Ended(end)));
     }
+
     let holes: Vec<Span> = found
         .iter()
         .filter_map(|found| match found {
@@ -319,6 +326,7 @@ async fn try_read_round(
         let entries = entries_of(*first, &EntryKind::Unwritten);
         return Ok(Some(ReadRound::Entries(entries.collect())));
     }
+
     let clock = &log.shared.host.clock;
     let waited_for = spans::intersect(&waiting.holes, &holes);
     if waited_for.is_empty() {
@@ -334,6 +342,7 @@ async fn try_read_round(
     } else {
         waiting.holes = waited_for;
     }
+
     let now = clock.now();
     match waiting.until.filter(|until| now < *until) {
         Some(until) => {
@@ -363,6 +372,7 @@ fn read_units<'a>(
         let clock = &log.shared.host.clock;
         let times = round_trips.uneven(turn, clock, &log.calls, layout);
         let times = times.as_deref();
+
         let reads = groups.iter().map(|(key, (chain, spans))| async move {
             let chain_of = ChainClient {
                 awaits_writes: mode == ReadMode::Recent,
@@ -381,6 +391,7 @@ fn read_units<'a>(
             } else {
                 unit.identity == chain_of.tail().identity
             };
+
             // Another unit may hold entries that the chain lacks, so it is read below the
             // watermark only.
             let limit = if is_final { Position(u64::MAX) } else { bound };
@@ -390,6 +401,7 @@ fn read_units<'a>(
                 .filter(|span| !span.is_empty())
                 .take(SPANS_MAX)
                 .collect();
+
             let found = if chain.is_parallel() && is_final {
                 read_undamaged(log, &chain_of, &asked).await?
             } else {
@@ -401,6 +413,7 @@ fn read_units<'a>(
                 note_damage(log, unit, &found);
                 found
             };
+
             if is_final
                 && mode != ReadMode::Recent
                 && spans.last().is_some_and(|span| span.end > bound)
@@ -409,6 +422,7 @@ fn read_units<'a>(
             }
             Ok::<_, Interruption>((found, is_final))
         });
+
         let mut all = vec![];
         let mut only_final = true;
         for result in join_all(reads).await {
@@ -479,6 +493,7 @@ async fn refresh_watermark(
     if chain.units.len() < 2 || !watermarks.is_old(key, clock) {
         return;
     }
+
     let (_, stripes) = layout.chain_of(position);
     let Ok(first) = log.chain(layout, chain).watermark(stripes).await else {
         return;
@@ -486,6 +501,7 @@ async fn refresh_watermark(
     if !watermarks.record(layout, chain, key, first, clock, log.options.hole_wait_max) {
         return;
     }
+
     let is_hole = |end: ConfirmedEnd| first < end.end;
     if log.options.resolve_holes
         && log

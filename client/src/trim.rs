@@ -111,6 +111,7 @@ impl Log {
                     end: end.counter,
                 });
             }
+
             let mut backoff = self.backoff();
             loop {
                 let decided = self.layout().await?;
@@ -126,6 +127,7 @@ impl Log {
                         .err(),
                     None => self.end().await.err().map(Interruption::GaveUp),
                 };
+
                 match (trouble, based_on) {
                     (Some(trouble), _) => self.on_error(&mut backoff, layout.term, trouble).await?,
                     (None, Some(ConfirmedEnd { .. })) => break,
@@ -156,6 +158,7 @@ pub(crate) fn trim_with_source(
                 end: end.counter,
             });
         }
+
         let trimmed = log.retry(move |newest| async move {
             if newest.layout.settings.is_mirror() != is_mirror {
                 return Ok(None);
@@ -188,6 +191,7 @@ async fn trim_unit(
         let request = UnitRequest::Trim { to, watermark };
         log.calls.unit(unit, layout.term, request)
     };
+
     let (answer, whole) = match trim(to).await {
         Err(ServerFailure::Refused(_, Refusal::AboveWatermark { limit, .. })) if limit < to => {
             (trim(limit).await?, true)
@@ -209,6 +213,7 @@ async fn resolve_below(log: &Log, layout: &Layout, to: Position) -> Result<Posit
         if watermark >= to {
             return Ok(watermark);
         }
+
         let span = Span::new(watermark, to);
         let entries = log.read_some(span).await?;
         // Positions that are declared lost read as junk before any is written.
@@ -223,6 +228,7 @@ async fn resolve_below(log: &Log, layout: &Layout, to: Position) -> Result<Posit
                     .await?;
             }
         }
+
         if watermark_in(log, layout).await? <= watermark {
             let why = || match entries.iter().find(|it| it.kind == EntryKind::Unknown) {
                 Some(Entry { position, .. }) => format!(

@@ -62,6 +62,7 @@ impl BackupStore for PrefixedObjects {
                 .list_with_delimiter(Some(&parent))
                 .await
                 .map_err(&self.explain)?;
+
             let objects = listed.objects.into_iter().map(|it| (it.location, it.size));
             let all = objects.chain(listed.common_prefixes.into_iter().map(|it| (it, 0)));
             // Consoles create a folder as an empty object of its name.

@@ -25,10 +25,12 @@ pub(crate) fn open(bucket: &str, prefix: &str) -> Result<PrefixedObjects, StoreE
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         .with_retry(retry);
+
     let setting = |key| builder.get_config_value(&key);
     let endpoint = setting(Key::S3Endpoint).or(setting(Key::Endpoint));
     check_settings(&builder, endpoint.as_deref())?;
     let has_keys = setting(Key::AccessKeyId).is_some();
+
     if endpoint
         .as_ref()
         .is_some_and(|it| it.starts_with("http://"))
@@ -40,6 +42,7 @@ pub(crate) fn open(bucket: &str, prefix: &str) -> Result<PrefixedObjects, StoreE
             is_plain.to_string(),
         );
     }
+
     let invalid = |why: &dyn std::error::Error| {
         StoreError::Refused(format!(
             "no client for S3: {}; check the AWS_* variables, and SSL_CERT_FILE for https",
@@ -66,6 +69,7 @@ fn check_settings(builder: &AmazonS3Builder, endpoint: Option<&str>) -> Result<(
             && consists_of(it, ":/.-_[]~%")
             && reqwest::Url::parse(it).is_ok()
     };
+
     if !endpoint.is_none_or(is_url) {
         return refuse(
             "AWS_ENDPOINT_URL is invalid; expected a URL without credentials, e.g. `http://127.0.0.1:8333`",

@@ -237,6 +237,7 @@ fn self_sign(
 ) -> Result<CertificatePair, IssueError> {
     let (not_before, not_after) = valid.bounds()?;
     let key = new_key(kind);
+
     let mut params = CertificateParams::default();
     params.not_before = not_before;
     params.not_after = not_after;
@@ -247,6 +248,7 @@ fn self_sign(
     let key_hash: String = hex(&digest(key.subject_public_key_info().as_ref())[..4]);
     params.distinguished_name = named(&format!("milonga authority {cluster} {made} {key_hash}"));
     params.subject_alt_names = vec![uri(&format!("{SCHEME}{cluster}"))];
+
     let certificate = params
         .self_signed(&key)
         .expect("a new key signs whatever it is given");
@@ -301,6 +303,7 @@ pub fn details(pem: &str) -> Result<CertificateDetails, CertificateError> {
             caller.streams,
         ),
     };
+
     Ok(CertificateDetails {
         cluster: cluster.to_string(),
         role,
@@ -328,9 +331,11 @@ pub fn create_authority(
     let cluster = ClusterId(random.id());
     let from_ms = clock.wall_ms();
     let pair = self_sign(cluster, Validity { from_ms, days }, &PKCS_ECDSA_P256_SHA256)?;
+
     let failed = |why| file_error(dir, why, "");
     fs::create_dir_all(dir).map_err(failed)?;
     let _lock = lock_directory(dir);
+
     if force {
         back_up_authority(dir).map_err(failed)?;
     } else if let Ok(pem) = milonga_host::fs::read_regular(&dir.join("ca.pem"))
@@ -392,6 +397,7 @@ pub fn issue(
     if RESERVED_NAMES.contains(&name) {
         return Err(IssueError::ReservedName);
     }
+
     let _lock = lock_directory(dir);
     let authority = load_authority(dir)?;
     let from_ms = clock.wall_ms();
@@ -404,6 +410,7 @@ pub fn issue(
         }
         pair => pair?,
     };
+
     let [certificate, key] = store(dir, name, &pair, force)?;
     Ok(IssuedFiles {
         not_after: details(&pair.certificate)?.not_after,
@@ -501,6 +508,7 @@ fn sign_between(
     params.not_after = not_after.min(ends);
     params.serial_number = Some(SerialNumber::from_slice(&serial(&key)));
     params.distinguished_name = named(caller.name.as_str());
+
     check_streams(caller)?;
     let streams = match caller.streams.as_slice() {
         [] => String::new(),
@@ -513,6 +521,7 @@ fn sign_between(
     for host in hosts {
         params.subject_alt_names.push(host_name(host)?);
     }
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if caller.role.is_server() || is_frontend {
@@ -521,6 +530,7 @@ fn sign_between(
             .push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     params.use_authority_key_identifier_extension = true;
+
     let certificate = params
         .signed_by(&key, &issuer)
         .map_err(CertificateError::not_milonga)?;

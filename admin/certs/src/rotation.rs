@@ -66,6 +66,7 @@ pub fn rotate(
     let is_begun = is_begun(dir);
     let mut reissued = vec![];
     let out_of_turn = |why: &str| Err(IssueError::OutOfTurn(why.to_owned()));
+
     match (step, is_begun, trusted.len()) {
         (RotationPhase::Begin | RotationPhase::Reissue, false, 2) => {
             return out_of_turn(
@@ -110,6 +111,7 @@ pub fn rotate(
             );
         }
     }
+
     let path = dir.join("ca.pem");
     write_new(&path, trusted.concat().as_bytes(), 0o644)?;
     if step == RotationPhase::Reissue {
@@ -119,6 +121,7 @@ pub fn rotate(
             fs::remove_file(&file).map_err(|why| CertificateError::File { path: file, why })?;
         }
     }
+
     let subjects = trusted.iter().map(|pem| Ok(details(pem)?.issuer));
     Ok(RotationResult {
         authorities: path,
@@ -166,6 +169,7 @@ fn leaves(dir: &Path) -> Result<Vec<MemberCertificate>, CertificateError> {
         why,
     };
     let cluster = cluster_of(&read(&dir.join("ca.pem"), HINT)?)?;
+
     let mut leaves = vec![];
     for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
@@ -206,6 +210,7 @@ fn reissue(
         .iter()
         .map(|pem| Ok(Certificate::from_pem(pem)?.not_after));
     let ends: Vec<i64> = old.collect::<Result<_, CertificateError>>()?;
+
     let mut reissued = vec![];
     for leaf in leaves(dir)?
         .into_iter()
@@ -215,6 +220,7 @@ fn reissue(
         let CertificateSubject::Member(caller) = certificate.subject else {
             continue;
         };
+
         let lasted = certificate.not_after - certificate.not_before;
         let mut days = (lasted - BACKDATED.whole_seconds()).max(DAY) / DAY;
         if ends.contains(&certificate.not_after) {
@@ -224,6 +230,7 @@ fn reissue(
             from_ms: clock.wall_ms(),
             days: u32::try_from(days).unwrap_or(DAYS),
         };
+
         let new = sign(authority, &caller, &certificate.hosts, valid)?;
         // The key comes first, as always: with the old certificate it is rejected, and the files
         // are read again.

@@ -22,6 +22,7 @@ pub(super) async fn check_same_log(
     if index.copied().end > end {
         return Err(BackupError::AboveEnd(Span::new(end, index.copied().end)));
     }
+
     let record = index
         .head
         .last_record
@@ -63,6 +64,7 @@ pub(super) async fn check_same_streams(
             _ => break,
         }
     }
+
     // Both come after the reads, so they include the trims that made those tombstones.
     let trims = log.stream_trims().await?;
     let usage = log.stream_usage_in(stored).await?;
@@ -78,6 +80,7 @@ pub(super) async fn check_same_streams(
             return other_entry(position);
         }
     }
+
     if let Some(position) = usage.iter().filter_map(|kept| kept.last).max()
         && let EntryKind::Data { stamp, streams, .. } = log.read(position).await?.kind
         && let Some(ours) = draft.holder(position).await?
@@ -99,6 +102,7 @@ pub(super) async fn check_mirror(
     if !log.newest_layout().await?.layout.settings.is_mirror() {
         return Ok(());
     }
+
     let has_lost = async || {
         RetentionPolicy::of(&Objects::new(log))
             .has_lost_objects()
@@ -108,6 +112,7 @@ pub(super) async fn check_mirror(
     if has_lost().await? && has_lost().await? {
         return Err(BackupError::MirrorLacksSnapshots);
     }
+
     let incomplete = incomplete_objects(log).await;
     for object in &incomplete {
         observer.notify(BackupNotice::IncompleteObject(object.clone()));

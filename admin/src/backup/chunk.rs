@@ -120,6 +120,7 @@ impl ChunkBuilder {
         if entries.span().is_empty() {
             return;
         }
+
         let follows = |last: &ChunkPart| last.span().end == entries.span().start;
         assert!(self.parts.last().is_none_or(follows), "a chunk has no gap");
         let part = match (self.parts.last_mut(), entries) {
@@ -153,6 +154,7 @@ impl ChunkBuilder {
             self.parts.last()?.span().end,
         );
         let times = self.parts.iter().filter_map(ChunkPart::time_ms);
+
         let (object, bytes) = ObjectRef::encode(CHUNKS, number, nonce, &self.parts, &self.payloads);
         let chunk = ChunkRef {
             object,

@@ -17,6 +17,7 @@ pub(super) fn next_rewrite(chunks: &[ChunkRef], chunk_bytes: u64) -> Option<&[Ch
     {
         return Some(std::slice::from_ref(chunk));
     }
+
     let enough = chunk_bytes / 2;
     let mut groups = chunks.split(|it| it.weight >= enough || it.is_irreparable);
     let newest = groups.next_back()?;
@@ -54,6 +55,7 @@ pub(super) async fn rewrite(
             None => return Ok(Some(*chunk)),
         }
     }
+
     let after: Vec<_> = before
         .iter()
         .filter_map(|it| it.clone().within(kept))
@@ -66,6 +68,7 @@ pub(super) async fn rewrite(
         draft.index.chunks[at].needs_pruning = false;
         return Ok(None);
     }
+
     after.into_iter().for_each(|it| draft.chunk.push(it));
     draft.close_chunk().await?;
     // The next rewrite may read it.

@@ -118,6 +118,7 @@ impl<'a> RoundCopy<'a> {
             }
             let time_ms = agreed_time(log).await;
             let trims = self.fetch_trims(compares_streams).await?;
+
             if trimmed > self.draft.index.copied().end {
                 self.start_at(trimmed).await?;
                 continue;
@@ -126,6 +127,7 @@ impl<'a> RoundCopy<'a> {
                 log.host().clock.sleep(END_PAUSE).await;
                 continue;
             }
+
             self.draft.index.note_log_trim(trimmed);
             self.aim_at(&trims);
             // Repair only after the checks: the log may end below the backup, and reads above its
@@ -133,6 +135,7 @@ impl<'a> RoundCopy<'a> {
             for chunk in std::mem::take(&mut damaged) {
                 self.repair(chunk, trimmed).await?;
             }
+
             let new = Span::new(self.draft.index.copied().end, Position(u64::MAX));
             let is_copied = self.copy(new).await?;
             // Tombstones may be of a stream that was deleted and forgotten after `trims` (GC-10).
@@ -193,11 +196,13 @@ impl<'a> RoundCopy<'a> {
         index
             .names
             .extend(control::stream_names(self.log).await.into_values());
+
         let keep_ms = self.options.keep.map_or(index.head.keep_ms, millis);
         index.head.keep_ms = keep_ms;
         let writer_ms = self.log.host().clock.wall_ms();
         index.head.clock.advance(writer_ms, time_ms, keep_ms);
         index.finish(time_ms.or(index.next_time_ms()).unwrap_or(writer_ms));
+
         index.note_forgotten(source_trims);
         index.expire(if self.options.drop_trimmed {
             0
@@ -224,12 +229,14 @@ impl<'a> RoundCopy<'a> {
         let Some(at) = index.chunks.iter().position(|it| it.object == chunk.object) else {
             return Ok(());
         };
+
         let chunk = index.chunks[at];
         let span = chunk.span.intersect(index.copied());
         if self.draft.read(chunk).await?.is_some() {
             self.draft.index.chunks[at].is_irreparable = false;
             return Ok(());
         }
+
         let lost = Span::new(span.start, trimmed.clamp(span.start, span.end));
         if !lost.is_empty() {
             let entry = &mut self.draft.index.chunks[at];
@@ -239,6 +246,7 @@ impl<'a> RoundCopy<'a> {
                 self.observer.notify(BackupNotice::Irreparable(lost));
             }
         }
+
         if lost != span {
             self.copy_again(Span::new(lost.end, span.end), chunk.records)
                 .await?;
@@ -295,6 +303,7 @@ impl<'a> RoundCopy<'a> {
                 pin.renew(reader.position()).await;
             }
         }
+
         self.draft.close_chunk().await?;
         self.draft.upload().await?;
         Ok(is_held)
@@ -333,6 +342,7 @@ impl<'a> RoundCopy<'a> {
                     return Err(BackupError::Unreadable(position));
                 }
             }
+
             if self.draft.is_chunk_full() {
                 self.draft.close_chunk().await?;
                 if self.may_commit && self.draft.new_objects() >= self.draft.checkpoint_chunks() {
@@ -340,6 +350,7 @@ impl<'a> RoundCopy<'a> {
                 }
             }
         }
+
         self.draft
             .chunk
             .push(SavedEntries::Tombstones(batch.tombstones.intersect(wanted)));
@@ -355,6 +366,7 @@ impl<'a> RoundCopy<'a> {
         let (Some(first), Some(trims)) = (first, &batch.trims) else {
             return;
         };
+
         self.has_new_tombstones = true;
         if trims
             .table
@@ -366,6 +378,7 @@ impl<'a> RoundCopy<'a> {
                 self.pin = BackupPin::new(self.log);
             }
         }
+
         let index = &mut self.draft.index;
         let is_new = first.position >= index.head.end;
         if !is_new {

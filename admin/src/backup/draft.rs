@@ -71,6 +71,7 @@ impl BackupDraft {
             Some(base) => base.index()?,
             None => BackupIndex::new(cluster, Identity(random.id())),
         };
+
         let suspects = index
             .chunks
             .iter()
@@ -87,6 +88,7 @@ impl BackupDraft {
             uncommitted: vec![],
             existing: listed.into_keys().collect(),
         };
+
         if draft.base.is_none() {
             // From now on, chunks without any manifest are damage, and not an interrupted upload.
             draft.commit().await?;
@@ -203,9 +205,11 @@ impl BackupDraft {
         let next = self.next_version();
         self.upload().await?;
         self.existing.extend(self.uncommitted.drain(..));
+
         let [name, copy] = both_copies(&manifest_name(next.number));
         let bytes = object::encode(&name, &next.manifest, &[]);
         self.create(&name, &bytes).await?;
+
         let manifests = self.store.list(MANIFESTS).await?;
         if !manifests.contains_key(&name) && self.store.get(&name).await?.as_ref() == Some(&bytes) {
             return Err(StoreError::Unfit(
@@ -216,6 +220,7 @@ impl BackupDraft {
         if !is_newest || !self.base_exists().await? {
             return Err(StoreError::Superseded);
         }
+
         self.create(&copy, &bytes).await?;
         // In ascending order, on which `base_exists` relies.
         for name in manifests.keys() {
@@ -259,6 +264,7 @@ impl BackupDraft {
             let intact = base.manifest.layers.iter().copied().take_while(is_intact);
             layers.extend(intact.zip(base.layers.drain(..)));
         }
+
         let mut changes = layers
             .iter()
             .fold(RowSet::of(&self.index), |rows, (_, layer)| {
@@ -276,6 +282,7 @@ impl BackupDraft {
             }
             layers.push((layer, std::mem::take(&mut changes)));
         }
+
         let (objects, layers) = layers.into_iter().unzip();
         let manifest = Manifest {
             nonce: self.random.next(),
@@ -305,6 +312,7 @@ impl BackupDraft {
             .map(ChunkRef::name)
             .chain(layers)
             .collect();
+
         let existing = std::mem::replace(&mut self.existing, used);
         let unused = existing.difference(&self.existing);
         unused

@@ -27,6 +27,7 @@ pub async fn follow(
         .map_or(0, |it| clock.wall_ms().saturating_sub(it));
     let (lag, lags) = watch::channel((clock.now(), Duration::from_millis(lag_ms)));
     let failures = metrics::counter!("milonga_backup_failures_total");
+
     let rounds = async {
         let mut is_failing = false;
         loop {
@@ -54,6 +55,7 @@ pub async fn follow(
             }
         }
     };
+
     tokio::select! {
         biased;
         error = rounds => error,

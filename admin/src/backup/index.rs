@@ -266,6 +266,7 @@ impl BackupIndex {
             self.head.from = self.head.from.max(round.log_trimmed.unwrap_or_default());
             expired.extend(round.trims);
         }
+
         self.chunks.retain(|it| it.span.end > self.head.from);
         self.mark_for_pruning(Span::new(Position::FIRST, self.head.from));
         for trim in expired.points() {
@@ -324,6 +325,7 @@ impl BackupIndex {
         if due.is_empty() || self.chunks.iter().any(|it| it.needs_pruning) {
             return;
         }
+
         self.trims.expired = self
             .trims
             .expired
@@ -375,6 +377,7 @@ impl BackupIndex {
             self.head.restorable_from,
             self.earliest_ms(),
         );
+
         let mut ranges = vec![];
         let (mut highest, mut until_ms) = (self.head.end, self.head.taken_ms.unwrap_or_default());
         for (tombstone, lowest, since_ms) in gaps.chain([first]) {
@@ -390,6 +393,7 @@ impl BackupIndex {
                     until,
                 });
             }
+
             highest = highest.min(tombstone);
             let below = &self.chunks[..self.chunks.partition_point(|it| it.span.end <= highest)];
             let last_ms = below.iter().rev().find_map(|it| Some(it.times_ms?.1));

@@ -83,6 +83,7 @@ impl RowSet {
             .chain(trims.rounds.iter().cloned().map(IndexRow::Round))
             .chain(trims.gaps.iter().cloned().map(IndexRow::Gap))
             .chain([IndexRow::OpenRound(trims.open.clone())]);
+
         let encode = |row| {
             postcard::to_stdvec(&row)
                 .expect("all lengths are known")
@@ -107,6 +108,7 @@ impl RowSet {
                 IndexRow::Gap(gap) => index.trims.gaps.push(gap),
             }
         }
+
         index.chunks.sort_by_key(|it| it.span);
         index.trims.rounds.sort_by_key(|it| it.number);
         index.trims.gaps.sort_by_key(|it| it.number);

@@ -47,10 +47,12 @@ pub async fn take(
     let random = Random::real();
     let cluster = stopped.units[0].cluster;
     probe(&**store, &random).await?;
+
     let mut draft = BackupDraft::open(store, cluster, &random, CHUNK_BYTES).await?;
     if draft.index.head.taken_ms.is_some() || !draft.index.chunks.is_empty() {
         return Err(OfflineBackupError::NotEmpty);
     }
+
     draft.index.head.cluster = cluster;
     if let Err(error) = stopped.copy_to(&mut draft, loses_data, observer).await {
         draft.discard().await;
@@ -72,6 +74,7 @@ impl StoppedCluster {
             observer.notify(OfflineBackupNotice::NoLayout);
             return Ok(());
         };
+
         for unit in self
             .units
             .extract_if(.., |unit| layout.unit(unit.identity).is_none())
@@ -97,6 +100,7 @@ impl StoppedCluster {
         let open = self.layout.as_ref().map(|it| it.open_segment().start);
         let end = highest(|unit| unit.end).max(open.unwrap_or_default());
         let all = Span::new(highest(|unit| unit.trimmed), end);
+
         let give_up = |what: MissingRecords| {
             if loses_data {
                 observer.notify(OfflineBackupNotice::GivenUp(what));
@@ -104,6 +108,7 @@ impl StoppedCluster {
             }
             Err(OfflineBackupError::Missing(what))
         };
+
         if let Some(layout) = &self.layout {
             let chains = layout.open_segment().chains.iter();
             for chain in chains.filter(|chain| self.whole_units(chain).next().is_none()) {
@@ -113,10 +118,12 @@ impl StoppedCluster {
         } else if let Some(unit) = self.units.iter().find(|unit| unit.lacks) {
             give_up(MissingRecords::OfUnit(unit.name.clone()))?;
         }
+
         let (trims, consistent_from) = self.trims_below(end);
         if consistent_from > end {
             give_up(MissingRecords::UpTo(consistent_from))?;
         }
+
         draft
             .index
             .start_at(all.start, self.streams_below(all.start));
@@ -149,10 +156,12 @@ impl StoppedCluster {
                 (observer.progress)(position.since(all.start), all.len());
             }
         }
+
         draft.close_chunk().await?;
         if !missing.is_empty() {
             give_up(MissingRecords::At(missing))?;
         }
+
         let index = &mut draft.index;
         index.names.extend(self.stream_names.iter().cloned());
         index.trims.note(trims.with_tails(), first_tombstone);
@@ -217,6 +226,7 @@ impl StoppedCluster {
             });
             times.insert(unit.identity, time);
         }
+
         observer.notify(OfflineBackupNotice::MayBeOutdated);
         let newest = times.values().copied().max().unwrap_or_default();
         times.retain(|_, time| newest - *time <= RECENT_MS);
@@ -253,6 +263,7 @@ impl StoppedCluster {
             }
             held_in = held_in.max(Some(unit.term));
         }
+
         let entry = entries.pop_last().map(|(_, entry)| entry);
         Ok(entry.filter(|_| held_in >= lost_in))
     }
@@ -265,6 +276,7 @@ impl StoppedCluster {
         let Some(layout) = &self.layout else {
             return false;
         };
+
         let proves = |unit: &StoreView| {
             // A torn end may hide lost records, as far as any unit has a watermark.
             let watermark = if unit.synced {

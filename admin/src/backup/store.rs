@@ -75,6 +75,7 @@ async fn probe_with(store: &dyn BackupStore, name: &str) -> Result<(), StoreErro
     let mut outcomes = join_all((0..RIVALS).map(create)).await;
     let first = store.get(name).await;
     outcomes.push(create(RIVALS).await);
+
     if outcomes
         .iter()
         .filter(|it| matches!(it, Ok(Creation::Created)))
@@ -85,6 +86,7 @@ async fn probe_with(store: &dyn BackupStore, name: &str) -> Result<(), StoreErro
             "it overwrites an object in spite of `If-None-Match: *`",
         ));
     }
+
     outcomes.into_iter().try_for_each(|it| it.map(drop))?;
     let first = first?;
     if first.is_none() || store.get(name).await? != first {

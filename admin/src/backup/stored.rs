@@ -69,6 +69,7 @@ impl ChunkReader {
                     Ok((chunk, read_chunk(&*store, chunk).await?))
                 }));
             }
+
             let Some((chunk, entries)) = self.reads.next().await.transpose()? else {
                 return Ok(None);
             };
@@ -134,12 +135,14 @@ impl StoredBackup {
             index,
             target,
         };
+
         match target {
             RestoreTarget::End => {}
             RestoreTarget::Position(end) => saved.end = end,
             RestoreTarget::Time(time_ms) => saved.end = saved.first_after(time_ms).await?,
         }
         saved.index.check_end(saved.end, saved.time_ms())?;
+
         let mut reader = saved.reader(Span::new(saved.trimmed(), saved.end));
         let total = reader.rest.len();
         while saved.read_next(&mut reader).await?.is_some() {
@@ -191,10 +194,12 @@ impl StoredBackup {
                 None => Ok(self.end),
             };
         };
+
         let chunk = chunks().rfind(|it| it.times_ms.is_some_and(|(first, _)| first <= time_ms));
         let times = self
             .read_times(chunk.filter(|it| it.span.end > later.start))
             .await?;
+
         let now_ms = self.index.head.clock.cluster_ms.unwrap_or(u64::MAX);
         let end = match times.into_iter().rfind(|(_, ms)| *ms <= time_ms) {
             Some((earlier, _)) if earlier.end > later.start => earlier.end,
@@ -235,6 +240,7 @@ impl StoredBackup {
         if !Arc::ptr_eq(&index, &reader.index) && !self.is_served_by(&reader.index, rest) {
             return Err(StoreError::Superseded.into());
         }
+
         match next {
             None => Ok(None),
             Some((_, Some(entries))) => Ok(Some(

@@ -123,6 +123,7 @@ impl TrimHistory {
         if open == OpenRound::default() {
             return;
         }
+
         let number = self.rounds.last().map_or(0, |last| last.number + 1);
         self.rounds.push(RoundTrims {
             number,
@@ -132,6 +133,7 @@ impl TrimHistory {
             log_trimmed: open.log_trimmed,
             trims: open.trims,
         });
+
         if let Some(tombstone) = open.first_tombstone {
             let trims = self.explaining(tombstone).with_tails().collect();
             self.gaps.push(TrimGap {
@@ -141,6 +143,7 @@ impl TrimHistory {
                 trims,
             });
         }
+
         while is_too_long(self.rounds.iter().map(|it| it.trims.len())) {
             self.join_closest_rounds();
         }

@@ -59,6 +59,7 @@ pub async fn verify(
         .ok_or(OpenBackupError::Unfinished)?;
     let index = Arc::new(version.index()?);
     index.check_end(index.head.end, None)?;
+
     let mut spans = vec![];
     for chunk in &index.chunks {
         if depth == VerifyDepth::Contents || listed.get(&chunk.name()) != Some(&chunk.object.bytes)
@@ -66,6 +67,7 @@ pub async fn verify(
             chunk.span.add_to(&mut spans);
         }
     }
+
     let mut damaged = vec![];
     for span in spans {
         let found = ChunkReader::new(store, &index, span)
@@ -76,6 +78,7 @@ pub async fn verify(
             span: it.span,
         }));
     }
+
     Ok(BackupReport {
         summary: index.summary(),
         restorable: index.restorable(),

@@ -40,6 +40,7 @@ impl BackupVersion {
             .keys()
             .filter_map(|it| number_in(it)?.checked_sub(1))
             .max();
+
         let mut failed = None;
         for _ in 0..ATTEMPTS {
             let Some(number) = newest_number(store).await?.max(proven) else {
@@ -58,6 +59,7 @@ impl BackupVersion {
         let mut bad_copies = vec![];
         let manifest: Manifest =
             read_either(store, &manifest_name(number), |_| true, &mut bad_copies).await?;
+
         let mut layers = vec![];
         for layer in &manifest.layers {
             layers.push(
@@ -102,6 +104,7 @@ async fn read_either<T: DeserializeOwned>(
 ) -> Result<T, StoreError> {
     let [first, second] = both_copies(name);
     let (one, other) = (store.get(&first).await?, store.get(&second).await?);
+
     for (object, other_name) in [(&other, first), (&one, second)] {
         if let Some(object) = object
             && is_expected(object)

@@ -71,6 +71,7 @@ impl BackupWriter {
             SourceReader::check_role(log)?;
             let earlier = ChunkReader::open(store).await?;
             probe(&**store, &log.host().random).await?;
+
             let found_ms = earlier.as_ref().and_then(|it| it.index.head.taken_ms);
             let damaged = match earlier {
                 Some(mut earlier) if options.verify => earlier.find_damaged(&|_, _| ()).await?,
@@ -124,10 +125,12 @@ impl BackupWriter {
             }
             Some(_) | None => (self.open_draft().await?, began, None),
         };
+
         let is_current = self
             .update(&mut draft, pause, compaction_time, observer)
             .await;
         let summary = draft.index.summary();
+
         match is_current {
             Ok(true) => {
                 self.last = Some(LastRound {
@@ -149,6 +152,7 @@ impl BackupWriter {
         if draft.index.head.cluster != cluster {
             return Err(BackupError::OtherCluster(draft.index.head.cluster));
         }
+
         let chunks = &draft.index.chunks;
         let irreparable = chunks.iter().filter(|it| it.is_irreparable);
         for chunk in irreparable.chain(&draft.suspects).chain(chunks.last()) {
@@ -178,6 +182,7 @@ impl BackupWriter {
                 draft.commit().await?;
             }
             self.damaged.clear();
+
             match self.compact(draft, compaction_time).await {
                 // A new attempt would in turn defeat the compaction of that writer, without end.
                 Err(StoreError::Superseded) => return Ok(false),
@@ -208,6 +213,7 @@ impl BackupWriter {
             self.damaged.extend(rewrite(draft, &chunks).await?);
             rewrites += 1;
         }
+
         if rewrites > 0 {
             draft.index.drop_forgotten();
             draft.commit().await?;

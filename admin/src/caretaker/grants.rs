@@ -63,6 +63,7 @@ impl GrantsJudge {
                 .read_local(|directory| owners.set_objects(directory))?;
             self.listed = applied;
         }
+
         let mut needs_names = false;
         for GrantsQuestion { user, streams, .. } in &*questions {
             let lacks_name =
@@ -74,6 +75,7 @@ impl GrantsJudge {
         if needs_names {
             owners.add_names(stream_names(&self.log).await);
         }
+
         for GrantsQuestion {
             user,
             access,

@@ -30,6 +30,7 @@ impl SequencerPlacement {
         if self.last.as_ref().is_some_and(is_early) {
             return;
         }
+
         let Ok(decided) = log.newest_layout().await else {
             return;
         };
@@ -40,6 +41,7 @@ impl SequencerPlacement {
         else {
             return;
         };
+
         let counts = description.token_requests;
         let last = self.last.replace((now, layout.term, counts.clone()));
         let Some((_, _, before)) = last.filter(|(_, term, _)| *term == layout.term) else {
@@ -48,6 +50,7 @@ impl SequencerPlacement {
         let Some((region, to)) = nearer_standby(layout, &before, &counts) else {
             return;
         };
+
         let request = ChangeRequest::MoveSequencer {
             to: to.name.to_string(),
         };
@@ -74,6 +77,7 @@ fn nearer_standby<'a>(
     };
     let regions = now.regions.keys().map(String::as_str);
     let region = regions.max_by_key(|region| since(region))?;
+
     let total = now.total.saturating_sub(before.total);
     let region_of = |server: &'a ServerEntry| server.name.place().map(|place| place.region);
     let own = region_of(&layout.sequencer).map_or(0, since);

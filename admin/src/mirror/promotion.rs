@@ -81,11 +81,13 @@ pub async fn promote(
     } else {
         None
     };
+
     // Also if it is no mirror: an earlier run may have been interrupted here.
     if source.is_none() {
         remove_lost_objects(mirror, notice).await;
     }
     forget_source(mirror).await;
+
     let layout = &decided.ok_or(PromotionError::NotMirror)?.layout;
     let end = layout.open_segment().start;
     let cursors = Cursors::of(&Objects::new(mirror));
@@ -95,6 +97,7 @@ pub async fn promote(
     {
         notice(PromotionNotice::OtherMirror(name));
     }
+
     Ok(Promotion {
         term: layout.term,
         end,

@@ -57,12 +57,14 @@ pub(super) fn chain_limit(layout: &Layout, probe: &ClusterProbe) -> Option<Clust
     if control::needs_healing(layout) {
         return None;
     }
+
     let busy = |unit| Some(probe.unit(unit)?.answer()?.busy_per_mille);
     let chains = &layout.open_segment().chains;
     let chains = chains
         .iter()
         .map(|chain| layout.units_of(chain).filter_map(busy).collect());
     let least = least_busy(&chains.collect::<Vec<_>>()).filter(|least| *least >= CHAIN_BUSY_MIN)?;
+
     let units = vec!["ADDRESS"; layout.settings.replicas.into()].join(",");
     Some(issue(
         "chains-limit",
@@ -140,6 +142,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     } else {
         "or let a standby take over: `milonga cluster rebuild-sequencer`"
     };
+
     let with = |probed: &ProbedServer, otherwise: String| {
         silent_server(probed, &otherwise).or_else(|| replaced_server(probed, layout))
     };
@@ -147,6 +150,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
         let commands = commands.replace("NAME", probed.listed.name.as_str());
         format!("or continue without it: {commands}")
     };
+
     let mut found: Vec<ClusterIssue> = vec![];
     for probed in &probe.layout_servers {
         found.extend(with(probed, deciding.to_owned()));
@@ -161,6 +165,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
         };
         found.extend(with(probed, without));
     }
+
     let chains = layout.open_segment().chains.iter().enumerate();
     let down: Vec<(usize, &Chain)> = chains
         .filter(|(_, chain)| !layout.units_of(chain).any(|unit| answers(probe, unit)))
@@ -183,12 +188,14 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
         };
         found.extend(with(probed, without));
     }
+
     for probed in &probe.spares {
         found.extend(with(
             probed,
             named(probed, "`milonga cluster remove spare NAME`"),
         ));
     }
+
     found.extend(
         probe
             .units
@@ -267,6 +274,7 @@ fn blocked_chains(
         let numbers: Vec<String> = chains.iter().map(|it| it.0.to_string()).collect();
         numbers.join(",")
     };
+
     // Another unit must take over the lost positions of each chain that is down.
     let has_spares = layout.spares.len() >= down.len();
     let command = if has_spares && !waiting.is_empty() {
@@ -280,12 +288,14 @@ fn blocked_chains(
         format!("milonga cluster remove chain {chains} --force-lose-data{instead}")
     };
     let otherwise = give_up_advice(&command);
+
     let down = (!down.is_empty()).then(|| {
         let text =
             "has no unit that answers with its directory: appends and reads fail at its positions";
         let fix = format!("start its units; {otherwise}");
         issue("chain-down", format!("chain {}", numbers(down)), text, fix)
     });
+
     let waiting = waiting.iter().filter_map(|(_, chain)| {
         let silent = silent_units(layout, probe, chain);
         let (joint, which) = if layout.settings.trust_restarted {
@@ -312,6 +322,7 @@ fn restarted_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> 
         if silent.is_empty() || !has_pair || has_witness(layout, probe, chain) || layout.settings.trust_restarted {
             return None;
         }
+
         let silent = silent.join(" and ");
         let text = format!(
             "waits for {silent}: all its units were down, and those that are back cannot prove that they have the newest records"
@@ -335,6 +346,7 @@ fn restarted_cluster(layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIss
         && !probe.sequencer.runs_as_listed()
         && !layout.settings.trust_restarted
         && !silent.is_empty();
+
     let silent = silent.join(" and ");
     let text = format!(
         "waits for {silent}: after a full restart, the other layout servers cannot prove that they know the newest layout"
@@ -362,6 +374,7 @@ fn stopped_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
         if failed.is_empty() || has == 0 || has >= needed {
             return None;
         }
+
         let names: Vec<&str> = failed.iter().map(|unit| unit.name.as_str()).collect();
         let text = format!(
             "has {has} of the {needed} working units that min-replicas asks for: appends wait, and so may reads"
@@ -463,6 +476,7 @@ pub(super) fn wrong_clocks(layout: &Layout, probe: &ClusterProbe) -> Vec<Cluster
     if all.is_empty() {
         return vec![];
     }
+
     let fix =
         "set it by NTP; retention by age follows the majority of clocks, and pauses without one";
     let servers = layout
@@ -478,6 +492,7 @@ pub(super) fn wrong_clocks(layout: &Layout, probe: &ClusterProbe) -> Vec<Cluster
         let text = "do not agree on the time";
         return vec![issue("clock", "the servers", text, fix)];
     };
+
     let apart = CLOCKS_APART_MAX.as_millis() as u64;
     let off = all
         .into_iter()
@@ -565,6 +580,7 @@ fn lagging_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue
             "free space there, and it votes again; a trim helps only if log units share the disk",
         ));
     }
+
     probed.lags(layout.term).then(|| {
         issue(
             "lagging",
@@ -689,6 +705,7 @@ pub(super) fn shared_places(layout: &Layout) -> Vec<ClusterIssue> {
             "start one elsewhere, then run `milonga cluster add standby ADDRESS`",
         ),
     ];
+
     let issues = all
         .into_iter()
         .filter_map(|(servers, needed, subject, fix)| {
@@ -734,6 +751,7 @@ fn short_ranges(layout: &Layout) -> Vec<ClusterIssue> {
                 issues.push(issue("restoring", subject, text, fix));
                 continue;
             }
+
             let names = layout
                 .units_of(chain)
                 .map(|unit| unit.name.to_string())
@@ -791,6 +809,7 @@ fn replaced_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssu
         }
         ServerKind::Sequencer => "`milonga cluster rebuild-sequencer`".to_owned(),
     };
+
     let fix = format!("start it on its old directory, or add it as a new server: {instead}");
     probed.is_replaced().then(|| {
         issue(
@@ -819,6 +838,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
     if probed.is_replaced() {
         return None;
     }
+
     match description.state {
         ServerState::Failed => {
             let fix = format!(

@@ -57,6 +57,7 @@ impl MachineRow {
             probe_all(log, &units, ServerKind::LogUnit, ANSWER_TIMEOUT)
         );
         let answers = || probed.iter().filter_map(|unit| unit.answer());
+
         let state = match (&described, machine.state) {
             (Err(_), _) => "down".to_owned(),
             (Ok(found), _) if !found.is_serving => "starting".to_owned(),
@@ -66,6 +67,7 @@ impl MachineRow {
             }
             (Ok(_), state) => state.to_string(),
         };
+
         let roles = [
             ("layout", layout.layout_servers.iter().any(is_own)),
             ("sequencer", is_own(&layout.sequencer)),
@@ -75,6 +77,7 @@ impl MachineRow {
         let has_unit = |chain: &&milonga_wire::Chain| {
             units.iter().any(|it| chain.units.contains(&it.identity))
         };
+
         Self {
             name: machine.name.to_string(),
             address: machine.address.to_string(),
@@ -108,6 +111,7 @@ pub(super) fn explain_by_machines(
     // A machine that is down while it has no part, as one that never came, explains no shortage.
     let mut servers = layout.all_servers().chain(&layout.removed);
     let is_explained = servers.any(|server| is_down(&server.name));
+
     issues.retain(|issue| {
         let is_own =
             issue.code == "silent" && issue.subject.parse().is_ok_and(|name| is_down(&name));
@@ -115,6 +119,7 @@ pub(super) fn explain_by_machines(
     });
     let mut seen = BTreeSet::new();
     issues.retain(|issue| !lacks_copies(issue) || seen.insert(issue.code));
+
     let is_any_full = issues.iter().any(|issue| issue.code == "disk-full");
     let for_full_disk = fix_for_full_disk(layout, rows, issues);
     for issue in issues.iter_mut() {
@@ -124,6 +129,7 @@ pub(super) fn explain_by_machines(
             fix.clone_into(&mut issue.fix);
         }
     }
+
     let first = down
         .iter()
         .map(|machine| machine_down(layout, rows, machine, short && is_explained));
@@ -187,6 +193,7 @@ fn machine_down(
     if short {
         text += "; some records have fewer copies";
     }
+
     let up = rows.iter().filter(|row| row.state == "up").count();
     let can_rebuild = up >= layout.settings.replicas.into();
     let grace = Duration::from_secs(layout.settings.rebuild_after_seconds.into());

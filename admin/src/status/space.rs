@@ -254,6 +254,7 @@ fn blocked_trim(cursor: &BlockingCursor, streams: &[StreamSummary]) -> ClusterIs
     let position = cursor.position;
     let bytes = mebibytes(cursor.bytes);
     let name = quoted(&cursor.name);
+
     let text = if cursor.keeps_all {
         format!(
             "has no stream, so it keeps all from position {position} on: at least {bytes} beyond their limits, above all in {largest}"
@@ -261,6 +262,7 @@ fn blocked_trim(cursor: &BlockingCursor, streams: &[StreamSummary]) -> ClusterIs
     } else {
         format!("keeps {largest} from position {position} on: at least {bytes} beyond its limit")
     };
+
     let fix = if is_mirror_cursor(&cursor.name) {
         format!(
             "let its `milonga cluster mirror` catch up, or give the mirror up with `milonga cursor delete {name}`"

@@ -175,6 +175,7 @@ impl<'a> BatchAppend<'a> {
         };
         let began = self.log.shared.host.clock.now();
         self.posted = post(self.log, self.stamp, || join_records(self.records));
+
         // Ranges of record numbers that are proved not to be in the log yet.
         let mut missing = vec![(0, self.records.len() as u32)];
         while let Some((from, to)) = missing.pop() {
@@ -185,6 +186,7 @@ impl<'a> BatchAppend<'a> {
             };
             let issued = self.log.host().clock.now();
             observe(&self.log.shared.metrics.token, issued.since(asked));
+
             let unfinished = match positions {
                 IssuedPositions::New { decided, token } => {
                     let slices = self.cut_slices(&decided, &token, from);
@@ -216,6 +218,7 @@ impl<'a> BatchAppend<'a> {
             };
             let written = self.log.host().clock.now();
             observe(&self.log.shared.metrics.chain, written.since(issued));
+
             if !unfinished.unknown.is_empty() {
                 let why = unfinished.stop.unwrap_or_else(|| {
                     Unavailable::Protocol(
@@ -227,6 +230,7 @@ impl<'a> BatchAppend<'a> {
             if let Some(why) = unfinished.stop.filter(|_| !unfinished.absent.is_empty()) {
                 return self.finish(vec![], Some(why));
             }
+
             missing.extend(unfinished.absent);
             if !missing.is_empty() && self.backoff.is_over() {
                 let why = Unavailable::Deadline(
@@ -236,6 +240,7 @@ impl<'a> BatchAppend<'a> {
                 return self.finish(vec![], Some(why));
             }
         }
+
         let time = self.log.host().clock.now().since(began);
         self.log.shared.latency.record(time);
         let metrics = &self.log.shared.metrics;
@@ -261,6 +266,7 @@ impl<'a> BatchAppend<'a> {
             Some(round) if may_share && round.has_others() => FirstAttempt::Shared,
             Some(_) | None => FirstAttempt::Alone,
         };
+
         if let (Some(posted), [NewSlice { slice, .. }]) = (posted, slices)
             && is_stored(self.log, posted).await
         {
@@ -268,6 +274,7 @@ impl<'a> BatchAppend<'a> {
             self.note_outcomes(slice, appended(slice), &mut unfinished);
             return unfinished;
         }
+
         match order {
             RecordOrder::Kept => self.write_in_order(decided, slices, to).await,
             RecordOrder::None => self.write_in_parallel(decided, slices).await,
@@ -297,6 +304,7 @@ impl<'a> BatchAppend<'a> {
             }))
             .await
         };
+
         let mut unfinished = Unfinished::default();
         for (NewSlice { slice, .. }, end) in slices.iter().zip(ends) {
             self.note_outcomes(slice, end, &mut unfinished);
@@ -422,12 +430,14 @@ impl<'a> BatchAppend<'a> {
             if let Some(earlier) = self.find_earlier(layout.term).await? {
                 return Ok(IssuedPositions::Earlier(earlier));
             }
+
             self.posted = self.posted.take().filter(|it| it.term == layout.term);
             if self.log.shared.full.any(self.log.calls.space)
                 && let Some(why) = Box::pin(full_everywhere(self.log, layout)).await
             {
                 return Err(why);
             }
+
             let unlocated = self.unlocated;
             if let Some(posted) = &self.posted {
                 self.unlocated = Some((posted.term, posted.above));
@@ -440,6 +450,7 @@ impl<'a> BatchAppend<'a> {
                 records,
                 above,
             );
+
             let calls = &self.log.calls;
             self.log.shared.own_readers.expect_token(self.streams);
             let call = calls.sequencer(&layout.sequencer, layout.term, request);
@@ -452,6 +463,7 @@ impl<'a> BatchAppend<'a> {
             {
                 self.unlocated = unlocated.filter(|_| answer.is_err());
             }
+
             let trouble = match answer {
                 Ok(SequencerReply::Token(token)) if is_valid(&token, layout.term, count) => {
                     self.log.shared.early.note(token.term, token.first);
@@ -572,6 +584,7 @@ async fn write_slice(
     let layout = &decided.layout;
     let (chain, _) = layout.chain_of(slice.first);
     let chain = log.chain(layout, chain);
+
     // Rare cases are boxed, which keeps this future small.
     if !is_sent
         && log.shared.full.any(log.calls.space)
@@ -579,6 +592,7 @@ async fn write_slice(
     {
         return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));
     }
+
     loop {
         let written = if std::mem::take(&mut is_shared) {
             log.within(
@@ -599,6 +613,7 @@ async fn write_slice(
             Ok(written) => written,
             Err(why) => return Box::pin(resolve_slice(log, backoff, slice, Some(why))).await,
         };
+
         let trouble: Interruption = match written.map_err(|failure| failure.error) {
             Ok(WriteResult::Complete) => {
                 return appended(slice);
@@ -637,6 +652,7 @@ async fn write_slice(
                 None => error,
             },
         };
+
         if let Interruption::Server(failure) = &trouble
             && matches!(
                 failure.refusal(),
@@ -645,6 +661,7 @@ async fn write_slice(
         {
             return Box::pin(resolve_slice(log, backoff, slice, None)).await;
         }
+
         if let Err(why) = log.on_error(backoff, slice.term, trouble).await {
             if !is_sent {
                 return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));

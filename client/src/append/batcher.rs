@@ -44,6 +44,7 @@ pub(crate) async fn append_batched(
     if log.shared.append_queue.add(&key, append) {
         start_worker(log, key);
     }
+
     outcome.await.unwrap_or_else(|_| {
         Err(AppendError::Unknown {
             saved: Box::new(SavedAppend {
@@ -82,6 +83,7 @@ async fn run_batches(log: Log, key: BatchKey) {
         if more {
             start_worker(&log, key.clone());
         }
+
         let now = log.shared.host.clock.now();
         // Nothing is sent for appends that were cancelled or whose deadline has passed.
         appends.retain(|append| !append.reply.is_closed());
@@ -95,6 +97,7 @@ async fn run_batches(log: Log, key: BatchKey) {
             );
             let _ = append.reply.send(Err(AppendError::NotAppended { why }));
         }
+
         let Some(first) = appends.first() else {
             continue;
         };
@@ -105,6 +108,7 @@ async fn run_batches(log: Log, key: BatchKey) {
             .iter()
             .flat_map(|append| append.records.iter().cloned())
             .collect();
+
         let outcome = write_batch(
             &log,
             &records,

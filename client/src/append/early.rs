@@ -79,18 +79,21 @@ pub(crate) fn post(
     let [chain] = &layout.open_segment().chains[..] else {
         return None;
     };
+
     let above = {
         let state = log.shared.early.0.lock();
         let (term, above) = state.issued?;
         let is_paused = |(at, pause)| host.clock.now().since(at) < pause;
         (term == layout.term && !state.paused.is_some_and(is_paused)).then_some(above)?
     };
+
     let is_far = calls.is_far(&layout.sequencer);
     // Units take posted records as bulk. The ordinary write after a refusal has the right class.
     let is_special = log.shared.full.any(SpaceClass::Bulk) || calls.trace.is_some();
     if !is_far || !chain.is_parallel() || is_special {
         return None;
     }
+
     let units: Vec<ServerEntry> = layout.units_of(chain).cloned().collect();
     let round_trip = |unit| calls.round_trip(unit, ServerKind::LogUnit);
     let farthest = units.iter().filter_map(round_trip).max();
@@ -98,6 +101,7 @@ pub(crate) fn post(
     if payload.is_empty() {
         return None;
     }
+
     let (done, stored) = oneshot::channel();
     let calls = log.calls.clone();
     let term = layout.term;
@@ -112,6 +116,7 @@ pub(crate) fn post(
         };
         let _ = done.send(join_all(posts).await.into_iter().all(is_stored));
     });
+
     Some(PostedBatch {
         term,
         above,

@@ -116,6 +116,7 @@ impl BatchOutcome {
                 before: self.before.as_ref().filter(|_| from == 0).cloned(),
             });
         }
+
         let why = self.why.clone().unwrap_or_else(|| {
             Unavailable::Protocol("a position is missing for an unknown reason".to_owned())
         });
@@ -128,6 +129,7 @@ impl BatchOutcome {
                 ..placed
             })
             .collect();
+
         if !placed.is_empty() {
             return Err(AppendError::Unknown {
                 saved: Box::new(SavedAppend {

@@ -83,6 +83,7 @@ impl OwnReaders {
             let kept = reader.0.lock();
             streams().any(|stream| kept.streams.contains(&stream))
         };
+
         let all = self.0.lock();
         let readers: Vec<_> = all
             .iter()
@@ -93,6 +94,7 @@ impl OwnReaders {
         if readers.is_empty() {
             return None;
         }
+
         let link = |stream| StreamLink {
             stream,
             backpointers: Backpointers::Unknown,
@@ -105,6 +107,7 @@ impl OwnReaders {
             streams: streams().map(link).collect(),
             records: records.to_vec(),
         });
+
         let ended = CancellationToken::new();
         for reader in &readers {
             reader.0.lock().in_flight.insert(batch.key(), ended.clone());

@@ -60,6 +60,7 @@ impl Producer {
                 why: Unavailable::Protocol(why),
             });
         }
+
         // If this future is dropped, the outcome of a slice may stay unknown.
         self.broken = Some("was cancelled".to_owned());
         let records_max = match self.batch_records_max().await {
@@ -69,6 +70,7 @@ impl Producer {
                 return Err(AppendError::NotAppended { why });
             }
         };
+
         let mut positions = Vec::with_capacity(records.len());
         let mut rest = records;
         while !rest.is_empty() {
@@ -113,6 +115,7 @@ impl Producer {
             positions.resize(all, None);
             positions
         };
+
         self.broken = None;
         match error {
             AppendError::NotAppended { why } if before.is_empty() => {

@@ -116,6 +116,7 @@ impl AppendQueue {
         let queue = queues.get_mut(key)?;
         queue.starting = false;
         queue.in_flight -= finished;
+
         let mut records = 0;
         let mut bytes = 0;
         let fits = queue.waiting.iter().take_while(|append| {
@@ -125,6 +126,7 @@ impl AppendQueue {
         });
         // An append that exceeds a limit by itself is not queued.
         let count = fits.count();
+
         if count > 0 && queue.is_batch_due() {
             let taken: Vec<PendingAppend> = queue.waiting.drain(..count).collect();
             for append in &taken {
@@ -134,6 +136,7 @@ impl AppendQueue {
             }
             return Some((taken, queue.needs_worker()));
         }
+
         queue.workers -= 1;
         if queue.workers == 0 {
             queues.remove(key);

@@ -98,6 +98,7 @@ async fn resolve_within(
         };
         (placed.first, placed.is_unlocated) = (first, false);
     }
+
     let newest = log.newest_layout().await?;
     let mut held_below = placed.span().end;
     if newest.layout.term > placed.term {
@@ -106,6 +107,7 @@ async fn resolve_within(
         };
         held_below = end;
     }
+
     let mut outcomes = vec![];
     let mut position = placed.first;
     while position < placed.span().end {
@@ -114,6 +116,7 @@ async fn resolve_within(
             position = position.next();
             continue;
         }
+
         let span = Span::new(position, placed.span().end.min(held_below));
         let mut backoff = log.backoff();
         match read_round(log, span, &mut backoff).await? {

@@ -74,6 +74,7 @@ impl Log {
             {
                 return Err(ResumeError::Unordered);
             }
+
             let mut found = RecordPositions::default();
             for (record, outcome) in outcomes {
                 match outcome {
@@ -82,6 +83,7 @@ impl Log {
                     RecordOutcome::Unknown => return Err(ResumeError::RecordUnknown(record)),
                 }
             }
+
             find_resumed(self, saved, streams, &mut found).await?;
             Ok(ResumedInput {
                 doubtful,
@@ -107,6 +109,7 @@ async fn find_resumed(
     // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
     let lowest = lowest_issued_after(log, saved, end.term).await;
     let span = Span::new(log.trimmed().await?.min(lowest), end.counter);
+
     let last = end.streams.first().map(|link| &link.backpointers);
     let mut reader = log.stream_reader(stream, span, last);
     while let Some(entries) = reader.next().await? {
@@ -196,6 +199,7 @@ impl ResumedInput {
                 request: from,
                 record: 0,
             };
+
             let appended = self.producer.append_stamped(missing, Some(stamp)).await;
             let positions = match &appended {
                 Ok(positions) => positions.iter().copied().map(Some).collect(),

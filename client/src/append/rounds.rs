@@ -110,6 +110,7 @@ impl AppendRounds {
         if let Some(open) = &state.open {
             return Arc::clone(open);
         }
+
         let round = Arc::new(AppendRound {
             number: state.begun + 1,
             begun: CancellationToken::new(),
@@ -118,6 +119,7 @@ impl AppendRounds {
         });
         state.open = Some(Arc::clone(&round));
         drop(state);
+
         let wait_max = if is_far() { Duration::ZERO } else { WAIT_MAX };
         // A task of its own, since the caller may pause. If it is aborted, no batch waits any more.
         let begins = round.begun.clone().drop_guard();

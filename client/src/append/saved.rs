@@ -135,6 +135,7 @@ impl FromStr for SavedAppend {
             });
             (fits && !saved.placed.is_empty()).then_some(saved)
         };
+
         parse().ok_or_else(|| milonga_wire::InvalidName {
             text: text.chars().take(80).collect(),
             what: "saved append",
@@ -154,6 +155,7 @@ fn parse_placed(text: &str) -> Option<RecordRange> {
         count: count.parse().ok()?,
         is_unlocated: text.contains('>'),
     };
+
     let fits = placed
         .first
         .0

@@ -39,6 +39,7 @@ pub(crate) async fn locate(
         let why = format!("an append has at most {BATCH_RECORDS_MAX} records");
         return Err(Unavailable::Protocol(why));
     };
+
     let mut backoff = log.backoff();
     loop {
         let newest = log.newest_layout().await?;
@@ -51,6 +52,7 @@ pub(crate) async fn locate(
             let why = "until the next term, only the client that appended can find this out";
             return Err(Unavailable::Protocol(why.into()));
         }
+
         let empty = vec![Bytes::new(); records as usize];
         let first = Stamp { record: 0, ..stamp };
         let request = token_request(log.caller(), first, &[], &empty, Some(placed.first));
@@ -77,6 +79,7 @@ pub(crate) async fn find_batch(
     let unknown = |why: &str| Unavailable::Protocol(why.into());
     let end = term_end(log, term).await?;
     let end = end.ok_or_else(|| unknown("the end of an earlier term is not known any more"))?;
+
     let mut rest = Span::new(above, end.max(above));
     let mut has_tombstone = false;
     while !rest.is_empty() {
@@ -107,6 +110,7 @@ pub(crate) async fn find_batch(
         let Some(last) = entries.last() else { break };
         rest.start = last.position.next();
     }
+
     if has_tombstone {
         return Err(unknown("it may have been appended, and then trimmed"));
     }

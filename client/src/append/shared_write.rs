@@ -18,9 +18,11 @@ pub(super) async fn write_shared(
     if is_first {
         log.background(|log| Box::pin(send_oldest(log)));
     }
+
     let Err(shared) = outcome.await.unwrap_or_else(|_| Err(Arc::default())) else {
         return Ok(WriteResult::Complete);
     };
+
     let is_absent = shared.is_absent;
     if let Some(error) = &shared.unanswered {
         return Err(WriteFailure {

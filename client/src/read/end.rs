@@ -120,6 +120,7 @@ pub(super) async fn ask_confirmed(
         // The sequencer may reach more layout servers.
         None => log.ask_sequencer(layout, confirmed).await?,
     };
+
     // Only the answer shows that this layout is still the newest.
     check_current_in(log, layout)?;
     Ok(answer)
@@ -153,6 +154,7 @@ async fn confirm(log: &Log, layout: &Layout) -> Result<bool, ServerFailure> {
         .map(|server| -> BoxFuture<'_, _> {
             Box::pin(log.calls.layout(server, term, LayoutRequest::Confirm))
         });
+
     let mut confirmed = 0;
     let mut newer = None;
     net::run_until(calls.collect(), |answer| {

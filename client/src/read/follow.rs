@@ -152,6 +152,7 @@ impl Follower {
                     self.is_behind = false;
                     return Ok(None);
                 };
+
                 self.pause = HOLE_PAUSES.0;
                 self.ready = found.into();
                 if std::mem::replace(&mut self.is_behind, true)
@@ -160,6 +161,7 @@ impl Follower {
                     self.begin_round(last.position.next()).await;
                 }
             }
+
             let entry = self.ready.pop_front();
             if let Some(entry) = &entry {
                 self.next = entry.position.next();
@@ -174,6 +176,7 @@ impl Follower {
         let Ok(requested) = self.requested.get_mut() else {
             return Ok(None);
         };
+
         let clock = &self.log.host().clock;
         // A round whose time passed unused would report a record as lost without trying to recover
         // it.
@@ -185,6 +188,7 @@ impl Follower {
             });
             polled.await;
         }
+
         let round = requested
             .take()
             .and_then(|mut it| it.as_mut().take_output());

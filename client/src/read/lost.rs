@@ -22,11 +22,13 @@ pub(crate) async fn read_lost(log: &Log, layout: &Layout, span: Span) -> Option<
         .intersect(span)
         .intersect(closed);
     let (chain, _, slice) = layout.slices(lost).next()?;
+
     let chain = log.chain(layout, chain);
     let asked = [slice];
     let asked = &asked;
     // Nothing behind a unit's first record matters.
     let reads = chain.units().map(|unit| chain.read_prefix(unit, asked, 0));
+
     let mut end = slice.end;
     for found in join_all(reads).await {
         for found in found.ok()?.0 {

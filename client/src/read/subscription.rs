@@ -141,6 +141,7 @@ impl Subscription {
             let Some((request, _)) = request.filter(|_| known.streams.is_empty()) else {
                 return Ok(known);
             };
+
             let reply = tokio::select! {
                 biased;
                 reply = wait_once(&self.log, layout, SequencerRequest::Moves(request.clone())) => reply,
@@ -200,6 +201,7 @@ impl Subscription {
         if !registration.covers(term, span.end) {
             return MergedReader::new(&self.log, starts, &BTreeMap::new(), span);
         }
+
         let parts = registration.moved_since(span.start).filter_map(|stream| {
             let from = span.start.max(*starts.get(&stream)?);
             let moves = registration.moves_of(stream);
@@ -287,6 +289,7 @@ impl Subscription {
         let Some((request, is_whole)) = self.request(layout.term, timing) else {
             return Ok(None);
         };
+
         let with = |timing| {
             SequencerRequest::Moves(MovesRequest {
                 timing,
@@ -299,6 +302,7 @@ impl Subscription {
         } else {
             self.log.ask_sequencer(layout, with(timing)).await?
         };
+
         let mut registration = self.registration.lock();
         match reply {
             SequencerReply::Moves { end, streams } => {

@@ -97,6 +97,7 @@ async fn find_first_time(
                 unreadable.get_or_insert(entry.position);
             }
         }
+
         count = count.saturating_mul(2);
         if count > SKIP_AFTER && entries.iter().all(Entry::is_trimmed) {
             span.start = log.skip_trimmed(span).await?;
@@ -119,6 +120,7 @@ pub fn agreed_time(log: &Log) -> BoxFuture<'_, Option<u64>> {
         let servers = deciding
             .chain(units)
             .chain([(&layout.sequencer, ServerKind::Sequencer)]);
+
         let clocks = join_all(servers.map(|(server, kind)| async move {
             let description = log.calls.describe(server, kind).await.ok();
             let clock = description.map(|description| description.clock_ms);

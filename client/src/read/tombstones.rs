@@ -94,6 +94,7 @@ impl KnownTrim {
         if !tombstones.is_empty() {
             self.raise(explain(log, self.stream, &tombstones).await?);
         }
+
         for entry in entries {
             if entry.position < self.to {
                 entry.kind = EntryKind::Trimmed;
@@ -175,6 +176,7 @@ async fn explain_at(
         let Some(next) = next else { break };
         rest = spans::without(&rest, Span::new(Position::FIRST, next));
     }
+
     // After the read: an earlier trim point may not cover what the unit has collected since.
     let trim_point = trim_point_at(log, chain.layout, unit, stream).await?;
     explanation.trimmed = explanation.trimmed.max(trim_point);
@@ -231,6 +233,7 @@ async fn find_deleted_run(
         end: span.start.max(trimmed).min(span.end),
         trimmed,
     };
+
     while run.end < span.end {
         let rest = Span::new(run.end, span.end);
         let round =
@@ -262,6 +265,7 @@ async fn skip_round(
         trimmed: Position::FIRST,
     };
     let mut first_kept = span.end;
+
     for (chain, asked) in by_chain(layout, &[Span::new(span.start, limit)]).into_values() {
         if asked[0].start >= run.end {
             continue;
@@ -271,6 +275,7 @@ async fn skip_round(
         let answers = chain
             .read(unit, asked.clone(), log.options.read_bytes)
             .await?;
+
         let collected = answers
             .iter()
             .take_while(|it| matches!(it, UnitContent::Collected(_)));
@@ -287,6 +292,7 @@ async fn skip_round(
                 .max(trim_point_at(log, layout, unit, stream).await?);
         }
     }
+
     // A reply may end before the tombstones do.
     let may_go_on = span.start < run.end && run.end < first_kept;
     Ok((run, may_go_on))

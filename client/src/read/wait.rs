@@ -40,6 +40,7 @@ pub(super) async fn wait_once(
     if log.is_newer_than(layout.term) || check_current_in(log, layout).is_err() {
         return None;
     }
+
     let calls = log
         .calls
         .with_timeout(log.options.call.saturating_add(WAIT_TIMEOUT));
@@ -55,6 +56,7 @@ pub(super) async fn wait_once(
         log.pause(FAILURE_PAUSE).await;
         None
     };
+
     tokio::select! {
         biased;
         () = adopted => None,

@@ -91,6 +91,7 @@ pub(crate) async fn trim_streams_with_source(
     if asked > end {
         return Err(TrimError::BeyondEnd { asked, end });
     }
+
     let trimmed = log.retry(move |newest| async move {
         let layout = &newest.layout;
         if layout.settings.is_mirror() != is_mirror {

@@ -159,6 +159,7 @@ pub fn judge(answers: &[UnitAnswer], chain: Option<&Chain>) -> ChainAnswer {
     {
         return ChainAnswer::Differs(at, other);
     }
+
     if answers.contains(&UnitAnswer::Trimmed) {
         return ChainAnswer::Trimmed;
     }
@@ -166,6 +167,7 @@ pub fn judge(answers: &[UnitAnswer], chain: Option<&Chain>) -> ChainAnswer {
     if let (Some((record, UnitAnswer::Data(_))), Some(tombstone)) = (first, tombstone) {
         return ChainAnswer::PartlyCollected(record, tombstone);
     }
+
     let last = held.next_back().or(first).map(|(at, _)| at).max(tombstone);
     let unwritten = answers.iter().position(|it| *it == UnitAnswer::Unwritten);
     let is_ordered = chain.is_some_and(|chain| !chain.is_parallel());
@@ -258,6 +260,7 @@ impl VerificationResult {
                 self.damage(unit, Span::one(position));
             }
         }
+
         match held {
             ChainAnswer::Whole | ChainAnswer::Trimmed => {}
             ChainAnswer::Incomplete => add(&mut self.incomplete, Span::one(position)),

@@ -76,6 +76,7 @@ pub fn verify<'a>(
             silent: Mutex::default(),
             numbers: Mutex::default(),
         };
+
         let mut findings = VerificationResult::default();
         let all = verification.read_untrimmed(&mut findings).await?;
         let mut trails =
@@ -84,6 +85,7 @@ pub fn verify<'a>(
             .scan(all, &mut trails, &mut findings, progress)
             .await?;
         verification.recheck(&mut again, &mut findings).await?;
+
         findings.streams = trails.len() as u64;
         verification
             .check_indexes(all, &trails, &mut findings)
@@ -173,6 +175,7 @@ impl OnlineVerification {
         let began = clock.now();
         let mut bytes = 0_u64;
         let mut again = vec![];
+
         let mut reads = iter(spans::cut(all, WINDOW_POSITIONS))
             .map(|window| async move { (window, self.read_window(window).await) })
             .buffered(WINDOWS);
@@ -181,6 +184,7 @@ impl OnlineVerification {
             bytes += answers.bytes;
             self.compare_window(answers, trails, findings, &mut again);
             progress(window.end.since(all.start), all.len());
+
             if let Some(rate) = self.options.bytes_per_second {
                 let due = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
                 let took = clock.now().since(began);
@@ -233,10 +237,12 @@ impl OnlineVerification {
             if rest.is_empty() {
                 return Ok(());
             }
+
             let pause = self.log.options.hole_wait_max;
             self.log.host().clock.sleep(pause).await;
             // A trim may have reached some units since the last read.
             let trims = self.read_stream_trims().await?;
+
             let mut still = vec![];
             let windows = rest
                 .iter()
@@ -268,6 +274,7 @@ impl OnlineVerification {
                 Ok(answers) => return Ok(answers),
                 Err(failure) => tracing::debug!(%failure, %window, "reading the window again"),
             }
+
             // A newer layout may list other units. Without an answer, the known one is used again.
             let _ = self.log.shared.layouts.read().await;
             let newest = self.log.layout().await?;
@@ -288,6 +295,7 @@ impl OnlineVerification {
         let reads = groups
             .values()
             .map(|(chain, spans)| self.read_chain(layout, chain, spans, is_last));
+
         let mut chains = vec![];
         let mut bytes = 0;
         for part in join_all(reads).await {
@@ -295,6 +303,7 @@ impl OnlineVerification {
             chains.push(part);
             bytes += read;
         }
+
         let mut slices: Vec<(Span, usize)> = groups
             .values()
             .enumerate()
@@ -329,6 +338,7 @@ impl OnlineVerification {
                 reply => reply,
             }
         });
+
         let mut part = ChainAnswers {
             chain: chain.chain.clone(),
             answers: vec![],
@@ -393,6 +403,7 @@ impl OnlineVerification {
                 }
             }
         }
+
         if doubted.is_empty() || trails.is_partial() {
             return Ok(());
         }
@@ -417,6 +428,7 @@ impl OnlineVerification {
         self.scan(all, &mut trails, &mut aside, &|_, _| {}).await?;
         let after = self.list_positions(all, &trims, units, &doubted).await;
         let trimmed = self.read_untrimmed(&mut aside).await?.start.max(all.start);
+
         for unit in units.iter().filter(|unit| !self.is_silent(unit)) {
             for stream in &doubted {
                 let key = (unit.identity, *stream);
@@ -427,6 +439,7 @@ impl OnlineVerification {
                 // The scan does not contain damaged records.
                 let is_damaged = |at: &Position| findings.is_damaged(unit.name.as_str(), *at);
                 let name = unit.name.to_string();
+
                 let excess = before
                     .difference(&found)
                     .filter(|at| **at >= trimmed)
@@ -440,6 +453,7 @@ impl OnlineVerification {
                     .difference(after)
                     .find(|at| **at >= trimmed)
                     .map(|at| (*at, format!("omits {at} of stream {stream}")));
+
                 for (at, what) in [excess, lack].into_iter().flatten() {
                     let text = format!("the index of {name} {what}");
                     findings.violate("index", at, name.clone(), text);
@@ -506,6 +520,7 @@ impl OnlineVerification {
         let Some(known) = self.log.shared.layouts.known() else {
             return false;
         };
+
         let is_listed = |at: &Position| known.layout.chain_of(*at).0.units.contains(&unit.identity);
         let kept_from = all.start.max(trims.point_of(stream));
         let mut from = Some(kept_from.min(all.end));
@@ -576,6 +591,7 @@ impl WindowAnswers {
                     };
                     answers.push(run.map_or(UnitAnswer::Silent, |(_, answer)| *answer));
                 }
+
                 each(&PositionAnswers {
                     position,
                     repeats: next.since(position) - 1,

@@ -89,6 +89,7 @@ impl StreamTrails {
                 self.is_partial = true;
                 continue;
             }
+
             let trail = self.met.entry(link.stream).or_default();
             if let Some(missing) = missing(&link.backpointers, &trail.last) {
                 let text = format!(
@@ -97,6 +98,7 @@ impl StreamTrails {
                 );
                 findings.violate("stream", position, String::new(), text);
             }
+
             if trail.last.len() == BACKPOINTERS {
                 trail.last.remove(0);
             }

@@ -115,6 +115,7 @@ impl UnitStore {
                     || self.is_checkpoint_due() && self.begin_checkpoint()?
                     || self.begin_job()?
             };
+
         if self.collection.job.is_none()
             && self.collection.retired.is_empty()
             && self.collection.unlisted.is_empty()
@@ -139,12 +140,14 @@ impl UnitStore {
         let Some(file) = self.index.file(number) else {
             return Ok(true);
         };
+
         let junk = self.index.junk_of(file, Position::FIRST).count() as u64;
         let rank = file.rank;
         let size = PAGE + moved_bytes_max(file, junk);
         let Some(spare) = self.take_space(size)? else {
             return Ok(false);
         };
+
         let key = self.new_key().with_rank(rank);
         self.collection.job = Some(CollectionJob {
             sources: vec![number],
@@ -233,6 +236,7 @@ impl UnitStore {
         if self.collection.chosen_with.replace(inputs) == Some(inputs) {
             return Ok(false);
         }
+
         let newest = self.newest_file();
         // Sweeps in progress may yet reach the survivors.
         let may_move = pressure != SpacePressure::Low || self.index.trims.next_sweep().is_none();
@@ -250,6 +254,7 @@ impl UnitStore {
             room.saturating_sub(2 * PAGE),
             |number| self.expiring_bytes(number),
         );
+
         if !may_move {
             self.collection.chosen_with = None;
         }
@@ -260,6 +265,7 @@ impl UnitStore {
         else {
             return Ok(self.close_sparse_file(pressure, room));
         };
+
         let mut job = CollectionJob::default();
         job.sources.extend(chosen.iter().map(|usage| usage.number));
         job.sources
@@ -290,6 +296,7 @@ impl UnitStore {
         let Some(number) = self.current.filter(|_| self.collection.may_commit) else {
             return false;
         };
+
         let file = &self.files[&number];
         let size = self.space.size;
         let is_oversized = file.file.size() >= 4 * size;
@@ -298,6 +305,7 @@ impl UnitStore {
         } else {
             file.summary.data_end
         };
+
         let gains_space = |usage: FileUsage| {
             usage.bytes >= usage.live + size / 2
                 && room >= usage.live + size
@@ -316,11 +324,13 @@ impl UnitStore {
         let Some(&number) = job.sources.get(job.done) else {
             return self.finish_job(job).map(|()| true);
         };
+
         let may_continue = match (self.next_survivors(number, &mut job), &mut job.target) {
             (Some(batch), _) if batch.is_empty() => true,
             (Some(batch), Some(target)) => target.append(&batch, &[])?,
             (None, _) | (Some(_), None) => false,
         };
+
         if may_continue {
             self.collection.job = Some(job);
         } else if let Some(target) = job.target {
@@ -340,6 +350,7 @@ impl UnitStore {
         let mut work = 0;
         job.from = job.from.max(self.state.trimmed);
         let kept = Span::new(Position::FIRST, job.cut.unwrap_or(Position(u64::MAX)));
+
         while let Some(position) = self.index.file(number)?.slots.first_from(job.from)
             && kept.contains(position)
         {
@@ -359,6 +370,7 @@ impl UnitStore {
                 batch.push(StorageChange::Entry { head, payload });
             }
         }
+
         let junk: Vec<_> = self
             .index
             .junk_of(self.index.file(number)?, Position::FIRST)
@@ -376,6 +388,7 @@ impl UnitStore {
                 batch.push(StorageChange::Junk { span, term });
             }
         }
+
         job.done += 1;
         job.from = Position::FIRST;
         Some(batch)
@@ -388,6 +401,7 @@ impl UnitStore {
             .iter()
             .filter_map(|number| self.list_entry(*number))
             .collect();
+
         match job.target {
             Some(target) if target.is_empty() => self.discard(target)?,
             Some(mut target) => {
@@ -402,6 +416,7 @@ impl UnitStore {
             }
             None => {}
         }
+
         for ListedFile { number, end } in sources {
             let dead = self
                 .index

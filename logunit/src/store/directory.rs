@@ -241,6 +241,7 @@ impl DirectoryOwner {
         if page.len() != PAGE as usize || page[0..16] != MAGIC {
             return Err(OpenError::DamagedIdentity);
         }
+
         // The checksum has the same place in every version, so damage is not taken for another
         // version.
         if u32_at(page, SUM_AT) != crc32fast::hash(&page[..SUM_AT]) {
@@ -250,6 +251,7 @@ impl DirectoryOwner {
         if version != FORMAT_VERSION {
             return Err(OpenError::other_format(version));
         }
+
         let name = page[65..65 + usize::from(page[64])].to_vec();
         Ok(Self {
             owner: Owner {
@@ -278,6 +280,7 @@ pub(super) fn owner(
             ..DirectoryOwner::decode(&page)?
         }));
     }
+
     let foreign = names
         .iter()
         .find(|name| *name != IDENTITY_NEW && *name != LOST_AND_FOUND);
@@ -307,6 +310,7 @@ pub(super) fn identify(
     let Some(found) = owner(disk, names)? else {
         return format(disk, cluster, name, random);
     };
+
     if found.owner.cluster != cluster {
         return Err(OpenError::OtherCluster {
             found: found.owner.cluster,
@@ -358,6 +362,7 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
         create_reset_marker(disk, names)?;
         disk.sync_names()?;
     }
+
     let ours = |name: &&String| {
         let is_metadata =
             [STREAMS, STREAMS_NEW, STREAMS_OLD, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
@@ -367,6 +372,7 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
         disk.remove(name)?;
     }
     disk.sync_names()?;
+
     write_owner(disk, owned)?;
     disk.remove(RESET)?;
     disk.sync_names()

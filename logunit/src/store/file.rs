@@ -85,6 +85,7 @@ impl DataFile {
                 bytes += payload.len() as u64;
             }
         }
+
         // Whole pages are written, so that the operating system need not read the last one first.
         let end = at + bytes;
         parts.push(zeros(
@@ -112,6 +113,7 @@ impl DataFile {
             self.footer = FooterState::NoRoom;
             return self.file.sync();
         };
+
         self.file
             .write_at(size - footer.len() as u64, &[IoSlice::new(&footer)])?;
         self.file.sync()?;
@@ -149,6 +151,7 @@ impl ReadWindow {
             .checked_add(len)
             .filter(|end| *end <= data_end)
             .ok_or(io::ErrorKind::UnexpectedEof)?;
+
         let number = file.key.number;
         let window_end = self.at + self.bytes.len() as u64;
         if self.file != number || at < self.at || end > window_end {
@@ -191,6 +194,7 @@ pub(super) fn read_record(
             _,
         ) => return Err(ReadError::NotData),
     };
+
     read_at(place, files, window, position, whole).map_err(|why| {
         tracing::warn!(%position, file = place.file, %why, "a record cannot be read");
         index.put_damaged(position);
@@ -211,6 +215,7 @@ fn read_at(
     let bytes = window
         .record(file, at, whole)
         .map_err(|error| error.to_string())?;
+
     let head = RecordHead::decode(&key, &bytes).ok_or("its head does not verify")?;
     if head.position != position || !matches!(head.kind, RecordKind::Data(..)) {
         return Err("another record is in its place".to_owned());

@@ -70,6 +70,7 @@ pub(super) fn encode(
     let (Slots::Frozen(slots), Streams::Frozen(streams)) = (&index.slots, &index.streams) else {
         return None;
     };
+
     let mut out = Vec::new();
     out.extend_from_slice(&summary.state.encode());
     let numbers = [
@@ -83,6 +84,7 @@ pub(super) fn encode(
     out.extend_from_slice(&u32::from(summary.whole).to_le_bytes());
     out.extend_from_slice(&(summary.listed.len() as u32).to_le_bytes());
     out.extend_from_slice(&encode_listed(&summary.listed));
+
     out.extend_from_slice(&(index.junk.len() as u32).to_le_bytes());
     out.extend_from_slice(&(index.damaged.len() as u32).to_le_bytes());
     out.extend_from_slice(&(index.notes.len() as u32).to_le_bytes());
@@ -95,6 +97,7 @@ pub(super) fn encode(
     }
     slots.encode(&mut out);
     streams.encode(&mut out);
+
     let len = out.len() as u64;
     let start = size.checked_sub(len + TRAILER as u64)?;
     let sum = key.crc(&out);
@@ -146,6 +149,7 @@ impl FooterTrailer {
         if key.crc(bytes) != self.sum {
             return None;
         }
+
         let fixed = bytes.get(..FIXED)?;
         let numbers = &fixed[StoreState::BYTES..];
         let mut rest = &bytes[FIXED..];
@@ -154,6 +158,7 @@ impl FooterTrailer {
             rest = behind;
             Some(taken)
         };
+
         let listed = decode_listed(take(u32_at(numbers, 44) as usize * LISTED_BYTES)?);
         let counts = take(12)?;
         let mut index = FileIndex {
@@ -170,6 +175,7 @@ impl FooterTrailer {
         for damaged in take(u32_at(counts, 4) as usize * 16)?.chunks_exact(16) {
             index.damaged.insert(span(damaged), ());
         }
+
         let (slots, len) = slots::ClosedSlots::decode(rest)?;
         index.slots = Slots::Frozen(slots);
         index.streams = Streams::Frozen(streams::ClosedStreams::decode(&rest[len..])?);

@@ -189,10 +189,12 @@ impl FileHead {
         {
             return Err(BadFile::Damaged);
         }
+
         let version = u32_at(bytes, 8);
         if version != FORMAT_VERSION {
             return Err(BadFile::Version(version));
         }
+
         let found = Owner {
             cluster: ClusterId(array(bytes, 16)),
             identity: Identity(array(bytes, 32)),
@@ -352,6 +354,7 @@ impl BatchHead {
         if u32_at(bytes, 0) != key.tag ^ BATCH_TAG || u32_at(bytes, 4) != key.crc(&bytes[8..]) {
             return None;
         }
+
         let head = Self {
             sequence: u64_at(bytes, 8),
             synced: u64_at(bytes, 16),
@@ -442,12 +445,14 @@ impl RecordHead {
         if !Self::is_tagged(key, bytes) {
             return None;
         }
+
         let streams_bytes = u16_at(bytes, 60);
         let whole = bytes.get(8..RECORD_HEAD + usize::from(streams_bytes))?;
         let crc = u32_at(bytes, 4);
         if crc != key.crc(whole) {
             return None;
         }
+
         let kind = match bytes[62] {
             KIND_DATA => {
                 let stamp = Stamp {
@@ -462,6 +467,7 @@ impl RecordHead {
             KIND_NOTE => RecordKind::Note,
             _ => return None,
         };
+
         Some(Self {
             kind,
             position: Position(u64_at(bytes, 8)),
@@ -623,6 +629,7 @@ impl BatchBuffer {
         self.starts.clear();
         self.bytes = BATCH_HEAD as u64;
         self.digest = Hasher::new();
+
         if !listed.is_empty() {
             self.metadata(key, KIND_FILES, &encode_listed(listed));
         }
@@ -642,6 +649,7 @@ impl BatchBuffer {
             head.streams.len() <= STREAMS_PER_ENTRY_MAX,
             "admission bounds streams"
         );
+
         let at = self.start();
         let stamp = head.stamp;
         self.buffer[at + 24..at + 40].copy_from_slice(&stamp.session.0);
@@ -657,6 +665,7 @@ impl BatchBuffer {
             (head.position, head.term),
             (head.len, crc),
         );
+
         self.bytes += payload.len() as u64;
         if payload.len() > COPY_BYTES_MAX {
             self.cuts.push((self.buffer.len(), change));
@@ -734,6 +743,7 @@ impl BatchBuffer {
         let pad = (bytes - self.bytes) as usize;
         self.buffer.resize(self.buffer.len() + pad, 0);
         self.bytes = bytes;
+
         let head = BatchHead {
             sequence,
             synced,

@@ -62,12 +62,14 @@ impl UnitStore {
         // Only housekeeping raises the known free space, since a quota may withhold it.
         let free = self.disk.free_bytes()?.min(self.space.free_bytes);
         self.space.measure(free, &self.options, &self.files);
+
         // A file prepared when the log was shorter may be too small.
         let ready = self.space.unused().next();
         if needed > ready.unwrap_or(self.space.size) {
             let size = needed.next_multiple_of(PAGE).max(self.space.size);
             return self.large_file(size);
         }
+
         if let Some(next) = self.space.next.take() {
             return Ok(Some(next));
         }
@@ -191,6 +193,7 @@ impl UnitStore {
         }
         let preparing = self.space.preparing.take_if(|it| it.file.size() > size);
         self.space.spares.extend(preparing);
+
         let Some(index) = self
             .space
             .spares
@@ -199,6 +202,7 @@ impl UnitStore {
         else {
             return Ok(false);
         };
+
         let is_needed = self.space.spares.len() <= self.options.reserve_files;
         if self.space.free_bytes < size || is_needed && !self.space.create(&*self.disk, size)? {
             return Ok(false);
@@ -230,6 +234,7 @@ impl UnitStore {
         if self.space.next.is_some() {
             return Ok(false);
         }
+
         let wants_zeros = self.space.wants_zeros();
         if let Some(spare) = &mut self.space.preparing {
             if wants_zeros && spare.fill()? {
@@ -241,6 +246,7 @@ impl UnitStore {
             }
             return Ok(true);
         }
+
         let enough = self.space.spares.len() > self.options.reserve_files;
         if !enough && !self.space.create(&*self.disk, self.space.size)? {
             return Ok(false);
@@ -258,6 +264,7 @@ impl UnitStore {
         let Some((number, file)) = open else {
             return Ok(false);
         };
+
         let Some(frozen) = self.index.file(*number).map(FileIndex::freeze) else {
             file.footer = FooterState::NoRoom;
             return Ok(true);
@@ -288,12 +295,14 @@ impl UnitStore {
         if !self.owes_checkpoint {
             return Ok(());
         }
+
         let before = self.state.checkpoint;
         self.checkpoint = Some(PendingCheckpoint::new(self.state.noted));
         while self
             .continue_checkpoint()
             .map_err(|error| self.fail(&error))?
         {}
+
         if self.state.checkpoint == before {
             return Err(CommitError::Full);
         }
@@ -365,6 +374,7 @@ impl UnitStore {
         let Some(mut pending) = self.checkpoint.take() else {
             return Ok(false);
         };
+
         if pending.from.is_some() {
             if !pending.encode_tombstones(&self.index) && !self.complete_encoding(&mut pending)? {
                 return Ok(false);
@@ -392,6 +402,7 @@ impl UnitStore {
         if self.fit_second_file(bytes)? {
             pending.begin_copy();
         }
+
         let spare = self.checkpoint_files.spare.as_ref();
         let Some(file) = spare.filter(|file| file.size() >= bytes) else {
             return Ok(false);
@@ -419,10 +430,12 @@ impl UnitStore {
                 .filter_map(|it| self.list_entry(*it))
                 .collect(),
         };
+
         self.index
             .tails
             .drop_oldest(self.state.trimmed, self.options.streams_kept);
         pending.encode_rest(self.owner, &summary, &self.index);
+
         let bytes = pending.bytes.len() as u64;
         if bytes > self.checkpoint_files.spare_bytes() {
             let Some(spare) = self.take_space(bytes)? else {

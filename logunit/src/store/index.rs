@@ -90,6 +90,7 @@ impl FileIndex {
             // Only the streams of the new record may decide that it is dead.
             self.growing().1.remove(position);
         }
+
         self.all.add(slot);
         self.live.add(slot);
         self.start = self.start.min(position);
@@ -170,6 +171,7 @@ impl FileIndex {
             Streams::Growing(growing) => growing.freeze(),
             Streams::Frozen(frozen) => frozen.clone(),
         };
+
         Self {
             slots: Slots::Frozen(slots),
             streams: Streams::Frozen(streams),
@@ -232,12 +234,14 @@ impl Index {
         for span in hiding {
             self.uncover(&file, span);
         }
+
         for (span, term) in file.junk.iter() {
             self.cover_with_junk(span, term);
         }
         for (span, ()) in file.damaged.iter() {
             self.damaged.insert(span, ());
         }
+
         file.streams.add_to(&mut self.tails, &self.tombstones);
         self.add(key, file);
     }
@@ -251,6 +255,7 @@ impl Index {
             .unwrap_or(Position(u64::MAX));
         file.all = file.tally(Span::new(file.start, file.end), &Tombstones::default());
         file.live = file.tally(Span::new(self.trimmed, file.end), &self.tombstones);
+
         let spans: Vec<Span> = file.slots.runs().collect();
         self.files.insert(key.number, file);
         for span in spans {
@@ -278,6 +283,7 @@ impl Index {
             let (_, older) = own.min((file.rank, *other));
             replaced.extend(file.slots.runs_within(span).map(|run| (older, run)));
         }
+
         for (older, run) in replaced {
             self.files
                 .entry(older)
@@ -337,6 +343,7 @@ impl Index {
         for link in links {
             self.tails.put(link.stream, position, &link.backpointers);
         }
+
         if !self.junk.is_empty() {
             self.junk.remove(Span::one(position));
         }
@@ -364,6 +371,7 @@ impl Index {
         if span.is_empty() {
             return;
         }
+
         let pages = self
             .pages
             .range(span.start.0 >> PAGE_BITS..=span.end.0 >> PAGE_BITS);
@@ -380,6 +388,7 @@ impl Index {
                 file.live = file.live.without(file.tally(span, &self.tombstones));
             }
         }
+
         self.junk.remove(span);
         self.damaged.remove(span);
         self.trims.release(span);
@@ -562,6 +571,7 @@ impl Index {
         if let Some((span, ())) = self.damaged.at(position) {
             return (SlotContent::Damaged, span.end);
         }
+
         let damage = self.damaged.first_from(position);
         let hidden = damage.unwrap_or(Position(u64::MAX));
         let hidden = collected.map_or(hidden, |span| span.start.min(hidden));
@@ -572,6 +582,7 @@ impl Index {
             .junk
             .first_from(position)
             .map_or(hidden, |junk| junk.min(hidden));
+
         let run = self
             .around(position)
             .filter_map(|(_, index)| index.slots.run_end(position))

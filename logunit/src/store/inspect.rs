@@ -185,6 +185,7 @@ impl<'a> Inspection<'a> {
             newer: None,
             listed: Vec::new(),
         };
+
         inspection.files(&owned, &names)?;
         Ok(InspectionReport {
             term: inspection.state.term,
@@ -207,12 +208,14 @@ impl<'a> Inspection<'a> {
                 None => self.violation(name, 0, "not a file of a log unit"),
             }
         }
+
         for (number, name) in data.into_iter().rev() {
             let file = self.disk.open(name);
             let file = file.map_err(OpenError::io("open a data file"))?;
             self.file(number, name, &file)?;
         }
         self.report.files.reverse();
+
         self.streams(owned, names)?;
         self.missing();
         let saved = progress::load(self.disk, self.owner, names)?.batch;
@@ -233,6 +236,7 @@ impl<'a> Inspection<'a> {
             Err(OpenError::Format(_)) => return Ok(()),
             found => found?,
         };
+
         if let Some(why) = damage {
             self.violation(directory::STREAMS, 0, why.to_string());
         } else if found.state.checkpoint > found.checkpoint.state.checkpoint {
@@ -240,6 +244,7 @@ impl<'a> Inspection<'a> {
         } else if found.lacks_trims {
             self.violation(directory::STREAMS, 0, "later trims of streams are missing");
         }
+
         self.listed = found.checkpoint.expected_files(&self.listed);
         self.report.trimmed_streams = found.index.trims.len();
         self.report.dead_bytes = found.index.dead_bytes();
@@ -264,6 +269,7 @@ impl<'a> Inspection<'a> {
                 return Ok(());
             }
         };
+
         let mut found = FileReport {
             number,
             survivors: key.is_moved(),
@@ -282,6 +288,7 @@ impl<'a> Inspection<'a> {
                 what: what.to_owned(),
             });
         }
+
         if key.is_moved() {
             if scanned.summary.listed.is_empty() || is_truncated(&**file, self.owner) {
                 self.violation(name, scanned.summary.data_end, "the file is truncated");
@@ -316,6 +323,7 @@ impl<'a> Inspection<'a> {
         let mut scanner = Scanner::new(file, key, before);
         let mut contents = FileContents::empty();
         let mut last = None;
+
         while let Some(step) = scanner.step() {
             match &step {
                 ScanStep::Batch { at, head, records } => {
@@ -345,6 +353,7 @@ impl<'a> Inspection<'a> {
             }
             contents.apply(&step);
         }
+
         if scanner.unreadable {
             let end = contents.summary.data_end;
             self.violation(name, end, "part of the file cannot be read");
@@ -360,6 +369,7 @@ impl<'a> Inspection<'a> {
                 RecordKind::Junk(_) => ("junk", None),
                 RecordKind::Files | RecordKind::Note => continue,
             };
+
             self.report.checked += 1;
             found.records += u64::from(stamp.is_some());
             found.junk += u64::from(stamp.is_none());
@@ -369,6 +379,7 @@ impl<'a> Inspection<'a> {
                 whole.start.min(span.start),
                 whole.end.max(span.end),
             ));
+
             let links = record.streams.iter();
             (self.show)(&InspectedRecord {
                 file: found.number,
@@ -404,10 +415,12 @@ impl<'a> Inspection<'a> {
             }
             return Ok(());
         }
+
         if DataFile::has_trailer(&key, &**file) {
             found.footer = "damaged";
             self.violation(name, file.size(), "the footer is damaged");
         }
+
         // A new footer would hide the loss of the last batches from a start (RECOVERY-4).
         let is_complete = if key.is_moved() {
             !scanned.summary.listed.is_empty()

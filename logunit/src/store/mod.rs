@@ -164,6 +164,7 @@ impl UnitStore {
         let cluster = options.cluster;
         let name = &options.name;
         let owned = directory::identify(&*disk, &list()?, cluster, name, random)?;
+
         let names = list()?;
         let owner = owned.owner;
         let mut found = recovery::recover(&*disk, &owned, &names, AccessMode::Write)?;
@@ -171,6 +172,7 @@ impl UnitStore {
             .map_err(OpenError::io("prepare a file for trimmed streams"))?;
         let space = Space::collect(&*disk, &options, &names, &mut found)
             .map_err(OpenError::io("prepare files"))?;
+
         let mut before = progress::load(&*disk, owner, &names)?;
         before.accepted &= found.missing;
         let lacks = before.shows_loss(&found);
@@ -190,6 +192,7 @@ impl UnitStore {
                 .or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
                 .map_err(OpenError::io("record the loss"))?;
         }
+
         let mut store = Self {
             scrub: ScrubProgress::default(),
             collection: Collection::default(),
@@ -218,6 +221,7 @@ impl UnitStore {
             cached: page_cache::CachedBulk::default(),
             window: ReadWindow::default(),
         };
+
         if found.hides_records {
             store.close_damaged_file();
         }
@@ -337,6 +341,7 @@ impl UnitStore {
         let file = self.files.get_mut(&number).expect("it was just written");
         let summary = &mut file.summary;
         let at = summary.data_end;
+
         self.sequence += 1;
         if summary.first == 0 {
             summary.after = self.last;
@@ -348,6 +353,7 @@ impl UnitStore {
         summary.last = self.sequence;
         summary.data_end += bytes;
         summary.state = state;
+
         let mut starts = self.buffer.starts()[skipped..].iter();
         for change in batch {
             match change {
@@ -370,6 +376,7 @@ impl UnitStore {
                 | StorageChange::Probe => {}
             }
         }
+
         if state.trimmed > self.state.trimmed {
             self.index.trim(state.trimmed);
         }
@@ -378,6 +385,7 @@ impl UnitStore {
             self.index.put_note(number, at + u64::from(*start));
             self.apply_note(batch);
         }
+
         self.space.count_batch(bytes);
         self.cached.add(number, at..at + bytes);
         while let Some((number, range)) = self.cached.take_excess() {
@@ -594,6 +602,7 @@ impl Storage for UnitStore {
         if batch.is_empty() {
             return Ok(());
         }
+
         let note = self.note_of(batch);
         let (mut bytes, footer) = Self::size_of(batch);
         if !note.is_empty() {
@@ -602,6 +611,7 @@ impl Storage for UnitStore {
         if self.remaining() < bytes + footer {
             self.roll(bytes + footer)?;
         }
+
         let number = self.current.expect("rolling opens a file");
         let state = self.state_after(batch);
         let file = &self.files[&number];
@@ -612,6 +622,7 @@ impl Storage for UnitStore {
         } else {
             Vec::new()
         };
+
         self.buffer.begin(&key, batch, &listed);
         if !note.is_empty() {
             self.buffer.note(&key, &note);
@@ -619,6 +630,7 @@ impl Storage for UnitStore {
         let bytes = self
             .buffer
             .finish(&key, self.sequence + 1, self.last, state);
+
         self.write_and_sync(number, batch)
             .map_err(|error| self.fail(&error))?;
         self.apply(number, batch, listed, bytes, state);
@@ -756,6 +768,7 @@ impl Storage for UnitStore {
                 }
                 break;
             };
+
             self.evict_ahead(position);
             if let Ok((_, bytes)) = self.fetch_data(position, true, true) {
                 scrubbed.bytes += bytes.len() as u64;

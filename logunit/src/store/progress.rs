@@ -57,6 +57,7 @@ pub(super) fn load(
     if !names.iter().any(|name| name == PROGRESS) {
         return Ok(SavedProgress::default());
     }
+
     let file = disk
         .open(PROGRESS)
         .map_err(OpenError::io("open the progress file"))?;
@@ -74,6 +75,7 @@ pub(super) fn load(
             return Ok(SavedProgress::default());
         }
     };
+
     let [batch, end, accepted] = numbers;
     Ok(SavedProgress {
         batch,

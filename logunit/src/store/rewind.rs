@@ -27,6 +27,7 @@ impl UnitStore {
         if self.lacks || self.index.damaged() > 0 {
             return Err(RewindError::Damaged);
         }
+
         self.delete_from(to)?;
         let rewind = LastRewind {
             identity,
@@ -34,6 +35,7 @@ impl UnitStore {
             to,
             newest: self.newest_file(),
         };
+
         if let Err(error) = rewind.save(&*self.disk, self.rewind) {
             // The name may exist after an error, and a second one must not join it.
             let names = self.disk.list();
@@ -43,6 +45,7 @@ impl UnitStore {
             }
             return Err(self.fail(&error).into());
         }
+
         self.rewind = Some(rewind);
         if self.state.end > to {
             // The index cannot take back junk and the tails of streams, also if an earlier attempt
@@ -62,10 +65,12 @@ impl UnitStore {
         if !self.files.keys().any(|it| reaches_beyond(self, it)) {
             return Ok(());
         }
+
         self.abandon_job().map_err(|error| self.fail(&error))?;
         // The newest file holds the state of the store, and cannot be freed (FILE-3).
         self.roll(0)?;
         self.commit(&[StorageChange::Probe])?;
+
         let sources = self.files.keys().filter(|it| reaches_beyond(self, it));
         for number in sources.copied().collect::<Vec<_>>() {
             let is_collected = self.collect_below(number, to);
@@ -77,6 +82,7 @@ impl UnitStore {
                 });
             }
         }
+
         self.owes_checkpoint = true;
         self.write_owed_checkpoint()?;
         while self.free_one().map_err(|error| self.fail(&error))? {}

@@ -101,12 +101,14 @@ impl<'a> Scanner<'a> {
         if self.ended {
             return None;
         }
+
         let at = self.at;
         if let Some((head, records)) = self.batch(at) {
             self.at = at + u64::from(head.bytes);
             self.last = head.sequence;
             return Some(ScanStep::Batch { at, head, records });
         }
+
         let (later, traces) = self.search(at);
         let Some(later) = later else {
             self.ended = true;
@@ -182,6 +184,7 @@ impl<'a> Scanner<'a> {
         if !RecordHead::is_tagged(&key, self.bytes(at, RECORD_HEAD)) {
             return Err(None);
         }
+
         let most = RECORD_HEAD + usize::from(u16::MAX);
         let bytes = self.bytes(at, most);
         let head = RecordHead::decode(&key, bytes).ok_or(None)?;
@@ -190,6 +193,7 @@ impl<'a> Scanner<'a> {
         if !head.verifies(payload) {
             return Err(Some(head));
         }
+
         let listed = match head.kind {
             RecordKind::Files => decode_listed(payload),
             RecordKind::Data(..) | RecordKind::Junk(_) | RecordKind::Note => Vec::new(),
@@ -228,6 +232,7 @@ impl<'a> Scanner<'a> {
         // Bytes of the first batch's head, and of records whose heads verify.
         let mut identified = BATCH_HEAD as u64;
         let mut at = start;
+
         while at < end {
             at = match self.record(at) {
                 Ok(found) => {
@@ -249,6 +254,7 @@ impl<'a> Scanner<'a> {
                 Err(None) => at + ALIGN,
             };
         }
+
         ScanStep::Damage {
             at: start,
             end,

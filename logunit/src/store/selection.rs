@@ -67,6 +67,7 @@ pub(super) fn choose(
 ) -> Vec<FileUsage> {
     files.retain(|file| file.live <= room);
     files.sort_by_key(|file| (64 * file.live).div_ceil(file.bytes.max(1)));
+
     let mut chosen: Vec<FileUsage> = vec![];
     let mut live = 0;
     for file in files
@@ -85,6 +86,7 @@ pub(super) fn choose(
     if !chosen.is_empty() {
         return chosen;
     }
+
     let tier = |file: &FileUsage| file.live.checked_ilog(MERGED as u64);
     files.retain(|file| file.is_moved && file.live <= room.min(file_bytes / 2) / MERGED as u64);
     files.sort_by_key(|file| (tier(file), file.number));

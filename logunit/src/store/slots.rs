@@ -113,6 +113,7 @@ impl OpenSlots {
                 .map(|(start, slots)| (*start, slots.clone()))
                 .expect("first_from found it");
             self.runs.remove(&start);
+
             let mut cut = slots.split_off(first.since(start) as usize);
             let removed = cut.len().min(span.end.since(first) as usize);
             let rest = cut.split_off(removed);
@@ -150,6 +151,7 @@ impl OpenSlots {
             firsts: Vec::with_capacity(self.runs.len()),
             slots: Vec::with_capacity(self.count),
         };
+
         let mut end = None;
         for (start, slots) in &self.runs {
             if end != Some(*start) {
@@ -159,6 +161,7 @@ impl OpenSlots {
             frozen.slots.extend_from_slice(slots);
             end = Some(start.plus(slots.len() as u64));
         }
+
         frozen.starts.shrink_to_fit();
         frozen.firsts.shrink_to_fit();
         frozen
@@ -223,6 +226,7 @@ impl ClosedSlots {
         self.starts
             .iter()
             .for_each(|start| out.extend_from_slice(&start.to_le_bytes()));
+
         for first in &self.firsts {
             out.extend_from_slice(&first.to_le_bytes());
         }
@@ -242,6 +246,7 @@ impl ClosedSlots {
         let starts_end = 8 + runs.checked_mul(8)?;
         let firsts_end = starts_end + runs.checked_mul(4)?;
         let end = firsts_end + records.checked_mul(8)?;
+
         let slot = |bytes: &[u8]| RecordSlot {
             at: u32_at(bytes, 0),
             len: [bytes[4], bytes[5], bytes[6]],

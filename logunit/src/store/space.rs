@@ -78,6 +78,7 @@ impl Space {
             large_lead: 0,
         };
         space.measure(disk.free_bytes()?, options, &recovered.files);
+
         for number in std::mem::take(&mut recovered.unused) {
             let name = space.spare_name();
             disk.rename(&FileName::Data(number).of(), &name)?;
@@ -88,6 +89,7 @@ impl Space {
         }
         // Renamed files must not reappear under their old names (FILE-2).
         disk.sync_names()?;
+
         while space.spares.len() < options.reserve_files && space.create(disk, space.size)? {}
         disk.sync_names()?;
         space.measure(disk.free_bytes()?, options, &recovered.files);
@@ -105,6 +107,7 @@ impl Space {
         self.is_overdrawn &= self.free_bytes == 0;
         let used: u64 = files.values().map(|file| file.file.size()).sum();
         self.capacity = self.free_bytes.saturating_add(used + self.unused_bytes());
+
         let held: u64 = files.values().map(|file| file.summary.data_end).sum();
         let first = (options.file_bytes / 8).clamp(2 * FILE_BYTES_MIN, FIRST_FILE_BYTES);
         let wanted = (held / 8).min(self.capacity / 32).max(first);

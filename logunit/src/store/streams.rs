@@ -52,6 +52,7 @@ impl OpenStreams {
             lengths: Vec::new(),
             before: before.clone(),
         });
+
         let positions = &mut known.positions;
         let at = match positions.last() {
             Some(last) if *last >= position => positions.partition_point(|other| *other < position),
@@ -60,6 +61,7 @@ impl OpenStreams {
         if positions.get(at) == Some(&position) {
             return;
         }
+
         self.chunks += usize::from(positions.len().is_multiple_of(CHUNK));
         self.links += 1;
         if at == 0 {
@@ -112,6 +114,7 @@ impl OpenStreams {
                 }
             }
         }
+
         ClosedStreams {
             chunks,
             blob: blob.into_boxed_slice(),
@@ -168,6 +171,7 @@ impl ClosedStreams {
         let blob = u32_at(head, 4) as usize;
         let table = bytes.get(8..8 + count.checked_mul(CHUNK_BYTES)?)?;
         let blob = bytes.get(8 + table.len()..)?.get(..blob)?;
+
         let chunks: Vec<StreamChunk> = table
             .chunks_exact(CHUNK_BYTES)
             .map(|chunk| StreamChunk {
@@ -179,6 +183,7 @@ impl ClosedStreams {
                 payload: u32_at(chunk, 40),
             })
             .collect();
+
         let frozen = Self {
             chunks,
             blob: blob.into(),
@@ -317,6 +322,7 @@ impl Streams {
             usage.records += records;
             usage.bytes += bytes;
         };
+
         match self {
             Self::Growing(growing) => {
                 if let Some(GrowingStream {
@@ -368,6 +374,7 @@ impl Streams {
                 tails.load(stream, position, before);
             }
         };
+
         match self {
             Self::Growing(growing) => {
                 for (stream, known) in &growing.streams {
@@ -516,6 +523,7 @@ impl Tails {
         let Some(newest) = below.next() else {
             return false;
         };
+
         let tail = self.last.entry(stream).or_default();
         let before = tail.clone();
         tail.put(*newest);
@@ -555,6 +563,7 @@ impl Tails {
         if excess == 0 {
             return;
         }
+
         let ends = self
             .last
             .iter()
@@ -578,6 +587,7 @@ impl Tails {
         let mut count = 0;
         let reaches =
             |tail: &Tail, upto| tail.unknown || tail.positions.iter().any(|at| *at < upto);
+
         for (stream, tail) in self
             .last
             .iter()
@@ -605,6 +615,7 @@ impl Tails {
             if held == 0 || held > BACKPOINTERS {
                 return None;
             }
+
             let mut position = take_varint(&mut bytes)?;
             let tail = self.last.entry(stream).or_default();
             tail.put(Position(position));

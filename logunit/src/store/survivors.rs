@@ -57,6 +57,7 @@ impl SurvivorFile {
         if at + bytes > self.size {
             return Ok(false);
         }
+
         self.file.write_batch(&self.buffer, batch)?;
         self.file.file.write_back(at, bytes);
         self.file.summary = FileSummary {
@@ -67,6 +68,7 @@ impl SurvivorFile {
             listed: replaced.to_vec(),
             ..FileSummary::empty()
         };
+
         for (change, start) in batch.iter().zip(self.buffer.starts()) {
             if let StorageChange::Entry { head, .. } = change {
                 let slot = RecordSlot::new(at + u64::from(*start), head.len, head.streams.len());

@@ -134,6 +134,7 @@ impl Tombstones {
         if span.is_empty() {
             return;
         }
+
         let mut merged = span;
         let mut parts = SmallVec::<[Series; 3]>::new();
         while let Some(touched) = self.last_below(span.end.next().0)
@@ -149,6 +150,7 @@ impl Tombstones {
                 merged.end = merged.end.max(touched.nth(to - 1).end);
             }
         }
+
         parts.push(Series::of(merged));
         for part in &parts {
             self.put(*part);
@@ -190,6 +192,7 @@ impl Tombstones {
             .checked_add(start)?;
         last.checked_add(len)
             .filter(|_| len > 0 && (count == 1 || period > len))?;
+
         let series = Series {
             start,
             len,

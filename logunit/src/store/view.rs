@@ -58,6 +58,7 @@ impl StoreView {
         // The newest file with a batch: no later one lists its end.
         let newest = found.appended().next_back().map(|(_, file)| file);
         let is_cut = newest.is_some_and(|it| recovery::is_truncated(&*it.file, owned.owner));
+
         Ok(Self {
             lacks: before.shows_loss(&found) || is_cut,
             batch: found.last,

@@ -59,6 +59,7 @@ impl FollowedStream {
                 is_confirmed = true;
                 continue;
             };
+
             if let Some(found) = reader.next().await? {
                 let entries: VecDeque<_> = found.into_iter().map(|it| it.entry).collect();
                 let is_later = |it: &Entry| matches!(it.kind, EntryKind::Data { term, .. } | EntryKind::Withheld { term, .. } if term > end.term);
@@ -69,6 +70,7 @@ impl FollowedStream {
                 self.reading = None;
                 continue;
             }
+
             self.read_to = (end.term, end.counter);
             self.reading = None;
             if is_confirmed {

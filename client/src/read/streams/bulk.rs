@@ -65,16 +65,19 @@ pub(super) async fn batch(
             read_indexed(log, trim, Span::new(at, top.position)).await?
         }
     };
+
     let newest = entries.last().filter(|_| upto < top.position);
     let above = newest.is_none().then_some(&top.before);
     if is_gapless(stream, at, &entries, above) {
         let end = newest.map_or(top.position, |newest| newest.position.next());
         return Ok((entries, end));
     }
+
     let mut proof = StreamProof::new(stream, at);
     for entry in entries {
         proof.add(entry);
     }
+
     // The next batch proves the part between the last record and the place where the indexes were
     // cut off.
     let (end, mut above, mut before) = match proof.newest() {
@@ -175,6 +178,7 @@ pub(super) async fn top_of(
         }
         rest.start = upto;
     }
+
     let before = end.streams.into_iter().next();
     Ok(ProofStart {
         position: end.counter.max(from),
@@ -196,6 +200,7 @@ async fn read_indexes(
         let clock = &log.shared.host.clock;
         let turn = log.shared.reads_begun.fetch_add(1, Ordering::Relaxed) as usize;
         let times = round_trips.uneven(turn, clock, &log.calls, layout);
+
         let mut asked: BTreeMap<_, (&ServerEntry, Span)> = BTreeMap::new();
         for (chain, stripes) in layout.chains() {
             let part = stripes.span.intersect(span);
@@ -206,6 +211,7 @@ async fn read_indexes(
             let (_, all) = asked.entry(unit.identity).or_insert((unit, part));
             *all = Span::new(all.start.min(part.start), all.end.max(part.end));
         }
+
         let answers = asked.into_values().map(|(unit, part)| async move {
             let answer = read_index(log, layout, unit, stream, part).await;
             if answer.is_err() {
@@ -216,10 +222,12 @@ async fn read_indexes(
         let answers: Result<Vec<_>, ServerFailure> = join_all(answers).await.into_iter().collect();
         Ok(answers?)
     });
+
     let pages = read.await?;
     for page in &pages {
         trim.raise(page.trimmed);
     }
+
     let upto = pages
         .iter()
         .filter_map(|page| page.next)
@@ -345,6 +353,7 @@ impl StreamProof {
         if self.proved.contains(&above) {
             return self.down(next);
         }
+
         let doubt = |end: Position| {
             let start = next.map_or(self.at, Position::next).max(self.at);
             Some(ProofStep::Scan(Span::new(start, end)))
@@ -352,6 +361,7 @@ impl StreamProof {
         let Backpointers::Known(named) = before else {
             return doubt(above);
         };
+
         let mut unseen: Vec<Position> = named
             .iter()
             .copied()
@@ -361,6 +371,7 @@ impl StreamProof {
             unseen.sort_unstable();
             return Some(ProofStep::Read(unseen));
         }
+
         if named.iter().any(|position| self.foreign.contains(position)) {
             return doubt(above);
         }

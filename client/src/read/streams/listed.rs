@@ -60,6 +60,7 @@ impl ListedReader {
         let next = entries
             .last()
             .map_or(Position::FIRST, |it| it.position.next());
+
         let mut doubted = vec![];
         entries.retain(|entry| {
             let from = entry.position;
@@ -88,6 +89,7 @@ impl ListedReader {
                 }
             }
         });
+
         if doubted.is_empty() {
             self.skip_to(next);
         } else {
@@ -112,6 +114,7 @@ impl ListedReader {
                 is_foreign
             });
         }
+
         let mut entries = read_first(log, &positions, BATCH_BYTES, ReadMode::Recent).await?;
         if let Some(unread) = positions.get(entries.len()) {
             kept.retain(|entry| entry.position < *unread);

@@ -103,18 +103,21 @@ impl MergedReader {
                 self.ask_last_positions().await?;
                 self.assign_parts();
             }
+
             while self.listed_lane.ready.is_empty() && !self.listed.is_done() {
                 let (entries, doubted) = self.listed.next(&self.log).await?;
                 self.listed_lane.ready = entries.into();
                 self.open_readers(doubted);
             }
             self.listed_lane.is_done = self.listed.is_done();
+
             let starved = self.readers.iter_mut().filter(|(_, it)| it.is_starved());
             let fills: Vec<_> = starved.map(|(reader, lane)| lane.fill(reader)).collect();
             join_all(fills)
                 .await
                 .into_iter()
                 .collect::<Result<(), _>>()?;
+
             let lanes = self.readers.iter_mut().map(|(_, lane)| lane);
             let merged = merge(lanes.chain([&mut self.listed_lane]).collect());
             Ok((!merged.is_empty()).then_some(merged))
@@ -214,6 +217,7 @@ fn merge(mut lanes: Vec<&mut MergeLane>) -> Vec<MergedEntry> {
         let entries = lane.ready.drain(..);
         return entries.map(|entry| found(stream, entry)).collect();
     }
+
     let mut merged = vec![];
     while !lanes.iter().any(|lane| lane.is_starved())
         && let Some(next) = lanes.iter().filter_map(|lane| lane.next_rank()).min()

@@ -38,6 +38,7 @@ impl StreamScan {
             let last = self.last.take().unwrap_or(Backpointers::Unknown);
             return Ok(self.picker.end(&last).map(|gap| vec![gap]));
         }
+
         let mut some = self.log.read_some(self.rest).await?;
         let is_deleted = some.len() as u64 >= SCAN_POSITIONS && some.iter().all(Entry::is_trimmed);
         self.trim.apply(&self.log, &mut some).await?;
@@ -49,6 +50,7 @@ impl StreamScan {
         if is_deleted {
             rest.start = self.trim.skip(&self.log, rest).await?;
         }
+
         // Billions of trimmed positions may follow. For the picker, two stand for all between them.
         let kept = self.trim.to.min(rest.end);
         if kept > end {

@@ -115,6 +115,7 @@ impl Registration {
         if request.id != self.id || end < self.end || sent < self.confirmed {
             return;
         }
+
         self.changes.drain(..(sent - self.confirmed) as usize);
         self.confirmed = sent;
         for mut moves in streams {

@@ -38,6 +38,7 @@ fn usage_without_replaced(file: &FileIndex, stream: StreamId, span: Span) -> Str
     if file.replaced.is_empty() {
         return file.streams.usage(stream, span, &file.slots);
     }
+
     let mut usage = StreamUsage::empty(stream);
     let mut from = span.start;
     while let Some(next) = file
@@ -100,6 +101,7 @@ impl Index {
             let last = found.last().filter(|_| found.len() == count_max);
             self.trims
                 .note_swept(last.map_or(span.end, |(position, _)| position.next()));
+
             let mut dead = vec![];
             for (position, links) in found {
                 if links.is_some_and(|links| self.trims.pass(stream, position, links)) {
@@ -145,6 +147,7 @@ impl Index {
             .enumerate()
             .filter_map(|(index, (_, source))| Some(Reverse((source.next()?, index))))
             .collect();
+
         std::iter::from_fn(move || {
             let position = next.peek().map(|it| it.0.0).filter(|it| *it < span.end)?;
             let is_hidden = self.tombstones.contains(position) || self.junk.at(position).is_some();
@@ -241,6 +244,7 @@ impl Index {
                     .is_some()
             });
         let stream = if is_none_next { StreamId::NONE } else { known? };
+
         let mut usage = StreamUsage::empty(stream);
         usage.trimmed = self.trims.of(stream).to;
         let start = span.start.max(usage.trimmed).max(self.trimmed);
@@ -260,6 +264,7 @@ impl Index {
             let Some((first, last)) = usage.first.zip(usage.last) else {
                 continue;
             };
+
             let span = Span::new(first, last.next());
             if stripes.chains > 1 && usage.records <= FILTERED_RECORDS_MAX {
                 let positions = file
