@@ -5,6 +5,7 @@
 //!
 //! - AUTH-33 A record is sent only to a client that may read all its streams.
 //! - AUTH-34 A grant on streams reaches no stream of a named object, and none of Milonga's own.
+//!   A grant on groups changes no cursor of the cluster, of a mirror or of a change feed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use axum::http::request::Parts;
 use milonga_client::Entry;
 use milonga_frontend_server::entries::streams_of;
 use milonga_frontend_server::login::{Principal, Rights};
+use milonga_objects::cursors::is_managed_cursor;
 use milonga_objects::users::{
     Operation, ROOT, Resource, ResourceKind, StreamOwners, is_reserved_stream_name,
 };
@@ -120,6 +122,10 @@ impl ClientAccess {
     ) -> Result<bool, ApiError> {
         // The body of a move has arrived meanwhile.
         self.rights = self.api.logins.rights(self.rights.client()).await?;
+        if operation != Operation::Describe && is_managed_cursor(name) {
+            self.require(|it| !is_bound_by_grants(&it.rights)).await?;
+        }
+
         let cursors = self.api.cursors.stream();
         if matches!(self.rights.client().principal, Principal::User(_)) {
             let group = Resource::named(ResourceKind::Group, name);

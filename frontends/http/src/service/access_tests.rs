@@ -324,6 +324,20 @@ async fn no_grant_reaches_an_object_by_name_or_by_id() {
     }
 }
 
+/// AUTH-34. The first cursor stops all trims, and the second holds a change feed's source.
+#[tokio::test(start_paused = true)]
+async fn no_grant_changes_a_cursor_that_the_cluster_manages() {
+    let fixture = Fixture::new().await;
+    for name in ["milonga%2Fdiverged", "kafka%2Ffeed%2F0%407"] {
+        let put = format!(r#"PUT /v1/log/cursors/{name} {{"position":0,"stream":"a"}}"#);
+        let delete = format!("DELETE /v1/log/cursors/{name}");
+
+        assert_eq!(fixture.ask("wide", &put).await.status(), 403, "{name}");
+        assert_eq!(fixture.ask("root", &put).await.status(), 200, "{name}");
+        assert_eq!(fixture.ask("wide", &delete).await.status(), 403, "{name}");
+    }
+}
+
 /// An object of an application's own kind.
 #[derive(Default)]
 struct Ledger;
