@@ -298,6 +298,31 @@ fn a_transaction_does_one_branch_in_all_maps() {
         .refused(1, &["no such file"]);
 }
 
+/// A script that has lost the first answer needs the value that its transaction removed.
+#[test]
+fn a_repeated_transaction_returns_what_it_read_before_its_write() {
+    let dev = Cluster::machines();
+    dev.run(&["kv", "put", "job", "7"]).done();
+    let file = dev.file("take.json");
+    let take = r#"{"then": [{"get": {"key": "job"}}, {"delete": {"key": "job"}}]}"#;
+    std::fs::write(&file, take).unwrap();
+    let txn = [
+        "kv",
+        "txn",
+        "-f",
+        &file,
+        "--idempotency-key=a",
+        "-o",
+        "json",
+    ];
+
+    let first = dev.run(&txn).done().json();
+    let again = dev.run(&txn).done().json();
+
+    assert_eq!(first["results"][0]["value"], "7");
+    assert_eq!(again["results"], first["results"]);
+}
+
 /// A write with an idempotency key takes place once. Repeats return the first outcome, also that of
 /// a compare-and-set.
 #[test]

@@ -449,7 +449,8 @@ impl DecodedStep {
                 });
                 match own {
                     Some(value) => Some(StepResult::Wrote(key.clone(), value)),
-                    None => match map.get_at(key, position).await {
+                    // The state at `position` also has the writes of later steps.
+                    None => match map.get_at(key, Position(position.0.checked_sub(1)?)).await {
                         Ok(found) => Some(StepResult::Found(key.clone(), found)),
                         Err(_) => None,
                     },
