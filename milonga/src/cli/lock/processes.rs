@@ -162,7 +162,9 @@ pub(super) fn is_running(process: Pid) -> bool {
 }
 
 fn process_stat(pid: i32, field: usize) -> Option<String> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The kernel may cut the name within a character.
+    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
     let (_, fields) = stat.rsplit_once(") ")?;
     fields.split(' ').nth(field).map(str::to_owned)
 }
@@ -241,6 +243,23 @@ mod tests {
             processes(LockedCommand { pid, group, mark }),
             [printed.trim()]
         );
+    }
+
+    /// RUN-1. The kernel cuts a program's name to 15 bytes, even within a character.
+    #[test]
+    fn a_process_whose_name_is_cut_within_a_character_is_running() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("\u{e4}".repeat(8));
+        std::os::unix::fs::symlink("/bin/bash", &program).unwrap();
+        let script = format!("exec '{}' -c 'echo; read'", program.display());
+        let mut worker = shell(&script, "OTHER");
+        let stdout = worker.stdout.as_mut().unwrap();
+        stdout.read_exact(&mut [0]).unwrap();
+
+        let was_running = is_running(Pid::from_child(&worker));
+
+        worker.wait().unwrap();
+        assert!(was_running);
     }
 
     fn processes(command: LockedCommand) -> Vec<String> {
