@@ -362,11 +362,50 @@ impl DevSupervisor {
 /// Two processes of one server must not use its directory; an orphan survives its parent only
 /// briefly.
 async fn kill_leftovers(dir: &Path, clock: &Clock) {
-    for entry in ListedServer::read(dir).unwrap_or_default() {
+    let listed = ListedServer::read(dir).unwrap_or_default();
+
+    // A copied folder lists the processes of the original, which may still run.
+    let mut folders = listed.iter().filter_map(|server| server.dir.as_deref());
+    if folders.any(|folder| folder.parent() != Some(dir)) {
+        return;
+    }
+
+    for entry in listed {
         if let (Some(pid), Some(since)) = (entry.pid, entry.started)
             && pid != std::process::id()
         {
             process::kill_leftover(pid, since, clock).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    /// The copy of a running cluster's folder lists the processes of that cluster.
+    #[tokio::test]
+    async fn only_the_leftovers_of_the_same_folder_are_killed() {
+        let dir = tempfile::tempdir().unwrap();
+        for (folder, survives) in [(dir.path(), false), (Path::new("original"), true)] {
+            let mut server = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+            let listed = [ListedServer {
+                name: "unit-1".to_owned(),
+                role: ServerRole::LogUnit,
+                pid: Some(server.id()),
+                address: String::new(),
+                dir: Some(folder.join("unit-1")),
+                started: process::started(server.id()),
+            }];
+            std::fs::write(processes_file(dir.path()), json(&listed)).unwrap();
+
+            kill_leftovers(dir.path(), &Clock::real()).await;
+
+            // The wait closes its input, which ends it.
+            let status = server.wait().unwrap();
+            assert_eq!(status.success(), survives);
         }
     }
 }
