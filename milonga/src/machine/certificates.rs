@@ -7,9 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use milonga_certs::ClusterMember;
+use milonga_client::ClusterConfig;
 use milonga_host::certificates::{Certificate, read};
 use milonga_host::{Clock, CredentialFiles, Credentials};
-use milonga_wire::{Role, ServerName};
+use milonga_wire::{Address, Role, ServerName};
 
 use crate::failure::Outcome;
 
@@ -62,7 +63,20 @@ impl OwnCertificates {
     }
 }
 
-fn files_of(dir: &Path, name: &str) -> CredentialFiles {
+/// A cluster file with default timeouts, for the holder of `files`.
+pub(super) fn client_config(layout: Vec<Address>, files: CredentialFiles) -> ClusterConfig {
+    ClusterConfig {
+        layout,
+        ca: files.authorities,
+        cert: files.certificate,
+        key: files.key,
+        deadline_ms: None,
+        call_ms: None,
+        return_after_ms: None,
+    }
+}
+
+pub(super) fn files_of(dir: &Path, name: &str) -> CredentialFiles {
     CredentialFiles {
         certificate: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}.key")),

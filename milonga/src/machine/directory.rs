@@ -14,14 +14,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use milonga_client::ClusterConfig;
 use milonga_host::disk::replace_file;
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Credentials, Disk, Moment};
 use milonga_wire::{Address, Caller, ClusterId, MachineServer, ServerName, WriteMode};
 use serde::{Deserialize, Serialize};
 
-use super::certificates::{ADMIN, OwnCertificates};
+use super::certificates::{ADMIN, OwnCertificates, client_config, files_of};
 use crate::dev::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
 
@@ -181,16 +180,7 @@ impl MachineDirectory {
         if !has_admin || self.written == all {
             return Ok(());
         }
-        let certs = Path::new(CERTS);
-        let config = ClusterConfig {
-            layout: all.clone(),
-            ca: certs.join("ca.pem"),
-            cert: certs.join(format!("{ADMIN}.pem")),
-            key: certs.join(format!("{ADMIN}.key")),
-            deadline_ms: None,
-            call_ms: None,
-            return_after_ms: None,
-        };
+        let config = client_config(all.clone(), files_of(Path::new(CERTS), ADMIN));
         let text = toml::to_string(&config).map_err(Failure::failed)?;
         let note = "# An admin's cluster file. `milonga start` rewrites it, so change only a copy.";
         self.write(CLUSTER_FILE, &format!("{note}\n{text}"))?;

@@ -18,7 +18,7 @@ pub(crate) mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_client::{ClusterConfig, Log, Options, control};
+use milonga_client::{Log, Options, control};
 use milonga_host::CredentialFiles;
 use milonga_host::sync::Mutex;
 use milonga_layout::LayoutConfig;
@@ -111,7 +111,8 @@ async fn start(
     directory.claim(caller, is_outside)?;
     endpoint.reload_certificates(files.clone());
 
-    let clients = client_config(address, &files);
+    // The front ends find the cluster through this machine.
+    let clients = certificates::client_config(vec![address.clone()], files.clone());
     let roles = Roles::Machine(Box::new(MachineConfig {
         address: address.clone(),
         peers: [&directory.state().peers[..], &settings.peers].concat(),
@@ -172,17 +173,4 @@ async fn begin_cluster(
         tracing::info!(%cluster, "began a new cluster");
     }
     Ok(())
-}
-
-/// The cluster file of the front ends. The machine at `address` leads them to its cluster.
-fn client_config(address: &Address, files: &CredentialFiles) -> ClusterConfig {
-    ClusterConfig {
-        layout: vec![address.clone()],
-        ca: files.authorities.clone(),
-        cert: files.certificate.clone(),
-        key: files.key.clone(),
-        deadline_ms: None,
-        call_ms: None,
-        return_after_ms: None,
-    }
 }

@@ -11,6 +11,7 @@ use milonga_logunit::UnitSettings;
 use milonga_sequencer::SequencerSettings;
 use milonga_wire::{Address, ServerName, WriteMode};
 
+use super::certificates::files_of;
 use crate::dev::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
 use crate::serve::front_ends::restore::BackupToRestore;
@@ -281,12 +282,7 @@ impl MachineSettings {
     pub(super) fn outside_files(&self) -> Option<CredentialFiles> {
         let outside = &self.outside;
         if let Some(certs) = &outside.certs {
-            let name = self.full_name("");
-            return Some(CredentialFiles {
-                certificate: certs.join(format!("{name}.pem")),
-                key: certs.join(format!("{name}.key")),
-                authorities: certs.join("ca.pem"),
-            });
+            return Some(files_of(certs, &self.full_name("")));
         }
         Some(CredentialFiles {
             certificate: outside.cert.clone()?,

@@ -37,19 +37,10 @@ pub(super) async fn read(
     };
     let trimmed = trim_point().await?;
     let span = Span::new(start.max(trimmed).min(end), end);
-    let mut skipped = span.start;
-    let mut entries = match request.stream {
-        _ if span.is_empty() => vec![],
-        None => {
-            let (entries, next) = read_log(&api.log, span).await?;
-            skipped = next;
-            entries
-        }
-        Some(stream) => {
-            let (entries, next) = read_stream(&api.log, stream, span).await?;
-            skipped = next;
-            entries
-        }
+    let (mut entries, skipped) = match request.stream {
+        _ if span.is_empty() => (vec![], span.start),
+        None => read_log(&api.log, span).await?,
+        Some(stream) => read_stream(&api.log, stream, span).await?,
     };
     // A short page could be taken for the end of the log.
     api.log.check_current()?;
