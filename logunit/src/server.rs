@@ -77,14 +77,14 @@ const DEFERRED_MAX: usize = 65_536;
 const WAITING_FOR_DISK: &str = "requests that wait for the disk";
 /// Positions in a small read.
 const SMALL_READ: u64 = 8;
-/// The same for one that needs only the index, or records that are still in the page cache.
+/// Positions in a small read that needs only the index, or records in the page cache.
 const SMALL_RECENT_READ: u64 = 256;
 /// Small reads that are served between two commits, and the time that they may take.
 const TURN_MAX: (usize, Duration) = (64, Duration::from_millis(1));
 /// Time after which a read ends with the records that it has. Commits and probes wait for it, and
 /// each scattered record may cost a seek.
 const READ_TIME_MAX: Duration = Duration::from_millis(100);
-/// The same for a count of records by stream, which caretakers repeat every few seconds.
+/// Time limit of a count of records by stream, which caretakers repeat every few seconds.
 const USAGE_TIME_MAX: Duration = Duration::from_millis(2);
 /// After a read that took this long, small ones leave the network's thread as well.
 const SLOW_READ: Duration = Duration::from_millis(10);

@@ -172,7 +172,8 @@ impl ViewerProofs {
         console.logins.rights(&client).await.ok().filter(is_open)
     }
 
-    /// Finds the session. Strangers at a closed port are refused without a read of the log.
+    /// Finds the session. If the port requires a login, anonymous viewers are refused without a
+    /// read of the log.
     fn resume(&self, console: &Console) -> Result<Option<BrowserLogin>, ConsoleError> {
         let now = console.clock.now();
         let login = self

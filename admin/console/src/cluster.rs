@@ -46,14 +46,14 @@ pub(crate) async fn events(
     State(console): State<Console>,
     proofs: ViewerProofs,
 ) -> Result<impl IntoResponse, ConsoleError> {
-    let place = console
+    let permit = console
         .event_streams
         .clone()
         .try_acquire_owned()
         .map_err(|_| ConsoleError::Busy)?;
     let mut views = console.views.subscribe();
     views.mark_changed();
-    let events = stream::unfold((console, proofs, views, place), |mut state| async move {
+    let events = stream::unfold((console, proofs, views, permit), |mut state| async move {
         let (console, proofs, views, _) = &mut state;
         let rights = loop {
             views.changed().await.ok()?;

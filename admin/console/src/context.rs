@@ -12,7 +12,7 @@ use milonga_objects::Objects;
 use tokio::sync::Semaphore;
 
 use crate::browser::SessionCookie;
-use crate::places::{AnswerMemory, RequestPlaces};
+use crate::permits::{AnswerMemory, RequestPermits};
 use crate::samples::SampleHistory;
 use crate::sessions::BrowserSessions;
 use crate::watcher::ClusterView;
@@ -34,9 +34,9 @@ pub(crate) struct ConsoleState {
     pub(crate) views: watch::Sender<ClusterView>,
     pub(crate) samples: Mutex<SampleHistory>,
     pub(crate) event_streams: Arc<Semaphore>,
-    pub(crate) places: Mutex<RequestPlaces>,
-    /// Strangers can make logins wait, so these have places of their own.
-    pub(crate) login_places: Mutex<RequestPlaces>,
+    pub(crate) permits: Mutex<RequestPermits>,
+    /// Logins have separate permits, since clients without a password can make them wait.
+    pub(crate) login_permits: Mutex<RequestPermits>,
     pub(crate) answers: Mutex<AnswerMemory>,
 }
 
@@ -58,8 +58,8 @@ impl ConsoleState {
             views: watch::Sender::new(first),
             samples: Mutex::default(),
             event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
-            places: Mutex::default(),
-            login_places: Mutex::default(),
+            permits: Mutex::default(),
+            login_permits: Mutex::default(),
             answers: Mutex::new(AnswerMemory::new(answer_bytes)),
         }
     }

@@ -16,16 +16,16 @@ use serde::de::DeserializeOwned;
 
 use crate::context::Console;
 use crate::error::ConsoleError;
-use crate::places::RequestPlace;
+use crate::permits::RequestPermit;
 
 type ExplorerMethod<Q, P> =
     for<'a> fn(&'a Explorer, &'a Rights, Q) -> BoxFuture<'a, Result<P, ExploreError>>;
 
-/// An answer that keeps the place of its request until it is sent. Otherwise a client that reads
+/// An answer that keeps the permit of its request until it is sent. Otherwise a client that reads
 /// no answers could fill the memory with them.
 struct UnsentAnswer {
     json: Vec<u8>,
-    _place: RequestPlace,
+    _permit: RequestPermit,
     _memory: Arc<usize>,
 }
 
@@ -40,7 +40,7 @@ where
     Q: DeserializeOwned + Send + 'static,
     P: Serialize + Send + 'static,
 {
-    get(move |console, rights, place, uri| answer(method, console, rights, place, uri))
+    get(move |console, rights, permit, uri| answer(method, console, rights, permit, uri))
 }
 
 pub(crate) fn parse_query<Q: DeserializeOwned>(uri: &Uri) -> Result<Q, ConsoleError> {
@@ -51,7 +51,7 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
     method: ExplorerMethod<Q, P>,
     State(console): State<Console>,
     Extension(rights): Extension<Rights>,
-    Extension(place): Extension<RequestPlace>,
+    Extension(permit): Extension<RequestPermit>,
     uri: Uri,
 ) -> Result<Response, ConsoleError> {
     let page = method(&console.explorer, &rights, parse_query(&uri)?).await?;
@@ -73,7 +73,7 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
     }
     let body = Bytes::from_owner(UnsentAnswer {
         json,
-        _place: place,
+        _permit: permit,
         _memory: memory,
     });
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())

@@ -17,7 +17,7 @@ mod data;
 mod error;
 mod listener;
 mod login;
-mod places;
+mod permits;
 mod routes;
 mod samples;
 mod sessions;

@@ -76,7 +76,7 @@ pub(crate) async fn log_in(
         return Err(ConsoleError::PlainSecret);
     }
     let (head, body) = request.into_parts();
-    let _place = UnauthenticatedCalls::of(&head.extensions)
+    let _permit = UnauthenticatedCalls::of(&head.extensions)
         .enter()
         .ok_or(ConsoleError::Busy)?;
     let body = console

@@ -87,17 +87,17 @@ async fn guard(
     if browser::is_cross_origin(request.headers(), request.uri()) {
         return Err(ConsoleError::CrossOrigin);
     }
-    let places = if request.uri().path() == LOGIN_PATH {
-        &console.login_places
+    let permits = if request.uri().path() == LOGIN_PATH {
+        &console.login_permits
     } else {
-        &console.places
+        &console.permits
     };
-    let place = places
+    let permit = permits
         .lock()
         .enter(proofs.peer.address)
         .ok_or(ConsoleError::Busy)?;
     let extensions = request.extensions_mut();
-    extensions.insert(place.clone());
+    extensions.insert(permit.clone());
     match rule {
         AccessRule::Public | AccessRule::Login => {}
         AccessRule::Cluster => drop(extensions.insert(proofs.cluster_rights(&console).await?)),

@@ -24,7 +24,7 @@ use tower::ServiceExt;
 use crate::assets::FILES;
 use crate::browser::SessionCookie;
 use crate::context::{Console, ConsoleState};
-use crate::places::ADDRESS_PLACES_MAX;
+use crate::permits::ADDRESS_PERMITS_MAX;
 use crate::routes::{route_table, router};
 use crate::sessions::USER_SESSIONS_MAX;
 use crate::watcher::Watcher;
@@ -320,7 +320,7 @@ async fn unread_answers_hold_up_only_their_own_address() {
     let mut it = Fixture::new().await;
     let root = it.log_in("root").await;
     let mut unread = vec![];
-    for _ in 0..ADDRESS_PLACES_MAX {
+    for _ in 0..ADDRESS_PERMITS_MAX {
         unread.push(it.ask(&root, "/api/keyspaces").await);
     }
 

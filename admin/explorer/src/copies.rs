@@ -115,7 +115,7 @@ impl ReplayPermits {
         }
     }
 
-    /// Each query needs the directory, which so waits for no other object.
+    /// The directory needs no permit: each query reads it, so it must not wait for other objects.
     async fn acquire(&self, request: &CopyRequest, is_load: bool) -> Option<OwnedSemaphorePermit> {
         if request.entry.stream.is_common() {
             return None;

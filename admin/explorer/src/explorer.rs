@@ -82,8 +82,8 @@ impl Explorer {
         rights: &Rights,
         query: SourcesQuery,
     ) -> PendingAnswer<'_, Page<SourceRow>> {
-        self.run(rights, query.at, |it| async move {
-            it.sources(&query, &[KAFKA])
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry.sources(&query, &[KAFKA])
         })
     }
 
@@ -93,8 +93,8 @@ impl Explorer {
         rights: &Rights,
         query: SourcesQuery,
     ) -> PendingAnswer<'_, Page<SourceRow>> {
-        self.run(rights, query.at, |it| async move {
-            it.sources(&query, &[ETCD, MAP])
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry.sources(&query, &[ETCD, MAP])
         })
     }
 
@@ -125,35 +125,49 @@ impl Explorer {
 
     /// Lists the keys that the viewer may read.
     pub fn keys(&self, rights: &Rights, query: KeysQuery) -> PendingAnswer<'_, Page<KeyRow>> {
-        self.run(rights, query.at, |it| async move {
-            it.keyspace(query.keyspace.as_deref())?.keys(&query).await
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry
+                .keyspace(query.keyspace.as_deref())?
+                .keys(&query)
+                .await
         })
     }
 
     /// Shows the history of a key that the viewer may read.
     pub fn key(&self, rights: &Rights, query: KeyQuery) -> PendingAnswer<'_, KeyPage> {
-        self.run(rights, query.at, |it| async move {
-            it.keyspace(query.keyspace.as_deref())?.key(&query).await
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry
+                .keyspace(query.keyspace.as_deref())?
+                .key(&query)
+                .await
         })
     }
 
     /// Lists the leases of which the viewer may read all keys.
     pub fn leases(&self, rights: &Rights, query: LeasesQuery) -> PendingAnswer<'_, Page<LeaseRow>> {
-        self.run(rights, query.at, |it| async move {
-            it.keyspace(query.keyspace.as_deref())?.leases(&query).await
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry
+                .keyspace(query.keyspace.as_deref())?
+                .leases(&query)
+                .await
         })
     }
 
     /// Lists the keys of such a lease. Any other lease is not found.
     pub fn lease(&self, rights: &Rights, query: LeaseQuery) -> PendingAnswer<'_, Page<KeyRow>> {
-        self.run(rights, query.at, |it| async move {
-            it.keyspace(query.keyspace.as_deref())?.lease(&query).await
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry
+                .keyspace(query.keyspace.as_deref())?
+                .lease(&query)
+                .await
         })
     }
 
     /// Lists the locks that the viewer may read: for etcd, all keys of their queues.
     pub fn locks(&self, rights: &Rights, query: LocksQuery) -> PendingAnswer<'_, Page<LockRow>> {
-        self.run(rights, query.at, |it| async move { it.locks(&query).await })
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry.locks(&query).await
+        })
     }
 
     /// Lists the streams and objects that the viewer may see as a whole.
@@ -162,7 +176,9 @@ impl Explorer {
         rights: &Rights,
         query: StreamsQuery,
     ) -> PendingAnswer<'_, Page<StreamSummary>> {
-        self.run(rights, None, |it| async move { it.streams(&query).await })
+        self.run(rights, None, |inquiry| async move {
+            inquiry.streams(&query).await
+        })
     }
 
     /// Lists positions with the changes that the viewer may see.
@@ -171,15 +187,15 @@ impl Explorer {
         rights: &Rights,
         query: TimelineQuery,
     ) -> PendingAnswer<'_, TimelinePage> {
-        self.run(rights, None, |it| async move {
-            it.timeline(&query, STEP_TIMEOUT).await
+        self.run(rights, None, |inquiry| async move {
+            inquiry.timeline(&query, STEP_TIMEOUT).await
         })
     }
 
     /// Shows a position of which the viewer may see something.
     pub fn position(&self, rights: &Rights, query: PositionQuery) -> PendingAnswer<'_, Event> {
-        self.run(rights, None, |it| async move {
-            it.position(&query, STEP_TIMEOUT).await
+        self.run(rights, None, |inquiry| async move {
+            inquiry.position(&query, STEP_TIMEOUT).await
         })
     }
 

@@ -23,9 +23,9 @@ const RECENT_POSITIONS: u64 = 20_000;
 /// All that queries share.
 pub(crate) struct ExplorerState {
     pub(crate) copies: CopyCache,
-    /// With the directory's last change.
+    /// The cached names, with the position of the directory's last change.
     names: Mutex<Option<(Option<Position>, Arc<ObjectNames>)>>,
-    /// With the time of their survey.
+    /// The cached survey of streams, with its time.
     pub(crate) streams: tokio::sync::Mutex<Option<(Moment, Arc<[StreamSummary]>)>>,
     /// The last search for a revision of a keyspace, with the positions that are left.
     pub(crate) search: Mutex<Option<((StreamId, u64), Span)>>,

@@ -139,7 +139,7 @@ impl Viewer {
             .is_some_and(|it| it.sees_effect(object, &Effect::default()))
     }
 
-    /// For the viewer [`Viewer::within`] the object.
+    /// True if the viewer may see `effect`. Call it on the result of [`Viewer::within`].
     pub(crate) fn sees_effect(&self, object: &NamedObject, effect: &Effect) -> bool {
         match (&effect.subject, &object.scope) {
             (_, ObjectScope::Topic { topic, .. }) => {

@@ -13,7 +13,7 @@ pub struct Options {
     pub call: Duration,
     /// Minimum time for which a reader leaves a hole to its writer.
     pub hole_wait_min: Duration,
-    /// Maximum of the same.
+    /// Maximum time for which a reader leaves a hole to its writer.
     pub hole_wait_max: Duration,
     /// Payload bytes that one read requests from one unit.
     pub read_bytes: u32,

@@ -85,8 +85,8 @@ impl ConnectionLimit {
         }
     }
 
-    /// Returns what a new connection holds, if there is room. One client gets three quarters,
-    /// so that others still get in.
+    /// Returns a permit for a new connection, if there is room. One client gets at most three
+    /// quarters of them, so that others can still connect.
     fn admit(&mut self, client: Option<&str>) -> Option<impl Send + use<>> {
         if self.by_client.len() > 2 * self.connections_max {
             self.by_client.retain(|_, it| Arc::strong_count(it) > 1);
@@ -230,7 +230,7 @@ impl ClientListener {
             let name = match &client.peer.certificate {
                 Some(CertifiedName::Member(caller)) => Some(caller.name.to_string()),
                 Some(CertifiedName::User(name)) => Some(format!("user {name}")),
-                // A stranger must not keep the clients of other addresses out.
+                // A client without a login must not use up the connections of other addresses.
                 None => self
                     .logins
                     .requires_login

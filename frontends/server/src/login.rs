@@ -50,11 +50,11 @@ pub use self::tokens::TokenCache;
 const POLICY_AGE_MAX: Duration = Duration::from_secs(4);
 /// Time for which a request waits for the log, if an older copy has no users at all.
 const OPEN_SYNC_MAX: Duration = Duration::from_millis(250);
-/// Time for which no request waits again after such a wait was in vain.
+/// Time for which requests skip the wait of [`OPEN_SYNC_MAX`] after it has failed.
 const OPEN_SYNC_PAUSE: Duration = Duration::from_secs(3);
 /// A certificate without a user is audited once in this time for each address.
 const UNKNOWN_NAME_PAUSE: Duration = Duration::from_secs(10);
-/// Such entries in that time.
+/// Most audit entries for certificates without a user in one [`UNKNOWN_NAME_PAUSE`].
 const UNKNOWN_NAMES_MAX: usize = 256;
 
 /// The settings of a front end that concern logins.

@@ -18,7 +18,7 @@ use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, notice, or_dash, printed};
 
-/// Pause between two looks at a change that caretakers carry out.
+/// Pause between two polls of a change that caretakers carry out.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// Interval of messages that say what a command waits for.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);

@@ -31,8 +31,8 @@ impl OwnCertificates {
         files_of(&self.dir, self.name.as_str())
     }
 
-    /// Issues those again that are missing, unusable, for other hosts, or in the last third of
-    /// their validity. True if there was any.
+    /// Reissues the certificates that are missing, unusable, for other hosts, or in the last third
+    /// of their validity. Returns true if it has issued any.
     pub(super) fn renew(&self, clock: &Clock) -> Outcome<bool> {
         let machine = ClusterMember {
             hosts: self.hosts.clone(),

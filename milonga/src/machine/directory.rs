@@ -212,7 +212,7 @@ impl MachineDirectory {
         Ok(())
     }
 
-    /// Logs a failure to write a file, unless it was the last one, too.
+    /// Logs a failure to write a file, unless it repeats the previous one.
     pub(super) fn report(&mut self, failure: &Failure) {
         let text = failure.to_string();
         if self.reported.as_ref() != Some(&text) {

@@ -324,7 +324,8 @@ async fn ask_any(
 ) -> Outcome<MachineReply> {
     let mut last = None;
     for _ in 0..JOIN_ROUNDS {
-        // A token may not ask for this, but a refusal shows who answers. Dead ones cost time once.
+        // A token may not ask for a description, but a refusal shows that the machine runs. The
+        // probes run together, so all dead machines cost one timeout.
         let probes = machines
             .iter()
             .map(|it| ask_machine(log, it, MachineRequest::Describe));

@@ -19,7 +19,7 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The same for a limit above which data is deleted: a forgotten unit would delete all.
+/// Parses a size above which data is deleted. It needs a unit: a forgotten one would delete all.
 pub(crate) fn parse_size_with_unit(text: &str) -> Result<u64, String> {
     if text
         .trim_end()

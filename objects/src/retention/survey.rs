@@ -20,7 +20,7 @@ use crate::{Cursors, PlayError, snapshot};
 
 /// An object keeps its whole history while that is smaller.
 const HISTORY_BYTES: u64 = 1 << 20;
-/// The same for a part of another object, which may have thousands.
+/// Replaces [`HISTORY_BYTES`] for a part of another object, which may have thousands.
 const PART_HISTORY_BYTES: u64 = 4 << 10;
 /// A stream may exceed its limit of size by this fraction, so that few rounds search in it.
 const SIZE_SLACK: u64 = 32;

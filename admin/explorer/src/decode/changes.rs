@@ -26,8 +26,9 @@ pub(super) struct ChangeList {
     pub(super) bytes_max: usize,
     pub(super) changes: Vec<Change>,
     pub(super) has_more: bool,
-    /// True once it was offered any change, and one that is no housekeeping.
+    /// True once any change was pushed, even one that was skipped.
     pub(super) is_visible: bool,
+    /// True once a change was added that is not housekeeping.
     pub(super) is_notable: bool,
     pub(super) unpacked_bytes: usize,
 }

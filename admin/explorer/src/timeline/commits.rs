@@ -22,7 +22,7 @@ use crate::paging::{SCAN_BYTES_MAX, VALUE_BYTES_MAX};
 /// Records that are shown of a commit in one partition, and batches that are searched for them.
 const RECORDS_MAX: usize = 5;
 const BATCHES_MAX: usize = 32;
-/// The least that a read counts for. So a page makes at most 512.
+/// Least bytes that a read is charged, so that a page makes at most 512 reads.
 const READ_BYTES_MIN: usize = SCAN_BYTES_MAX / 512;
 
 /// A committed transaction in one partition.

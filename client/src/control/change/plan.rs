@@ -101,7 +101,7 @@ pub struct LayoutEdit {
     pub min_replicas: Option<u16>,
     /// True if two restarted units together can vouch for their chain (P3).
     pub trust_restarted: Option<bool>,
-    /// The same for this change alone; the setting stays.
+    /// Like `trust_restarted`, for this change alone; the setting stays.
     pub trusts_once: bool,
     /// Number of units that answer, and can join the open chains once this term has let them be
     /// emptied (P11).

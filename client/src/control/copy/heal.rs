@@ -36,7 +36,7 @@ use crate::log::Log;
 
 /// After this long without progress another client may take the copy over.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same while appends wait for the copy.
+/// Replaces [`CLAIM_TIMEOUT`] while appends wait for the copy.
 const URGENT_CLAIM_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A closed range with too few copies, and the unit that should get one.

@@ -39,7 +39,7 @@ use crate::trim::table::TrimTable;
 
 /// Positions that are compared at a time.
 const WINDOW: u64 = 1_024;
-/// The same after windows without a record, as among tombstones.
+/// Positions that are compared at a time after windows without a record, as among tombstones.
 const SPARSE_WINDOW: u64 = 1 << 16;
 /// The first window of a comparison for the status, which must reach the newest records soon.
 const STATUS_WINDOW: u64 = 8;

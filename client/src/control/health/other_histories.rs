@@ -24,7 +24,7 @@ use crate::log::Log;
 
 /// Pause between two rounds while a server is silent, and so may return with any directory.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
-/// The same otherwise. A new term ends it.
+/// Pause between two rounds while all servers answer. A new term ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// Time for an answer to [`find_dissenters`], whose caller has already waited for all servers.
 const DISSENT_TIMEOUT: Duration = Duration::from_millis(500);

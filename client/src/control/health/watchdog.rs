@@ -19,7 +19,7 @@ use crate::log::Log;
 
 /// Pause between two checks after any trouble, before jitter.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The same without trouble, for each layout server. Each has a caretaker, so they take turns.
+/// Pause between two checks without trouble, for each layout server: their caretakers take turns.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
 /// Its limit, so that a single caretaker replaces a server within five seconds.
 const QUIET_INTERVAL_MAX: Duration = Duration::from_secs(3);

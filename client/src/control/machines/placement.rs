@@ -137,7 +137,7 @@ struct Planner<'a> {
     facts: &'a MachineFacts,
     /// The sites, for layout servers and sequencers.
     sites: Vec<Site>,
-    /// The same for units, which need room.
+    /// The sites for log units, which need room.
     disks: Vec<Site>,
     /// The name of each site.
     names: Vec<ServerName>,

@@ -30,7 +30,7 @@ use crate::log::Log;
 
 /// Pause between two surveys while something is to be done.
 const BUSY_PAUSE: Duration = Duration::from_millis(400);
-/// The same otherwise. A new term ends it.
+/// Pause between two surveys while nothing is to be done. A new term ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before a step that has had no effect is made again.
 const REPEAT_PAUSE: Duration = Duration::from_secs(2);

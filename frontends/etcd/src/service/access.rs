@@ -101,7 +101,8 @@ impl Access {
         self.admit_if(|rights| needed.is_met(rights)).await
     }
 
-    /// Admits a client that is logged in, if its rights suffice. Only the newest users refuse it.
+    /// Admits a client that is logged in, if its rights suffice. Before a refusal it reads the
+    /// newest users, and checks again.
     pub(super) async fn admit_if(
         &self,
         mut suffice: impl FnMut(&Rights) -> bool,
@@ -316,8 +317,8 @@ impl Admission {
         Ok(())
     }
 
-    /// The same for a single answer. A refusal would claim that a write has not taken place, so its
-    /// client is told that the outcome is unknown.
+    /// Like [`Self::confirm`], for a single answer. A refusal would claim that a write has not
+    /// taken place, so its client is told that the outcome is unknown.
     pub(super) async fn confirm_answer(&mut self, needed: &Requirement) -> Answer<()> {
         if !needed.includes(Read) {
             return Ok(());

@@ -76,7 +76,7 @@ pub(super) enum CallKind {
 pub(super) struct CallCounters {
     labels: [(&'static str, &'static str); 3],
     started: Counter,
-    /// Looking it up would take longer than the rest of a call.
+    /// Cached, since a lookup by labels takes longer than the rest of a call.
     succeeded: Counter,
 }
 

@@ -28,7 +28,8 @@ const TTL_MIN: i64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
 /// Time for renewals that come late, and for a record that shows whether any can be written.
 const GRACE: Duration = Duration::from_secs(1);
-/// The same in multiples of a sync's duration, if that is more: an update takes a few round trips.
+/// The grace period in multiples of a sync's duration, if that exceeds [`GRACE`]: an update takes a
+/// few round trips.
 const GRACE_SYNCS: u32 = 8;
 /// Renewals of one client, and ends of leases, that are on their way at a time.
 const UPDATES_MAX: usize = 64;

@@ -30,10 +30,10 @@ const TTL: i64 = 60;
 /// Tries to take a key out of its queue while the keys before it come and go.
 const LEAVING_TRIES: usize = 8;
 
-/// A key, behind the revision that created it: its place in a queue.
+/// A key's place in a queue: the revision that created it, and the key.
 type QueuePlace = (i64, Bytes);
 
-/// A key in a queue of keys. If the caller goes before its turn, the key goes, too.
+/// A key in the queue of a lock. It is deleted if the call is cancelled before its turn.
 struct QueuedKey {
     locks: Arc<Locks>,
     admission: Admission,
@@ -267,7 +267,7 @@ impl Locks {
         let locks = Arc::clone(self);
         let name = name.clone();
         let (reply, queued) = oneshot::channel();
-        // In a task, which finds out if the caller goes meanwhile, and drops the key.
+        // A task finishes the write even if the call is cancelled, and then deletes the key.
         self.replica.host().tasks.spawn(async move {
             // After a pause of this process, cancellations are read together with their requests.
             if !reply.is_closed() {

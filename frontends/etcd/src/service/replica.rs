@@ -133,8 +133,8 @@ impl Replica {
         if is_near && self.stale_max.is_none() && !has_leases {
             return QUIET_PAUSE;
         }
-        // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
-        // long as this one.
+        // With `stale_max`, sync so often that no read has to wait. The next sync is expected to
+        // take as long as this one.
         let due = |age: Duration| (age / 2).saturating_sub(took).max(PAUSE_MIN);
         PAUSE.min(self.stale_max.map_or(PAUSE, due))
     }

@@ -112,7 +112,7 @@ struct UnaryMethod<S> {
     counters: Arc<CallCounters>,
     /// True for locks and elections, whose refusals etcd sends as `UNKNOWN`.
     loses_codes: bool,
-    strangers: UnauthenticatedRule,
+    without_login: UnauthenticatedRule,
 }
 
 impl<S> UnaryMethod<S> {
@@ -144,7 +144,7 @@ impl<S> UnaryMethod<S> {
                 .record(open, begun, answer)
                 .map_err(GrpcError::into_status)
         };
-        let mut screened = match incoming.screen(&self.context, self.strangers).await {
+        let mut screened = match incoming.screen(&self.context, self.without_login).await {
             Ok(screened) => screened,
             Err(refusal) => return finish(open, begun, Err(refusal)),
         };
@@ -198,7 +198,7 @@ type StreamHandler<Q, P> = Box<dyn Fn(Access, Messages<Q>) -> Messages<P> + Send
 struct StreamMethod<Q, P> {
     context: Arc<CallContext>,
     counters: Arc<CallCounters>,
-    strangers: UnauthenticatedRule,
+    without_login: UnauthenticatedRule,
     call: StreamHandler<Q, P>,
 }
 
@@ -210,7 +210,7 @@ impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
         read: impl FnOnce(Body, DecodeLimits) -> R,
     ) -> Result<Messages<P>, Status> {
         let (access, needs_log) = (incoming.access.clone(), incoming.needs_log);
-        let screened = incoming.screen(&self.context, self.strangers).await;
+        let screened = incoming.screen(&self.context, self.without_login).await;
         let screened = screened
             .inspect_err(|it| self.counters.start().end(it.code()))
             .map_err(GrpcError::into_status)?;
@@ -220,8 +220,8 @@ impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
         if needs_log {
             answers = while_synced(replica.clone(), answers);
         }
-        if let Some(stranger) = screened.stranger {
-            answers = stranger.limit(answers);
+        if let Some(unauthenticated) = screened.unauthenticated {
+            answers = unauthenticated.limit(answers);
         }
         Ok(self.counters.count_stream(answers))
     }
@@ -280,7 +280,7 @@ impl Methods {
             durations: RequestDurations::new(&self.context.replica.host().clock, name),
             counters: CallCounters::new(CallKind::Unary, name),
             loses_codes: name.starts_with("v3"),
-            strangers: if matches!(rule(&Q::default()), Requirement::Nothing) {
+            without_login: if matches!(rule(&Q::default()), Requirement::Nothing) {
                 UnauthenticatedRule::Serve
             } else {
                 UnauthenticatedRule::RefuseCall
@@ -358,7 +358,7 @@ impl Methods {
     ) {
         let method = Arc::new(StreamMethod {
             context: Arc::clone(&self.context),
-            strangers: if matches!(kind, CallKind::BidiStream) {
+            without_login: if matches!(kind, CallKind::BidiStream) {
                 UnauthenticatedRule::RefuseMessages
             } else {
                 UnauthenticatedRule::RefuseCall
@@ -436,7 +436,7 @@ impl Methods {
 struct RequestDurations {
     clock: Clock,
     method: &'static str,
-    /// Looking it up would take longer than the rest.
+    /// The histogram of successes. Cached, since a lookup by labels is slow.
     answered: Histogram,
 }
 

@@ -1,7 +1,7 @@
 //! Checks the login of a call by its headers, before its body is read.
 //!
-//! - AUTH-26 The body of a call without a login is kept only if its method must answer strangers.
-//!   A connection has few such calls at a time. Their messages are small, and come in ten seconds.
+//! - AUTH-26 The body of a call without a login is kept only if its method must answer such calls.
+//!   A connection has few of them at a time. Their messages are small, and come in ten seconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,13 +63,13 @@ pub(super) struct ScreenedCall {
     pub(super) body: Body,
     pub(super) limits: DecodeLimits,
     pub(super) admission: Admission,
-    /// Keep it until the call ends.
-    pub(super) stranger: Option<Box<UnauthenticatedCall>>,
+    /// The permit of a call without a login. Keep it until the call ends.
+    pub(super) unauthenticated: Option<Box<UnauthenticatedCall>>,
 }
 
-/// The place and the time of a call without a login.
+/// The permit and the deadline of a call without a login.
 pub(super) struct UnauthenticatedCall {
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     clock: Clock,
     deadline: Moment,
     refusal: EtcdError,
@@ -124,7 +124,7 @@ impl IncomingCall {
                 body: self.body,
                 limits: context.limits,
                 admission,
-                stranger: None,
+                unauthenticated: None,
             }),
             Err(refusal) if is_served => self.confine(context, refusal),
             Err(refusal) => {
@@ -135,7 +135,7 @@ impl IncomingCall {
     }
 
     fn confine(self, context: &CallContext, refusal: EtcdError) -> Answer<ScreenedCall> {
-        let Some(place) = self.unauthenticated.enter() else {
+        let Some(permit) = self.unauthenticated.enter() else {
             return Err(refusal);
         };
         let clock = context.replica.host().clock.clone();
@@ -147,8 +147,8 @@ impl IncomingCall {
                 ..context.limits
             },
             admission: Admission::default(),
-            stranger: Some(Box::new(UnauthenticatedCall {
-                place,
+            unauthenticated: Some(Box::new(UnauthenticatedCall {
+                permit,
                 clock,
                 deadline,
                 refusal,
@@ -157,7 +157,7 @@ impl IncomingCall {
     }
 
     async fn discard(self, clock: &Clock) {
-        if let Some(_place) = self.unauthenticated.enter() {
+        if let Some(_permit) = self.unauthenticated.enter() {
             let parts = self.body.into_data_stream();
             let _ = clock
                 .within(DISCARD_MAX, parts.try_for_each(|_| async { Ok(()) }))
@@ -171,7 +171,7 @@ impl UnauthenticatedCall {
     pub(super) fn limit<P: Send + 'static>(self, answers: Messages<P>) -> Messages<P> {
         fail_after(answers, async move {
             self.clock.sleep_until(self.deadline).await;
-            drop(self.place);
+            drop(self.permit);
             self.refusal
         })
     }

@@ -199,7 +199,7 @@ impl WatchSession {
                 Ok(true)
             }
             Err(error) if error.is_denial() => {
-                // A stranger learns nothing of how much is written.
+                // A client without a login must not learn the revision.
                 let revision = self.admission.rights().map_or(0, |_| self.revision());
                 self.send(refusal(&error.cancel_reason()), revision).await?;
                 Ok(false)

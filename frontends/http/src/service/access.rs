@@ -68,7 +68,7 @@ impl ClientAccess {
         &self.rights
     }
 
-    /// Refuses the request unless `allows` holds, if only with the newest grants.
+    /// Refuses the request unless `allows` holds. Before a refusal it reads the newest grants.
     pub(super) async fn require(&mut self, allows: impl Fn(&Self) -> bool) -> Result<(), ApiError> {
         if self.holds(allows).await? {
             Ok(())

@@ -31,7 +31,7 @@ pub(super) async fn identify(
     let principal = match Authorization::decode(value.as_bytes()).ok_or(ApiError::LoginRequired)? {
         Authorization::Basic(name, password) => {
             let unauthenticated = UnauthenticatedCalls::of(&head.extensions);
-            let _place = unauthenticated.enter().ok_or(ApiError::TooManyLogins)?;
+            let _permit = unauthenticated.enter().ok_or(ApiError::TooManyLogins)?;
             logins
                 .check_password(&name, password.as_bytes(), address)
                 .await

@@ -9,7 +9,7 @@ use milonga_objects::users::StreamOwners;
 use milonga_objects::{Object, Objects, PlayError, View};
 use milonga_wire::{Position, StreamId};
 
-/// The same as for the users, so the directory needs no requests of its own.
+/// Greatest age of the directory's copy. It equals that of the users, so one sync serves both.
 const AGE_MAX: Duration = Duration::from_secs(4);
 
 type SharedOwners = Arc<StreamOwners>;

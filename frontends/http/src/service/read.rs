@@ -14,9 +14,8 @@ use super::context::LogApi;
 use crate::protocol::error::{Answer, ApiError};
 use crate::protocol::request::ReadRequest;
 
-/// Positions without a record of its stream after which a reader learns that it has passed them.
-/// Otherwise its cursor would block all trims; with fewer, moving that cursor would be progress
-/// itself.
+/// Positions without a record of its stream after which a reader is told to skip them. Otherwise
+/// its cursor would block all trims. With too few, each move of the cursor would cause the next.
 pub(super) const SKIPPED_MIN: u64 = 1_000;
 /// Time that a read of a stream waits for the watermark, which needs all chains.
 const WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! Checks passwords and other proofs, at a pace that failures slow down (AUTH-6).
+//! Checks passwords and other proofs, with a rate limit on failures (AUTH-6).
 //!
 //! An attempt passes three queues, one attempt at a time: that of its name at its address, that of
 //! its address, and, if it needs a hash, that of the processor. A failure holds each of them up for
@@ -29,7 +29,7 @@ pub(super) const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
 const HASH_PAUSE_FACTOR: u32 = 19;
 /// Longest wait of an attempt.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Attempts from one address that may wait. Further ones that would have to are refused.
+/// Most waiting attempts from one address. Further ones are refused unless they need no wait.
 const WAITING_MAX: usize = 1_024;
 /// Users whose last right password is remembered.
 const REMEMBERED_MAX: usize = 20_000;
@@ -75,7 +75,7 @@ impl LoginPace {
         let key = QueueKey::new(address, Some(name));
         let queue = self.queues.lock().open(key, self.clock.now());
         let queue = queue.ok_or(LoginError::Throttled)?;
-        // A remembered password needs no place, so it passes a flood of other names.
+        // A cached password skips the address's queue, which other names may have filled.
         let has_to_wait = !is_free(&queue, self.clock.now());
         let _place = has_to_wait.then(|| self.take_place(address)).transpose()?;
         Ok(self.turn(queue, NAME_PAUSE).await)
@@ -166,7 +166,11 @@ impl Logins {
             }
             let of_address = pace.turn_of_address(address).await?;
             let user = self.policy().await?.users().get(name).cloned();
-            let hash = user.as_ref().and_then(|it| it.password.first().cloned());
+
+            // Unknown names are hashed too, so that timing does not reveal which users exist.
+            let hash = user
+                .as_ref()
+                .and_then(|user| user.password.first().cloned());
             let hash = hash
                 .unwrap_or_else(|| PasswordHash::Scram(self.decoy(vec![], ScramMechanism::Sha256)));
             let is_right = pace.verify(hash, password.to_vec()).await && !password.is_empty();
@@ -223,7 +227,7 @@ impl Logins {
         self.check_proof(name, address, check).await
     }
 
-    /// Runs a quick check of another proof, such as a bearer token, at the pace for `name`.
+    /// Runs a quick check of another proof, such as a bearer token, under the rate limit of `name`.
     ///
     /// # Errors
     /// [`LoginError::Invalid`] if `check` returns `None`.

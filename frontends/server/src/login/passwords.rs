@@ -49,7 +49,7 @@ pub fn scram_hash(
     scram_hash_of_salted(mechanism, &salted, salt, iterations)
 }
 
-/// The same from the result of PBKDF2, which Kafka's admin clients send.
+/// The SCRAM hash for a result of PBKDF2, which Kafka's admin clients send.
 pub fn scram_hash_of_salted(
     mechanism: ScramMechanism,
     salted: &[u8],

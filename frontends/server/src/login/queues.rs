@@ -8,7 +8,7 @@ use std::time::Duration;
 use milonga_host::Moment;
 use ring::digest::{SHA256, digest};
 
-/// Queues that are in use or pause. An attempt that needs one more is refused.
+/// Most queues that are in use or paused. An attempt that needs one more is refused.
 const QUEUES_MAX: usize = 200_000;
 /// Time between two searches for idle queues.
 const SWEEP_PAUSE: Duration = Duration::from_millis(200);

@@ -15,7 +15,7 @@ use super::attempts::password_login;
 use super::sessions::is_disk_full;
 use super::{Client, LoginError, Logins, Principal, Rights, UserLogin};
 
-/// Time after which the note of a use is tried again.
+/// Time after which the renewal of a session is tried again.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
 
 /// The token that a connection has used last, with its client. Each request has that of its
@@ -73,7 +73,8 @@ impl Logins {
         Ok(token)
     }
 
-    /// The user of a token. It usually sends nothing. Tokens cannot be guessed, so it has no pace.
+    /// The user of a token. It usually sends no request. Not rate-limited, since tokens cannot be
+    /// guessed.
     ///
     /// # Errors
     /// [`LoginError::Invalid`] if it is unknown, or has ended. Clients then log in again.

@@ -23,7 +23,7 @@ use crate::{Clock, Moment, WeakTasks};
 const REPLIES_PER_TURN: usize = 128;
 /// Interval between checks of a connection with pending calls (QUIC-4).
 pub(crate) const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(50);
-/// The same just after a new call. Calls that wait for long do not cost these wake-ups.
+/// Interval between checks just after a new call. Long waits do not cost these wake-ups.
 const BUSY_CHECK_EVERY: Duration = Duration::from_millis(15);
 /// Time beyond a round trip for the acknowledgement of a ping, before the port is checked (QUIC-5).
 const PORT_CHECK_AFTER: Duration = Duration::from_millis(25);

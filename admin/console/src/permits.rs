@@ -4,42 +4,42 @@ use core::net::IpAddr;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-const PLACES_MAX: usize = 512;
+const PERMITS_MAX: usize = 512;
 /// One address must not keep all others out.
-pub(crate) const ADDRESS_PLACES_MAX: usize = 64;
-/// The bytes of an answer that its place covers.
-const PLACE_BYTES: usize = 128 << 10;
+pub(crate) const ADDRESS_PERMITS_MAX: usize = 64;
+/// The bytes of an answer that its permit covers.
+const PERMIT_BYTES: usize = 128 << 10;
 
-/// The place of one request. Clones share it.
+/// The permit of one request. Clones share it.
 #[derive(Clone)]
-pub(crate) struct RequestPlace {
+pub(crate) struct RequestPermit {
     _entry: Arc<dyn Send + Sync>,
 }
 
 /// Counts the requests of each address: each holds a reference to its entry.
 #[derive(Default)]
-pub(crate) struct RequestPlaces(BTreeMap<IpAddr, Weak<()>>);
+pub(crate) struct RequestPermits(BTreeMap<IpAddr, Weak<()>>);
 
-impl RequestPlaces {
-    /// Returns a place to keep until the answer is sent, if there is room.
-    pub(crate) fn enter(&mut self, address: IpAddr) -> Option<RequestPlace> {
+impl RequestPermits {
+    /// Returns a permit to keep until the answer is sent, if there is room.
+    pub(crate) fn enter(&mut self, address: IpAddr) -> Option<RequestPermit> {
         self.0.retain(|_, it| it.strong_count() > 0);
         let taken: usize = self.0.values().map(Weak::strong_count).sum();
         let own = self.0.entry(address).or_default();
-        if taken >= PLACES_MAX || own.strong_count() >= ADDRESS_PLACES_MAX {
+        if taken >= PERMITS_MAX || own.strong_count() >= ADDRESS_PERMITS_MAX {
             return None;
         }
-        let place = own.upgrade().unwrap_or_default();
-        *own = Arc::downgrade(&place);
-        Some(RequestPlace {
-            _entry: Arc::new(place),
+        let permit = own.upgrade().unwrap_or_default();
+        *own = Arc::downgrade(&permit);
+        Some(RequestPermit {
+            _entry: Arc::new(permit),
         })
     }
 }
 
 /// Counts the bytes of large answers. Small ones always fit, so unread ones stop no ordinary page.
 pub(crate) struct AnswerMemory {
-    /// The limit on the bytes that no place covers.
+    /// The limit on the bytes that no permit covers.
     bytes_max: usize,
     shares: Vec<Weak<usize>>,
 }
@@ -62,7 +62,7 @@ impl AnswerMemory {
             .map(|share| *share)
             .sum();
 
-        let share = Arc::new(bytes.saturating_sub(PLACE_BYTES));
+        let share = Arc::new(bytes.saturating_sub(PERMIT_BYTES));
         self.shares.push(Arc::downgrade(&share));
         // Otherwise an answer above the limit could never be sent.
         let is_alone = taken == 0;
@@ -78,11 +78,11 @@ mod tests {
     #[test]
     fn unsent_answers_keep_only_large_ones_out() {
         let mut memory = AnswerMemory::new(1_000);
-        let unsent = memory.reserve(PERMIT_BYTES + 2_000).unwrap();
+        let unsent = memory.reserve(PERMIT_BYTES + 1_000).unwrap();
 
-        assert!(memory.reserve(PLACE_BYTES + 1).is_none());
-        assert!(memory.reserve(PLACE_BYTES).is_some());
+        assert!(memory.reserve(PERMIT_BYTES + 1).is_none());
+        assert!(memory.reserve(PERMIT_BYTES).is_some());
         drop(unsent);
-        assert!(memory.reserve(PLACE_BYTES + 1).is_some());
+        assert!(memory.reserve(PERMIT_BYTES + 1).is_some());
     }
 }
