@@ -87,6 +87,7 @@ impl ViewerProofs {
             console.logins.audit_unknown_user(&client);
             console.logins.current_rights(&client).await
         };
+
         let rights = console.clock.within(USERS_TIMEOUT, Box::pin(read)).await;
         let rights = rights
             .ok()
@@ -106,6 +107,7 @@ impl ViewerProofs {
                 is_current: true,
             });
         }
+
         let is_only_full = console.views.borrow().is_only_full();
         if is_only_full || !console.is_log_unavailable() {
             match self.data_rights(console).await {
@@ -118,6 +120,7 @@ impl ViewerProofs {
                 }
             }
         }
+
         let login = self.resume(console)?;
         let client = if let Some(login) = &login {
             self.client(login.principal.clone())
@@ -129,6 +132,7 @@ impl ViewerProofs {
                 .and_then(Result::ok)
                 .ok_or(ConsoleError::UsersUnreadable)?
         };
+
         // A console that starts during an outage has only its own settings.
         let rights = console.logins.known_rights(&client).unwrap_or_else(|| {
             Rights::new(

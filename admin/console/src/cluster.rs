@@ -51,6 +51,7 @@ pub(crate) async fn events(
         .clone()
         .try_acquire_owned()
         .map_err(|_| ConsoleError::Busy)?;
+
     let mut views = console.views.subscribe();
     views.mark_changed();
     let events = stream::unfold((console, proofs, views, permit), |mut state| async move {

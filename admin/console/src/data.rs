@@ -57,11 +57,13 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
     let page = method(&console.explorer, &rights, parse_query(&uri)?).await?;
     let json = serde_json::to_vec(&page).expect("pages have only strings as keys");
     drop(page);
+
     let memory = console
         .answers
         .lock()
         .reserve(json.len())
         .ok_or(ExploreError::Busy)?;
+
     // A slow query may have read records from after a revocation (CONSOLE-3). The page asks again.
     let after = console
         .logins
@@ -71,6 +73,7 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
     if !after.is_admitted() || after.policy().revision() != rights.policy().revision() {
         return Err(ExploreError::Busy.into());
     }
+
     let body = Bytes::from_owner(UnsentAnswer {
         json,
         _permit: permit,

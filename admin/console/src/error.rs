@@ -71,6 +71,7 @@ impl IntoResponse for ConsoleError {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
         };
+
         let mut body = json!({"code": code, "error": self.to_string()});
         if let Self::Explore(Trimmed { oldest }) = self {
             body["oldest"] = oldest.into();

@@ -36,10 +36,12 @@ impl ConsoleServer {
             resolve_holes: false,
             ..log.options().clone()
         });
+
         let address = listener.address();
         let mut logins = listener.login_options().clone();
         logins.requires_login |= !address.ip().is_loopback();
         let cookie = SessionCookie::new(address.port(), listener.is_encrypted());
+
         Box::pin(async move {
             let deadline = log.options().deadline.min(OBSERVE_DEADLINE);
             let mut watcher = Watcher::new(log.with_deadline(deadline));

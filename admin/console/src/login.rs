@@ -56,6 +56,7 @@ pub(crate) async fn describe(
         }
         viewer => viewer?,
     };
+
     let user = viewer.rights.client().principal.name().map(str::to_owned);
     Ok(Json(SessionView::Admitted {
         can_log_out: user.is_some() && proofs.secret.is_some(),
@@ -75,6 +76,7 @@ pub(crate) async fn log_in(
     if !proofs.peer.may_send_secrets {
         return Err(ConsoleError::PlainSecret);
     }
+
     let (head, body) = request.into_parts();
     let _permit = UnauthenticatedCalls::of(&head.extensions)
         .enter()
@@ -113,6 +115,7 @@ pub(crate) async fn log_in(
     {
         return Err(ConsoleError::Busy);
     }
+
     Ok((
         [(header::SET_COOKIE, console.cookie.store(&secret))],
         Json(json!({"user": name})),

@@ -29,6 +29,7 @@ impl RequestPermits {
         if taken >= PERMITS_MAX || own.strong_count() >= ADDRESS_PERMITS_MAX {
             return None;
         }
+
         let permit = own.upgrade().unwrap_or_default();
         *own = Arc::downgrade(&permit);
         Some(RequestPermit {

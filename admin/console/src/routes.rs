@@ -87,6 +87,7 @@ async fn guard(
     if browser::is_cross_origin(request.headers(), request.uri()) {
         return Err(ConsoleError::CrossOrigin);
     }
+
     let permits = if request.uri().path() == LOGIN_PATH {
         &console.login_permits
     } else {
@@ -96,6 +97,7 @@ async fn guard(
         .lock()
         .enter(proofs.peer.address)
         .ok_or(ConsoleError::Busy)?;
+
     let extensions = request.extensions_mut();
     extensions.insert(permit.clone());
     match rule {

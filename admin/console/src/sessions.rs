@@ -65,6 +65,7 @@ impl BrowserSessions {
         {
             self.0.remove(&oldest.clone());
         }
+
         if self.0.len() >= SESSIONS_MAX {
             return false;
         }

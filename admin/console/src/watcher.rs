@@ -73,6 +73,7 @@ impl ClusterView {
             let group = Resource::named(ResourceKind::Group, name);
             rights.is_some_and(|it| it.allows(Operation::Describe, group))
         };
+
         let mut view = self.clone();
         view.cursors.retain(|it| is_visible(&it.name));
         for front_end in &mut view.front_ends {
@@ -197,6 +198,7 @@ impl Watcher {
         let mut status =
             fetched.unwrap_or_else(|error| ClusterStatus::unreadable(error.to_string()));
         self.remember_terms(status.term).await;
+
         let counted = ClusterCounters {
             at: clock.now(),
             end: status.end,
@@ -206,6 +208,7 @@ impl Watcher {
         let disks = disk_usages(&counted.by_server);
         let mut streams = counted.by_server.values();
         let streams = streams.find_map(|metrics| metrics.get("streams").copied());
+
         let front_ends = match status.end {
             Some(_) => self.front_ends.read().await,
             None => vec![],
@@ -222,6 +225,7 @@ impl Watcher {
                 behind: status.end.unwrap_or(0).saturating_sub(cursor.position.0),
             })
             .collect();
+
         let before = self.before.replace(counted);
         let mut paces = BTreeMap::new();
         if let (Some(before), Some(counted)) = (before, &self.before) {
@@ -234,6 +238,7 @@ impl Watcher {
             push_sample(&mut self.appends, per_second(issued, passed));
             push_sample(&mut self.reads, paces.values().map(|pace| pace.reads).sum());
         }
+
         ClusterView {
             at_ms: clock.wall_ms(),
             appends: self.appends.clone(),
@@ -255,12 +260,14 @@ impl Watcher {
         if !is_full(status) {
             return vec![];
         }
+
         let clock = &self.log.host().clock;
         if let Some((taken, advice)) = &self.space_advice
             && clock.now().since(*taken) < SPACE_ADVICE_AGE_MAX
         {
             return advice.clone();
         }
+
         let survey = status.space_advice(self.cursors.objects());
         let advice = clock
             .within(SPACE_ADVICE_TIMEOUT, survey)
@@ -279,6 +286,7 @@ impl Watcher {
         let Ok(decided) = self.log.layout().await else {
             return;
         };
+
         let oldest = (decided.layout.term.0 + 1).saturating_sub(TERMS);
         let from = known.map_or(oldest, |known| oldest.max(known + 1));
         let mut terms = history::list_layouts(&self.log, &decided.layout, from).await;

@@ -71,6 +71,7 @@ impl CopyRequest {
         } else {
             self.span.start
         };
+
         let mut copy = match known {
             Some(copy) => copy,
             None => ObjectCopy::load(objects, self.inspector, &self.entry, limit).await?,
@@ -174,6 +175,7 @@ impl CopyCache {
             slot = self.slot(request, true).lock_owned().await;
             slot.take_if(|it| !request.is_served_by(it));
         }
+
         if let Some(copy) = &*slot
             && copy
                 .has_shortcut(request.span.start, SHORTCUT_POSITIONS)
@@ -181,6 +183,7 @@ impl CopyCache {
         {
             *slot = None;
         }
+
         let permits = if is_past { &self.past } else { &self.present };
         let permit = permits.acquire(request, slot.is_none()).await;
         let (mut done, opened) = oneshot::channel();
@@ -196,6 +199,7 @@ impl CopyCache {
             // The query may have ended.
             let _ = done.send(copy.map(|copy| OwnedMutexGuard::map(slot, |it| it.insert(copy))));
         });
+
         opened.await.map_err(|_| {
             milonga_client::Unavailable::Protocol("a replay was interrupted".to_owned())
         })?
@@ -225,11 +229,13 @@ impl CopyCache {
             (false, true) => PAST_COPIES_MAX,
             (false, false) => PRESENT_COPIES_MAX,
         };
+
         let mut table = self.table.lock();
         if !std::mem::replace(&mut table.has_sweeper, true) {
             host.tasks
                 .spawn(drop_idle(Arc::downgrade(&self.table), host.clock.clone()));
         }
+
         let slots = table
             .slots
             .entry(CopyClass { is_small, is_past })
@@ -240,6 +246,7 @@ impl CopyCache {
             // It stays empty, so it must displace no copy.
             None => return CopySlot::default(),
         };
+
         if slots.len() >= count_max
             && let Some((_, oldest)) = slots
                 .iter()

@@ -65,6 +65,7 @@ impl Inquiry {
                 end.counter
             )));
         }
+
         state.copies.follow_losses(&log.layout().await?.layout.lost);
         let mut inquiry = Self {
             state: state.clone(),
@@ -76,6 +77,7 @@ impl Inquiry {
         let directory = inquiry
             .open_present(&NamedObject::builtin(DirectoryState::KIND))
             .await?;
+
         let mut known = state.names.lock();
         known.take_if(|(changed, _)| *changed != directory.changed());
         let read = || {
@@ -127,6 +129,7 @@ impl Inquiry {
             Err(ExploreError::Trimmed { oldest }) => oldest,
             opened => return opened,
         };
+
         // The oldest snapshot may have no later update.
         let later = Position(oldest).next().min(self.end.counter);
         let copy = self

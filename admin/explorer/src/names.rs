@@ -102,6 +102,7 @@ impl ObjectNames {
             }
             names.by_family.insert(entry.stream.family(), object);
         }
+
         for object in COMMON_STREAMS.map(NamedObject::builtin) {
             names
                 .by_family

@@ -44,6 +44,7 @@ impl Inquiry {
                 && matches_filter(&it.label(), query.filter.as_deref())
                 && self.sees_stream(it)
         });
+
         let page = take_page(
             visible.enumerate().skip(first),
             limit_of(query.limit),
@@ -70,6 +71,7 @@ impl Inquiry {
         {
             return Ok(all.clone());
         }
+
         let all = RetentionPolicy::of(&Objects::new(self.log()))
             .streams()
             .await?;

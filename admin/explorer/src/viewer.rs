@@ -117,6 +117,7 @@ impl Viewer {
             .principal
             .name()
             .and_then(|it| policy.users().get(it));
+
         let roles = user
             .iter()
             .flat_map(|it| &it.roles)

@@ -86,6 +86,7 @@ impl EtcdServer {
             stop.await;
             self.frontend.end_waiting_calls();
         };
+
         let clock = &self.log.host().clock;
         let served = http::serve(self.listener, routes, with_masked_authority, stop, clock);
         tokio::select! {

@@ -48,6 +48,7 @@ impl HttpServer {
         )
         .fallback(|| async { ApiError::NoPath });
         let routes = http::for_local_names(api, &self.listener);
+
         tokio::select! {
             biased;
             () = listed => {}

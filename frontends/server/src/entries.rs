@@ -136,6 +136,7 @@ impl PrintedEntry {
             stamp: None,
             data: None,
         };
+
         match &entry.kind {
             EntryKind::Data {
                 term,

@@ -72,6 +72,7 @@ pub async fn serve<R, S>(
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .initial_connection_window_size(WINDOW_BYTES)
         .auto_date_header(false);
+
     let mut stop = pin!(stop);
     let draining = CancellationToken::new();
     let mut connections = FuturesUnordered::new();
@@ -83,6 +84,7 @@ pub async fn serve<R, S>(
             () = &mut stop => break,
             client = listener.accept() => client,
         };
+
         let peer = client.peer;
         let unauthenticated = UnauthenticatedCalls::default();
         let login = unauthenticated.clone();
@@ -96,6 +98,7 @@ pub async fn serve<R, S>(
                 request.extensions_mut().insert(tokens.clone());
                 request
             });
+
         let (server, clock) = (server.clone(), clock.clone());
         let draining = draining.child_token();
         connections.push(confined(async move {
@@ -120,6 +123,7 @@ pub async fn serve<R, S>(
             serve_while_trusted(client.distrusted, client.address, serving).await;
         }));
     }
+
     drop(listener);
     draining.cancel();
     let _ = clock.within(DRAIN, connections.count()).await;

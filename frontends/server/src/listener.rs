@@ -91,10 +91,12 @@ impl ConnectionLimit {
         if self.by_client.len() > 2 * self.connections_max {
             self.by_client.retain(|_, it| Arc::strong_count(it) > 1);
         }
+
         let own = client.map(|name| self.by_client.entry(name.to_owned()).or_default().clone());
         let open = Arc::strong_count(&self.all) - 1;
         let own_open = own.as_ref().map_or(0, |it| Arc::strong_count(it) - 2);
         let is_refused = open >= self.connections_max || own_open >= self.connections_max / 4 * 3;
+
         if !std::mem::replace(&mut self.is_refusing, is_refused) && is_refused {
             tracing::warn!(
                 open,
@@ -153,6 +155,7 @@ impl ClientListener {
         if !log.caller().may(Role::Trusted) {
             return Err(ListenError::NotTrusted);
         }
+
         let PortSecurity {
             tls,
             mut logins,
@@ -163,6 +166,7 @@ impl ClientListener {
         {
             return Err(ListenError::NoHostName { role, name });
         }
+
         let failed = |why| ListenError::Bind(asked, why);
         let tcp = TcpListener::bind(asked).await.map_err(failed)?;
         let address = tcp.local_addr().map_err(failed)?;
@@ -236,6 +240,7 @@ impl ClientListener {
                     .requires_login
                     .then(|| format!("address {}", client.peer.address)),
             };
+
             if let Some(counted) = self.limit.admit(name.as_deref()) {
                 let distrusted = Box::pin(async move {
                     let _counted = counted;

@@ -167,6 +167,7 @@ impl Logins {
             if known.as_ref().is_some_and(|it| !suffice(it)) {
                 return;
             }
+
             let version = |policy: &AccessPolicy| (policy.revision(), policy.requires_login());
             let seen = known.map(|it| version(it.policy()));
             let changed = self
@@ -231,6 +232,7 @@ impl Logins {
             return;
         };
         metrics::counter!("milonga_failed_logins_total").increment(1);
+
         let now = self.clock().now();
         let key = (name.to_owned(), *address);
         let mut audited = self.unknown_names.lock();
@@ -259,6 +261,7 @@ impl Logins {
             Ok(self.users.change(change).await?.1?)
         };
         let outcome = outcome.await;
+
         let client = by.client();
         self.audit(
             client.principal.name(),

@@ -71,6 +71,7 @@ impl RequestMemory {
             if length > bytes_max {
                 return Err(BodyError::TooLarge(bytes_max));
             }
+
             // A refused body is read to its end: HTTP/2 closes a connection after many interrupted
             // ones.
             kept = kept.and_then(|(mut parts, mut share)| {
@@ -79,6 +80,7 @@ impl RequestMemory {
                 Ok((parts, share))
             });
         }
+
         let (parts, share) = kept?;
         let whole =
             <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only);
@@ -113,6 +115,7 @@ impl RequestMemory {
         if bytes <= SMALL_BYTES {
             return Ok(());
         }
+
         let held = share
             .0
             .as_ref()
@@ -121,6 +124,7 @@ impl RequestMemory {
         let more = Arc::clone(&self.free)
             .try_acquire_many_owned(missing)
             .or(Err(BodyError::Busy))?;
+
         match &mut share.0 {
             Some(held) => held.merge(more),
             None => share.0 = Some(more),

@@ -101,6 +101,7 @@ impl BackupArguments {
         } else {
             Box::pin(self.take_once(context, &store)).await?
         };
+
         let text = || {
             format!(
                 "positions {}..{} are in {}",
@@ -168,11 +169,13 @@ impl BackupArguments {
         let mut writer = BackupWriter::open(&log, store, self.options())
             .await
             .map_err(|why| self.failure(why))?;
+
         let shutdown = crate::serve::catch_signals()?;
         if let Some(address) = self.admin {
             let ready = admin::local_check(|| Ok(()));
             admin::serve(address, registry, ready, host.clock.clone(), &host.tasks).await?;
         }
+
         let interval = humantime::format_duration(self.interval);
         notice(format_args!(
             "copies the log to {} every {interval}, until stopped",
@@ -187,6 +190,7 @@ impl BackupArguments {
             _ = shutdown.requested(&host.tasks) => {}
             why = backup::follow(&mut writer, self.interval, &observer) => return Err(self.failure(why)),
         }
+
         match host
             .clock
             .within(
@@ -217,6 +221,7 @@ pub(super) async fn inspect(
     context
         .output
         .one(&report, || format_report(&report, depth))?;
+
     if report.damaged.is_empty() {
         return Ok(());
     }
@@ -245,6 +250,7 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
             format!("{} to {}", it.since, it.until),
         ]
     });
+
     let mut lines = vec![
         format!("backup of cluster {cluster}, taken {taken}"),
         format!(
@@ -253,6 +259,7 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
         ),
         table(&["restorable positions", "times"], ranges),
     ];
+
     lines.extend(report.bad_copies.iter().map(|name| {
         format!("{name} cannot be read; its other copy serves, and the next backup replaces it")
     }));
@@ -274,10 +281,12 @@ impl RestoreArguments {
         let mut restore =
             open_restore(&self.location, self.to, self.keep_all, self.keep_revisions).await?;
         let log = context.cluster.connect()?;
+
         let bar = progress(Some(0), "positions");
         let genesis = self.servers.into();
         let restored = restore_with_topics(&mut restore, &log, &genesis, &show_on(&bar)).await?;
         bar.finish_and_clear();
+
         // A success would suggest that the log is back at the state of the backup.
         let restored = restored.ok_or_else(|| Failure::conflict(
             "this backup was restored here before, so only the last steps were repeated; later records were kept; to return to the backup, use blank servers",

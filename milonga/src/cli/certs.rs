@@ -192,6 +192,7 @@ fn rotate(context: &CommandContext, step: RotationStep, dir: &Path) -> Outcome {
             "Copy it to every server and client. Old certificates are refused from then on.",
         ),
     };
+
     let rotated = milonga_certs::rotate(dir, step, &Clock::real(), days)?;
     context.output.one(&rotated, || {
         let reissued = rotated.reissued.iter();

@@ -325,6 +325,7 @@ impl ChangeCommand {
             } => Some(name.clone()),
             _ => None,
         };
+
         let (request, options) = self.into_request()?;
         let log = connect_for_change(context)?;
         if let Some(spare) = spare {
@@ -392,6 +393,7 @@ impl RemovedPart {
                         "expected one name; several are allowed with --now --force-lose-data",
                     ));
                 }
+
                 let unit = names.join(",");
                 if no_spare {
                     ChangeRequest::RemoveUnit { unit }
@@ -452,9 +454,11 @@ impl ChangeOptions {
             }
             return print_plan(context, &preview);
         }
+
         if request.may_lose() {
             warn_of_loss(log, request).await?;
         }
+
         let before = log.newest_layout().await?;
         let work = apply(log, request, self);
         let layout =
@@ -463,6 +467,7 @@ impl ChangeOptions {
             } else {
                 work.await?
             };
+
         if layout
             .lost
             .iter()
@@ -492,6 +497,7 @@ impl ChangeOptions {
             report_pending_copies(&layout);
         }
         crowded_chains(&layout).iter().for_each(notice);
+
         let term = layout.term;
         let made = printed! { term, layout: printed_layout(&layout) };
         context.output.one(&made, || {
@@ -523,6 +529,7 @@ fn report_pending_copies(layout: &Layout) {
     let (Some(old), Some(new)) = (fewest(true), fewest(false)) else {
         return;
     };
+
     let start = layout.open_segment().start;
     let target = layout.settings.replicas;
     if old < new && old < target.into() {
@@ -556,12 +563,14 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
             ))),
         };
     }
+
     // The client that makes a term recovers the closed positions that units lack. Wait for that:
     // this process is about to exit.
     let clock = &log.host().clock;
     let _ = clock
         .within(log.options().deadline, control::restore(log))
         .await;
+
     // A removed unit gets no replacement.
     if !options.wait || matches!(request, ChangeRequest::RemoveUnit { .. }) {
         return Ok(decided.layout.clone());
@@ -603,6 +612,7 @@ async fn with_progress(
     if bar.is_hidden() {
         return work.await;
     }
+
     let poll = async {
         let mut most = 0;
         loop {
@@ -614,6 +624,7 @@ async fn with_progress(
             log.host().clock.sleep(POLL_INTERVAL).await;
         }
     };
+
     let outcome = tokio::select! {
         biased;
         outcome = work => outcome,
@@ -641,6 +652,7 @@ fn print_plan(context: &CommandContext, preview: &ChangePreview) -> Outcome {
         let server = &one.server;
         printed! { name: &server.name, address: &server.address, answers: one.answers }
     });
+
     let plan = printed! {
         terms: preview.terms,
         change: &preview.change,
@@ -671,6 +683,7 @@ fn format_plan(plan: &ChangePreview) -> String {
         format!("would take {terms}: {}; nothing was changed", plan.change),
         format_chains(&plan.layout),
     ];
+
     let head = ["POSITIONS", "CHAIN", "COPIES NOW", "AFTER", "TARGET"];
     let rows = plan.redundancy.iter().map(|row| {
         let end = row.end.map_or(String::new(), |end| end.to_string());
@@ -683,6 +696,7 @@ fn format_plan(plan: &ChangePreview) -> String {
         ]
     });
     parts.push(table(&head, rows));
+
     if plan.copies.is_empty() {
         parts.push("nothing to copy".to_owned());
     } else {
@@ -698,6 +712,7 @@ fn format_plan(plan: &ChangePreview) -> String {
         });
         parts.push(table(&head, rows));
     }
+
     let silent: Vec<&str> = plan
         .reach
         .iter()

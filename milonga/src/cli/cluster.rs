@@ -186,6 +186,7 @@ impl InitArguments {
             let decided = control::init(&log, &genesis).await?;
             return print_layout(context, &decided.layout, "initialised");
         }
+
         let clock = &log.host().clock;
         let began = clock.now();
         loop {
@@ -213,6 +214,7 @@ async fn reset_unit(
 ) -> Outcome {
     let log = context.cluster.connect()?;
     log.layout().await?;
+
     let mut appended = 0;
     let mut left_out = 0_u64;
     if append {
@@ -223,6 +225,7 @@ async fn reset_unit(
         };
         appended = control::reappend_records(&log, address, wanted).await?;
     }
+
     if left_out > 0 {
         return Err(Failure::conflict(format!(
             "{appended} appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
@@ -230,6 +233,7 @@ async fn reset_unit(
             appended = counted(appended, "record")
         )));
     }
+
     let reset = control::reset_removed_unit(&log, address, give_up).await;
     if reset.is_err() && appended > 0 {
         notice(format_args!(
@@ -237,6 +241,7 @@ async fn reset_unit(
             appended = counted(appended, "record")
         ));
     }
+
     let reset = reset?;
     let emptied = printed! {
         name: reset.unit.name,

@@ -75,6 +75,7 @@ impl ClusterAccess {
             let call = config.options().call.min(deadline).as_millis().max(1);
             config.call_ms = Some(call as u64);
         }
+
         let (mut log, transport) = config.connect_with_transport()?;
         if self.trace {
             let trace = TraceId(log.host().random.id());
@@ -84,6 +85,7 @@ impl ClusterAccess {
             log = log.traced(trace);
         }
         self.open.lock().push((log.clone(), transport));
+
         let mut options = log.options().clone();
         if let Some(deadline) = self.deadline {
             options.deadline = deadline;

@@ -78,6 +78,7 @@ impl CursorCommand {
             let found = cursors.get(name).await?;
             found.ok_or_else(|| Failure::not_found(format!("there is no cursor `{name}`")))
         };
+
         match self {
             Self::Get { name } => {
                 let cursor = find(&name).await?;
@@ -108,6 +109,7 @@ impl CursorCommand {
                         "`{name}` belongs to a change feed, which would skip changes without notice; nothing was changed; run `milonga kafka` until it has caught up, or delete the cursor to give them up"
                     )));
                 }
+
                 let expect = condition(expect_version, absent);
                 let position = check_start(&log, Position(position)).await?;
                 let (version, moved) = match stream {

@@ -160,6 +160,7 @@ async fn run_tour(context: &CommandContext, cluster: &dev::ClusterChild, path: &
             "log units of one chain differ; run `milonga cluster verify`",
         ));
     }
+
     summary.checked = findings.checked;
     summary.verified = true;
     notice(format_args!(
@@ -250,6 +251,7 @@ async fn verify_keys(log: &Log) -> Outcome {
             map.put(key, value).await?;
         }
     }
+
     for number in 0..KEY_COUNT {
         let found = map.get(format!("key-{number}").as_bytes()).await?;
         if found.is_none_or(|found| found.value != format!("value-{number}")) {

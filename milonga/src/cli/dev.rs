@@ -94,6 +94,7 @@ impl DevCommand {
             let found = program.canonicalize();
             found.map_err(|why| Failure::file(program, why))
         };
+
         let ServerArgument { name, kill } = one;
         let asked = ControlRequest {
             verb,
@@ -101,6 +102,7 @@ impl DevCommand {
             kill: *kill,
             program: program.map(find).transpose()?,
         };
+
         let pid = dev::ask(dir, &asked)?;
         let text = || format!("{name} {done}");
         context.output.one(&printed! { name, pid }, text)

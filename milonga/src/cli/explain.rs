@@ -80,12 +80,14 @@ impl PrintedExplanation {
             Ok(event) => event,
             Err(error) => return self.add("outcome", format!("unknown: {error}")),
         };
+
         let reason = event.reason.as_ref().map(|it| format!(": {it}"));
         self.add("kind", event.kind);
         self.add(
             "outcome",
             format!("{}{}", event.outcome, reason.unwrap_or_default()),
         );
+
         for change in &event.changes {
             if change.outcome == milonga_explorer::Outcome::Applied {
                 self.add("change", change.to_string());
@@ -132,6 +134,7 @@ async fn explain_term(log: &Log, term: Term) -> Outcome<PrintedExplanation> {
         let text = format!("term {term} has not begun; the newest is {newest}");
         return Err(Failure::not_found(text));
     }
+
     let layout = find_layout(log, term).await?;
     let mut explained = PrintedExplanation::of(format!("term {term}"));
     let origin = &layout.origin;
@@ -143,6 +146,7 @@ async fn explain_term(log: &Log, term: Term) -> Outcome<PrintedExplanation> {
         let positions = format!("from {} on: {}", open.start, open.chain_names());
         explained.add("positions", positions);
     }
+
     if term < newest {
         let next = find_layout(log, term.next()).await?;
         let ended = format!(
@@ -180,6 +184,7 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
     let entry = log.read(position).await?;
     let taken_by = issued_to(log, position).await;
     let decided = log.layout().await?;
+
     let mut explained = PrintedExplanation::of(format!("position {position}"));
     let written = match &entry.kind {
         EntryKind::Data {
@@ -229,10 +234,12 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
             None
         }
     };
+
     if let Some(term) = written {
         explained.add("decided", format!("in term {term}"));
     }
     explained.add("taken by", taken_by);
+
     let (chain, _) = decided.layout.chain_of(position);
     let units: Vec<&str> = decided
         .layout
@@ -248,6 +255,7 @@ async fn describe_streams(log: &Log, entry: &Entry, streams: &[StreamId]) -> Str
     if streams.is_empty() {
         return "none".to_owned();
     }
+
     let mut decoder = RequestDecoder::new(log);
     decoder.prepare(std::slice::from_ref(entry)).await;
     let names = control::stream_names(log).await;
@@ -270,6 +278,7 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
         );
         return Err(Failure::not_found(text));
     };
+
     let mut explained = PrintedExplanation::of(format!("the transaction at {position}"));
     match outcome {
         TransactionOutcome::Committed => {
@@ -321,6 +330,7 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
             }
         }
     }
+
     explained.add("tried by", issued_to(log, position).await);
     Ok(explained)
 }
@@ -338,6 +348,7 @@ async fn issued_to(log: &Log, position: Position) -> String {
         return "unknown: the sequencer has restarted since, or has issued many more positions"
             .to_owned();
     };
+
     let when = match (after_ms, before_ms) {
         (Some(after), Some(before)) => format!(
             " between {} and {}",
@@ -364,6 +375,7 @@ async fn explain_server(log: &Log, name: &ServerName) -> Outcome<PrintedExplanat
         ("a log unit", status.units.iter().collect()),
         ("a spare log unit", status.spares.iter().collect()),
     ];
+
     let mut explained = PrintedExplanation::of(name.to_string());
     for (role, rows) in roles {
         for row in rows.iter().filter(|row| row.name == name.as_str()) {
@@ -380,6 +392,7 @@ async fn explain_server(log: &Log, name: &ServerName) -> Outcome<PrintedExplanat
             format!("removed from the layout; it {}; {}", unit.text, unit.fix),
         );
     }
+
     for segment in &status.segments {
         for chain in segment
             .chains
@@ -390,6 +403,7 @@ async fn explain_server(log: &Log, name: &ServerName) -> Outcome<PrintedExplanat
             explained.add("holds", held);
         }
     }
+
     for issue in status
         .issues
         .iter()
@@ -397,6 +411,7 @@ async fn explain_server(log: &Log, name: &ServerName) -> Outcome<PrintedExplanat
     {
         explained.add("issue", format!("{}; {}", issue.text, issue.fix));
     }
+
     for past in history::list_layouts(log, &decided.layout, 0).await {
         if mentions(&past.change, name) || mentions(&past.why, name) {
             explained.add(
@@ -408,6 +423,7 @@ async fn explain_server(log: &Log, name: &ServerName) -> Outcome<PrintedExplanat
             );
         }
     }
+
     if explained.facts.is_empty() {
         let text = format!(
             "no server `{name}` is or was in the layout; `milonga cluster status` lists them"

@@ -66,6 +66,7 @@ fn group(command: Command, groups: &CommandGroups) -> Command {
                 .filter_map(|name| command.find_subcommand(name)),
         );
     }
+
     let help = Command::new("help").about("Prints the help of a command");
     let others = command.get_subcommands().filter(|sub| {
         !groups

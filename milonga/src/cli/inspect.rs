@@ -103,6 +103,7 @@ impl InspectArguments {
                 _ => Failure::failed(text),
             }
         })?;
+
         let found = match self.log_unit(&disk)? {
             Err(OpenError::OtherKind) => return self.inspect_layout_server(context, &disk),
             found => found,
@@ -115,6 +116,7 @@ impl InspectArguments {
             };
             Failure::new(code, error).about(&self.dir)
         })?;
+
         let unit = PrintedUnit {
             role: ServerRole::LogUnit,
             report: &report,
@@ -180,6 +182,7 @@ fn read_layout_server(disk: &FsDisk) -> Result<PrintedLayoutServer, LayoutError>
     let vote = found.vote.as_ref().map(|vote| vote.term);
     let layouts = found.decided.len();
     Acceptor::recover(cluster, identity, found.decided, found.vote)?;
+
     Ok(PrintedLayoutServer {
         role: ServerRole::Layout,
         name: Some(name.to_string()),
@@ -247,6 +250,7 @@ fn format_unit(report: &InspectionReport) -> String {
         counted(report.checked, "record"),
         counted(report.spares, "spare file")
     );
+
     let columns = [
         "FILE",
         "BYTES",

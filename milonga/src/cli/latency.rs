@@ -54,6 +54,7 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
         .chain(units.map(|it| (it, ServerKind::LogUnit)));
     let servers = join_all(all.map(|(server, kind)| measure(&log, server, kind))).await;
     let end_ms = measure_end(&log).await?;
+
     let time_to = |server: &ServerEntry| {
         servers
             .iter()
@@ -69,6 +70,7 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
             parallel: chain.is_parallel(),
         })
         .collect();
+
     let write = slowest(chains.iter().map(ChainTimes::append));
     let printed = PrintedLatency {
         append_ms: time_to(&layout.sequencer)
@@ -93,6 +95,7 @@ async fn measure(log: &Log, server: &ServerEntry, kind: ServerKind) -> ServerDis
         let taken = clock.now().since(start);
         shortest = Some(shortest.map_or(taken, |known: Duration| known.min(taken)));
     }
+
     ServerDistance {
         name: server.name.to_string(),
         kind: match kind {

@@ -72,6 +72,7 @@ impl LineReader {
                     break;
                 }
             };
+
             if self.read <= self.skip {
                 continue;
             }
@@ -89,12 +90,14 @@ impl LineReader {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
+
         let mut line = vec![];
         let mut bounded = (&mut self.reader).take(ENTRY_BYTES_MAX as u64 + 1);
         let read = bounded.read_until(b'\n', &mut line);
         if read.map_err(|why| Failure::file(&self.file, why))? == 0 {
             return Ok(None);
         }
+
         self.read += 1;
         if line.last() == Some(&b'\n') {
             line.pop();

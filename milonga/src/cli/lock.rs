@@ -142,6 +142,7 @@ impl HolderOptions {
         if let Some(held) = lock.try_acquire(owner.clone(), self.lease).await? {
             return Ok(Some(held));
         }
+
         let host = lock.log().host();
         let mut signals = EndingSignals::listen()?;
         let acquired = Box::pin(lock.acquire(owner.clone(), self.lease));
@@ -154,6 +155,7 @@ impl HolderOptions {
             },
             signal = signals.next() => Some(signal),
         };
+
         lock.forget(owner.as_bytes()).await?;
         match ended {
             None => Ok(None),
@@ -195,6 +197,7 @@ impl LockCommand {
         if matches!(self, Self::Guard) {
             return run_guard();
         }
+
         let log = context.cluster.connect()?;
         let objects = Objects::new(&log);
         match self {
@@ -284,6 +287,7 @@ async fn run_locked(
     let Some((program, arguments)) = command.split_first() else {
         return Err(Failure::usage("expected a command after --"));
     };
+
     let mut signals = EndingSignals::listen()?;
     let (mut guard, mut child, started) = match spawn_guarded(name, &held, program, arguments) {
         Ok(spawned) => spawned,
@@ -293,6 +297,7 @@ async fn run_locked(
         }
     };
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
+
     let shares_group = started.group != started.pid;
     let mut poll = tokio::time::interval(Duration::from_millis(50));
     let mut is_ending = false;
@@ -301,6 +306,7 @@ async fn run_locked(
     // Processes that were asked to end. A shell ends at once, while its worker may still write.
     let mut stopping = vec![];
     let mut are_all_asked = false;
+
     let status = loop {
         tokio::select! {
             biased;
@@ -339,6 +345,7 @@ async fn run_locked(
                 }
             }
         }
+
         let is_stopping = was_asked || !stopping.is_empty();
         stopping.retain(|process| is_running(*process));
         let Some(status) = ended else { continue };
@@ -354,6 +361,7 @@ async fn run_locked(
             break status;
         }
     };
+
     // The guard may have exited already.
     let _ = writeln!(guard, "ended");
     if is_ending {
@@ -364,6 +372,7 @@ async fn run_locked(
         );
         return Err(Failure::conflict(text));
     }
+
     release_after(name, held, program, clock).await?;
     if status.success() {
         return Ok(());
@@ -388,11 +397,13 @@ fn spawn_guarded(
         .env(&mark, name)
         .stdin(Stdio::inherit())
         .kill_on_drop(true);
+
     // Only the foreground process group of a terminal may read from it.
     let shared_group = has_terminal().then(|| getpgrp().as_raw_pid());
     if shared_group.is_none() {
         child.process_group(0);
     }
+
     let guard = start_guard(&mark)?;
     let failed = |why| Failure::failed(format!("cannot run `{program}`: {why}"));
     let child = child.spawn().map_err(failed)?;

@@ -60,6 +60,7 @@ impl MirrorArguments {
         let source = context.cluster.connect()?;
         let mirror = connect_to(context, self.to)?;
         let copier = MirrorCopier::begin(&source, &mirror, self.demote).await?;
+
         let host = mirror.host().clone();
         let process = Arc::new(MirrorProcess::new(source, mirror, self.bytes_per_second));
         let mut admin = None;
@@ -69,6 +70,7 @@ impl MirrorArguments {
                 admin::local_check(move || process.readiness().map_err(|why| why.to_string()));
             admin = Some(admin::serve(address, registry, ready, host.clock, &host.tasks).await?);
         }
+
         let position = copier.position();
         let text = || format!("copies the log from position {position} on, until stopped");
         context.output.one(&printed! { position, admin }, text)?;

@@ -320,6 +320,7 @@ fn run(cli: Cli) -> Outcome {
             open: Arc::default(),
         },
     };
+
     // Stores keep all their files open. Commands that start a user's program leave it the usual
     // limit.
     if matches!(
@@ -328,6 +329,7 @@ fn run(cli: Cli) -> Outcome {
     ) {
         crate::serve::limits::raise_descriptors();
     }
+
     match cli.command {
         Command::Dev(dev) => dev.run(&context),
         Command::Demo(demo) => demo.run(&context),
@@ -384,6 +386,7 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
     } else {
         (BoxMakeWriter::new(std::io::stderr), None)
     };
+
     let default = match (is_server, flags.trace) {
         (true, _) => "info",
         (false, true) => "warn,milonga::trace=info",
@@ -393,6 +396,7 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
     let filter: Targets = filter
         .parse()
         .map_err(|why| Failure::usage(format!("invalid --log `{filter}`: {why}; try `info`")))?;
+
     // A span is one traced request; it is logged with its duration when it ends.
     let logs = tracing_subscriber::fmt::layer()
         .with_writer(writer)

@@ -137,6 +137,7 @@ async fn list(context: &CommandContext, log: &Log) -> Outcome {
     if !newest.layout.has_machines() {
         return Err(MembershipError::NoMachines.into());
     }
+
     let rows = machine_rows(log, &newest.layout).await;
     let head = [
         "NAME", "ADDRESS", "STATE", "ROLES", "UNITS", "SHARE", "BYTES", "FREE",
@@ -167,6 +168,7 @@ impl MachineChange {
         if self.plan {
             return print_plan(context, log, &newest.layout, name, &preview).await;
         }
+
         control::set_machine_state(log, name, state).await?;
         if self.no_wait || preview.needs_machine {
             return context
@@ -180,6 +182,7 @@ impl MachineChange {
                     format!("{name} is {state}: its share moves {when}; see `milonga node list`")
                 });
         }
+
         let state = await_empty(log, name, state).await?;
         context
             .output
@@ -209,6 +212,7 @@ async fn await_empty(log: &Log, name: &ServerName, state: MachineState) -> Outco
             .all_servers()
             .filter(|it| it.name.is_on(name))
             .count();
+
         if now == MachineState::Removed || now == MachineState::Draining && left == 0 {
             return Ok(now);
         }
@@ -216,6 +220,7 @@ async fn await_empty(log: &Log, name: &ServerName, state: MachineState) -> Outco
             let text = format!("{name} is no longer {state}: another command has resumed it");
             return Err(Failure::conflict(text));
         }
+
         if clock.now().since(noticed) >= NOTICE_INTERVAL {
             noticed = clock.now();
             let servers = counted(left, "server");
@@ -252,6 +257,7 @@ async fn print_plan(
         sequencer: &preview.sequencer,
         needs_machine: preview.needs_machine,
     };
+
     context.output.one(&printed, || {
         let mut lines = vec![];
         lines.extend(
@@ -305,6 +311,7 @@ async fn init(context: &CommandContext, log: &Log, writes: WriteMode) -> Outcome
                 Err(failure) => silent = Some(failure),
             }
         }
+
         match (silent, addresses.first()) {
             (None, Some(first)) => {
                 let decided = control::found_cluster(log, first, writes).await?;

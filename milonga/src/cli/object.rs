@@ -92,6 +92,7 @@ impl ObjectCommand {
             } = listed;
             printed! { name, kind, stream, since }
         };
+
         match self {
             Self::List => {
                 let all: Vec<_> = objects
@@ -164,6 +165,7 @@ impl ObjectCommand {
                         "there is no object `{name}`; {rest}"
                     )));
                 };
+
                 let mut text =
                     format!("removed {name}, which was {}", describe_kind(&removed.kind));
                 if !parts.is_empty() {
@@ -202,6 +204,7 @@ async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
             "`{name}` is an internal object of the cluster; nothing was changed; expected a user object"
         )));
     }
+
     if let Some(namespace) = namespace_admin::parts(objects).await?.get(name)
         && objects.look_up(namespace).await?.is_some()
     {
@@ -291,6 +294,7 @@ async fn check_removals(
     {
         feeds = namespace_admin::feeds(objects).await?;
     }
+
     Ok(join_all(
         batch
             .iter()

@@ -159,6 +159,7 @@ impl QueueCommand {
                         }
                     }
                 };
+
                 context.output.one(&pushed, || match pushed.version {
                     Some(version) => format!("pushed at {version}"),
                     None => format!("pushed {}", counted(pushed.pushed, "element")),
@@ -219,12 +220,14 @@ impl PopArguments {
             Some(_) => open_user_object(objects, &name).await?,
             None => find_queue(objects, &name).await?,
         };
+
         let longest = wait.unwrap_or_default();
         let longest = longest.min(context.cluster.deadline.unwrap_or(longest));
         let empty = || {
             let text = format!("the queue `{name}` has no ready element");
             Failure::not_found(text)
         };
+
         if self.take {
             // A read tells damage from an outage in its error; a pop does not.
             queue.read(|_| ()).await?;
@@ -232,6 +235,7 @@ impl PopArguments {
             let taken = unless_removed(&queue, taken).await?;
             return print_element(context, &taken, &PrintedElement::of(&taken));
         }
+
         let owner = self.owner.unwrap_or_else(|| this_process(objects.log()));
         let claimed = async {
             queue
@@ -240,6 +244,7 @@ impl PopArguments {
                 .ok_or_else(empty)
         };
         let claimed = unless_removed(&queue, claimed).await?;
+
         let element = PrintedElement {
             claim: Some(claimed.claim().0),
             tries: Some(claimed.tries()),
@@ -298,6 +303,7 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
             ))
         })?;
     }
+
     let checked = check_not_removed(queue).await;
     checked.map_err(|why| why.about(format!("after all {pushed} elements")))?;
     Ok(PushSummary {

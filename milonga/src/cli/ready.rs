@@ -32,6 +32,7 @@ impl ReadyArguments {
         let answer = asked
             .map_err(|_| no("no answer".to_owned()))?
             .map_err(|why| no(why.to_string()))?;
+
         let (head, text) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let text = text.trim();
         if head.split(' ').nth(1) == Some("200") {

@@ -32,6 +32,7 @@ impl RetainCommand {
             task.run().await;
             return Ok(());
         }
+
         task = task.grace(std::time::Duration::ZERO);
         let Some(result) = Box::pin(task.work()).await? else {
             let nothing = printed! { trimmed: None::<Position> };

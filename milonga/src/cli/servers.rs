@@ -89,6 +89,7 @@ impl<S: Args + Serialize> ServerArguments<S> {
         if !matches!(role, ServerRole::LogUnit) {
             return runtime()?.block_on(run_until_signal(role, settings, None));
         }
+
         let jobs = InlineJobs::new().map_err(Failure::failed)?;
         let serving = run_until_signal(role, settings, Some(jobs.clone()));
         runtime()?
@@ -140,6 +141,7 @@ async fn run_until_signal(
     let shutdown = serve::catch_signals()?;
     let running = serve::start(role, settings, inline).await?;
     let host = &running.endpoint.host;
+
     // Stdout may be closed.
     let _ = writeln!(
         io::stdout(),
@@ -148,6 +150,7 @@ async fn run_until_signal(
         running.address
     );
     systemd::report_started(host);
+
     // A task, so that it goes on while a disk blocks this thread.
     let stopped = tokio::spawn(async move {
         let tasks = &running.endpoint.host.tasks;

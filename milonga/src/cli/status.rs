@@ -56,6 +56,7 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
                 let obstacles = find_obstacles(&log, &front_ends).await?;
                 status.advice.extend(status.upgrade_advice(&obstacles));
             }
+
             print(&status, &front_ends, context)?;
             return check_health(&status, wait);
         }
@@ -102,6 +103,7 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
     if context.output.is_json() {
         return line(&json(&PrintedStatus { status, front_ends }));
     }
+
     let spread = status.spread.as_ref();
     line(&format!(
         "health {}   term {}   end {}   watermark {}   trimmed {}   min-replicas {}   writes {}{}",
@@ -117,6 +119,7 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
     if status.mirror {
         line("a mirror of another cluster: it takes no appends until `milonga cluster promote`")?;
     }
+
     line("")?;
     print_servers(status)?;
     for segment in &status.segments {
@@ -130,6 +133,7 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
             .collect();
         line(&format!("declared lost: {}", lost.join(", ")))?;
     }
+
     for front_end in front_ends {
         let protocol = &front_end.protocol;
         let address = &front_end.address;
@@ -141,6 +145,7 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
             lag = counted(lag, "record")
         ))?;
     }
+
     for removed in &status.removed {
         line(&format!(
             "\nremoved: {} {}; {}",

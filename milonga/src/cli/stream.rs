@@ -132,6 +132,7 @@ async fn delete(
             format!("deleted the topic {name}, with {}", BinaryBytes(bytes))
         });
     }
+
     let found = existing(streams, asked)?;
     let trimmed = policy.delete_stream(found.stream).await;
     let trimmed = trimmed.map_err(|error| with_advice(error, &found))?;
@@ -151,6 +152,7 @@ fn topic_path(found: Option<&StreamSummary>, asked: &StreamArgument) -> Outcome<
     if !found.is_topic() || found.removed {
         return Ok(None);
     }
+
     let label = found.label();
     let (path, _) = label.rsplit_once('@').unwrap_or_default();
     match asked.name() {
@@ -172,6 +174,7 @@ impl RetentionArguments {
         if !has_limit && !self.forever && !self.default {
             return print_one(context, policy, &existing(streams, &self.stream)?);
         }
+
         let found = find(streams, &self.stream)?;
         if let Some(part) = found.filter(|it| it.parent.is_some() && !self.default) {
             return Err(Failure::conflict(format!(
@@ -179,6 +182,7 @@ impl RetentionArguments {
                 part.label()
             )));
         }
+
         let stream = match (found, self.stream.name().as_deref()) {
             (Some(found), _) => found.stream,
             (None, Some(NO_STREAM_NAME)) => StreamId::NONE,
@@ -190,6 +194,7 @@ impl RetentionArguments {
             age_ms: self.age.map(millis).or(before.age_ms),
             bytes: self.size.or(before.bytes),
         };
+
         if self.default {
             existing(streams, &self.stream)?;
         }
@@ -200,6 +205,7 @@ impl RetentionArguments {
             notice("the stream has no records yet; this does not apply to a later object or topic");
             control::name_streams(policy.log(), self.stream.name().as_slice()).await;
         }
+
         let after = policy.streams().await?;
         let shown = after.into_iter().find(|it| it.stream == stream);
         // An empty stream is listed only while it has a retention.
@@ -228,6 +234,7 @@ pub(super) fn find<'a>(
     if found.len() < 2 {
         return Ok(found.first().copied());
     }
+
     let ids: Vec<_> = found
         .iter()
         .map(|it| format!("{} ({} {})", it.stream, kind_of(it), it.label()))
@@ -346,6 +353,7 @@ fn print_one(context: &CommandContext, policy: &RetentionPolicy, one: &StreamSum
         (None, Some(_)) => "a long history behind a snapshot".to_owned(),
         (None, None) => deleted_records(of_log.age_ms, of_log.bytes) + " (`milonga log retention`)",
     };
+
     let mut lines = vec![
         format!("name       {}", one.label()),
         format!("kind       {}", kind_of(one)),
@@ -365,5 +373,6 @@ fn print_one(context: &CommandContext, policy: &RetentionPolicy, one: &StreamSum
     for RequiredRange { what, from, .. } in &one.held_by {
         lines.push(format!("needed     from {from} on by {what}"));
     }
+
     context.output.one(one, || lines.join("\n"))
 }

@@ -200,6 +200,7 @@ impl UserEditor<'_> {
             .read(|it| asked.revoke(holder, it.policy()))
             .await??;
         self.apply(change, &format!("revoked from {name}")).await?;
+
         let is_user = matches!(holder(name.clone()), Grantee::User(_));
         if is_user
             && self
@@ -219,6 +220,7 @@ impl PasswordArguments {
         if self.no_password || !self.password_stdin {
             return Ok(vec![]);
         }
+
         let input = read_value(Path::new("-"))?;
         let line = input.strip_suffix(b"\n").unwrap_or(&input);
         let password = line.strip_suffix(b"\r").unwrap_or(line);

@@ -45,12 +45,14 @@ impl VerifyArguments {
             }
             stopped.verify()
         };
+
         context
             .output
             .one(&findings, || format_findings(&findings))?;
         if !findings.is_bad() {
             return check_complete(&findings);
         }
+
         let damaged: u64 = findings.damaged.iter().map(|unit| unit.positions).sum();
         Err(Failure::damage(format!(
             "{}, {}; run `milonga cluster repair` for damage; after a violation, keep all directories and report it",
@@ -76,6 +78,7 @@ impl RepairArguments {
         let log = context.cluster.connect()?;
         let layout = &log.newest_layout().await?.layout;
         let all = repair_units(&log, layout, self.unit).await?;
+
         context.output.one(&all, || {
             let filled = match all.filled {
                 0 => String::new(),
@@ -91,6 +94,7 @@ impl RepairArguments {
                 format_spans("lost on every unit", &all.lost)
             )
         })?;
+
         if let Some(error) = all.failed {
             return Err(error.into());
         }
@@ -123,6 +127,7 @@ fn format_findings(findings: &VerificationResult) -> String {
         counted(findings.streams, "stream"),
         counted(findings.violations_total, "violation")
     );
+
     for violation in findings.violations.iter().take(SHOWN_MAX) {
         text += &format!("\nviolation: {}: {}", violation.code, violation.text);
     }
@@ -134,6 +139,7 @@ fn format_findings(findings: &VerificationResult) -> String {
         );
         text += &format_spans(&what, &damage.spans);
     }
+
     text += &format_spans("unknown to all units", &findings.lost);
     text += &format_spans("holes", &findings.holes);
     text += &format_spans("not on the whole chain yet", &findings.incomplete);

@@ -28,6 +28,7 @@ impl ClusterChild {
         std::fs::create_dir_all(dir).map_err(|why| Failure::file(dir, why))?;
         let log = dir.join("dev.log");
         let stderr = std::fs::File::create(&log).map_err(|why| Failure::file(&log, why))?;
+
         let mut child = Command::new(program)
             .arg("dev")
             .arg("--dir")
@@ -45,6 +46,7 @@ impl ClusterChild {
             dir: dir.to_owned(),
             writes,
         };
+
         let mut line = String::new();
         let read = stdout.map(|stdout| BufReader::new(stdout).read_line(&mut line));
         if matches!(read, Some(Ok(_))) && line.trim() == "ready" {

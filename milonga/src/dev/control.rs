@@ -75,6 +75,7 @@ impl ControlSocket {
             }
             Ok(()) | Err(_) => {}
         }
+
         let listener = with_short_path(&path, |path| UnixListener::bind(path))?;
         let requests = stream::unfold(listener, |listener| async {
             Some((ReceivedRequest::accept(&listener).await, listener))
@@ -134,14 +135,17 @@ pub(crate) fn ask(dir: &Path, asked: &ControlRequest) -> Outcome<Option<u32>> {
     };
     let mut stream = with_short_path(&socket_file(dir), |path| Blocking::connect(path))
         .map_err(|failure| not_running(&failure))?;
+
     let mut line = json(asked) + "\n";
     stream
         .write_all(line.as_bytes())
         .map_err(|why| not_running(&why))?;
+
     line.clear();
     BufReader::new(stream)
         .read_line(&mut line)
         .map_err(|why| not_running(&why))?;
+
     match serde_json::from_str(&line) {
         Ok(ControlReply::Done { pid }) => Ok(pid),
         Ok(ControlReply::Refused {
@@ -162,6 +166,7 @@ fn with_short_path<T>(path: &Path, act: impl FnOnce(&Path) -> std::io::Result<T>
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return act(path).map_err(failed);
     };
+
     let folder = std::fs::File::open(folder).map_err(failed)?;
     let through = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
     act(&through.join(name)).map_err(failed)

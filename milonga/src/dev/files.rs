@@ -53,10 +53,12 @@ pub(super) fn prepare(
     if !certs.join("ca.pem").exists() {
         milonga_certs::create_authority(&certs, clock, random, DAYS, true)?;
     }
+
     for (name, role) in CLIENTS {
         issue(&certs, name, role, clock)?;
     }
     issue(&certs, CARETAKER, Certified::Control, clock)?;
+
     for server in &plan.servers {
         let role = match server.role {
             ServerRole::Layout => Certified::Layout,
@@ -71,6 +73,7 @@ pub(super) fn prepare(
         }
         write_file(&config_file(dir, &server.name), &text)?;
     }
+
     for (name, _) in CLIENTS {
         write_cluster(dir, plan, name)?;
     }
@@ -102,6 +105,7 @@ fn settings(plan: &DevPlan, server: &PlannedServer, care: CaretakerOptions) -> T
         ("layout", layout.collect::<Vec<_>>().into()),
         ("certs", "../certs".into()),
     ];
+
     if server.role != ServerRole::Sequencer {
         keys.push(("dir", format!("../{}", server.name).into()));
     }
@@ -120,6 +124,7 @@ fn settings(plan: &DevPlan, server: &PlannedServer, care: CaretakerOptions) -> T
             ]);
         }
     }
+
     keys.into_iter()
         .map(|(key, value)| (key.to_owned(), value))
         .collect()
@@ -137,6 +142,7 @@ fn write_cluster(dir: &Path, plan: &DevPlan, name: &str) -> Outcome {
         call_ms: None,
         return_after_ms: None,
     };
+
     let path = match name {
         "admin" => dir.join(CLUSTER_FILE),
         name => dir.join(format!("{name}.toml")),

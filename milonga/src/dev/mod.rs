@@ -74,6 +74,7 @@ impl DevOptions {
         if let Some(backup) = backup {
             supervisor.restore(backup)?;
         }
+
         let mut socket = ControlSocket::open(supervisor.dir())?;
         let tasks = milonga_host::Tasks::new();
         let mut ending = std::pin::pin!(shutdown.requested(&tasks));
@@ -90,6 +91,7 @@ impl DevOptions {
                 log.is_mirror()
             }
         };
+
         let mut frontends = DevFrontends::default();
         match frontends
             .start(&self.front_ends, &supervisor.cluster_file())
@@ -100,6 +102,7 @@ impl DevOptions {
             started => started?,
         }
         print_servers(&supervisor)?;
+
         loop {
             tokio::select! {
                 biased;
@@ -329,6 +332,7 @@ impl DevBuilder {
             .map_err(|why| Failure::failed(format!("no temporary directory: {why}")))?;
         let temporary = own.as_ref().map(|own| own.path().to_owned());
         let dir = self.dir.or(temporary).unwrap_or_default();
+
         let mut supervisor = DevSupervisor::open(
             &dir,
             true,

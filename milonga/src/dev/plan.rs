@@ -167,6 +167,7 @@ impl DevPlan {
                 "stripes of {width} positions; expected {STRIPE_WIDTH_MIN} to {STRIPE_WIDTH_MAX}; try --stripe-width 256"
             )));
         }
+
         let named = |role: ServerRole, word: &'static str, count: u16| {
             (1..=count).map(move |number| (role, format!("{word}-{number}")))
         };
@@ -180,6 +181,7 @@ impl DevPlan {
                 ))
                 .chain(named(ServerRole::LogUnit, "unit", units))
                 .collect();
+
         let count = all.len() as u16;
         let ports = match port_base {
             Some(base) => given_ports(base, count)?,
@@ -189,6 +191,7 @@ impl DevPlan {
             .into_iter()
             .zip(ports)
             .map(|((role, name), port)| PlannedServer { name, role, port });
+
         Ok(Self {
             format: FOLDER_FORMAT,
             shape,
@@ -221,6 +224,7 @@ impl DevPlan {
                 dir.display()
             )));
         }
+
         match wanted {
             Some(wanted) if wanted != self.shape => Err(Failure::failed(format!(
                 "{} holds a cluster of {}, not of {}; omit the flags, or use another --dir",
@@ -293,6 +297,7 @@ fn given_ports(base: u16, count: u16) -> Outcome<std::ops::Range<u16>> {
             PORTS.start
         )));
     }
+
     let ports = base..base + count;
     match ports.clone().find(|port| !is_free(*port)) {
         None => Ok(ports),

@@ -41,6 +41,7 @@ impl ServerProcess {
         if matches!(listens, Ok(Some(_))) {
             return Ok(Self { child, pid });
         }
+
         let name = &server.name;
         let last = last_line(&log_file(dir, &server.name));
         Err(Failure::failed(format!("{name} did not start: {last}")))
@@ -78,12 +79,14 @@ fn spawn(dir: &Path, server: &PlannedServer, program: Option<&Path>) -> Outcome<
         Some(program) => program.to_owned(),
         None => std::env::current_exe().map_err(failed)?,
     };
+
     let log = log_file(dir, &server.name);
     let log = OpenOptions::new()
         .create(true)
         .append(true)
         .open(&log)
         .map_err(|why| Failure::file(&log, why))?;
+
     Command::new(program)
         .arg(server.role.as_str())
         .arg("--config")

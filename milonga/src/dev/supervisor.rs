@@ -129,9 +129,11 @@ impl DevSupervisor {
             )),
             _ => Failure::file(dir, why),
         })?;
+
         let dir = dir.canonicalize().map_err(|why| Failure::file(dir, why))?;
         check_format(&dir)?;
         kill_leftovers(&dir, &clock).await;
+
         let free = disk.free_bytes().map_err(|why| Failure::file(&dir, why))?;
         let mut plan = DevPlan::open(&dir, shape, port_base, free, &random)?;
         if let Some(writes) = writes
@@ -141,6 +143,7 @@ impl DevSupervisor {
             plan.save(&dir)?;
         }
         files::prepare(&dir, &plan, care, &clock, &random)?;
+
         Ok(Self {
             live: BTreeMap::new(),
             dir,
@@ -176,6 +179,7 @@ impl DevSupervisor {
             self.live.insert(planned.name.clone(), live?);
         }
         self.list()?;
+
         let config = ClusterConfig::load(&self.cluster_file())?;
         let (log, transport) = config.connect_with_transport()?;
         let began = self.clock.now();
@@ -188,6 +192,7 @@ impl DevSupervisor {
             tracing::debug!(%failure, "not ready yet");
             self.clock.sleep(PAUSE).await;
         }
+
         self.switch_writes(&log).await?;
         self.is_full = self.looks_full(&log).await?;
         Ok((log, transport))
@@ -226,6 +231,7 @@ impl DevSupervisor {
             self.plan.initialised = true;
             self.plan.save(&self.dir)?;
         }
+
         control::reconfigure(log, "the dev cluster was started", None).await?;
         log.with_deadline(END_TIMEOUT)
             .with_outdated_reads()
@@ -306,6 +312,7 @@ impl DevSupervisor {
                 .is_ok_and(|it| it.role == ServerRole::Layout)
         };
         let (last, first): (Vec<_>, Vec<_>) = live.partition(|(name, _)| is_layout(name));
+
         for servers in [first, last] {
             let servers = servers.into_iter();
             join_all(servers.map(|(_, live)| live.stop(false, &self.clock))).await;

@@ -26,6 +26,7 @@ impl ServerThread {
         let file = config_file(dir, &server.name);
         let settings = serve::settings(Some(&file), toml::Table::new())?;
         let role = server.role;
+
         let (stop, stopped) = oneshot::channel();
         let (report, listens) = oneshot::channel();
         let (ends, ended) = oneshot::channel();
@@ -87,6 +88,7 @@ fn run(
         Ok(runtime) => runtime,
         Err(failure) => return drop(report.send(Err(failure))),
     };
+
     runtime.block_on(async {
         match serve::start(role, settings, None).await {
             Ok(running) => {

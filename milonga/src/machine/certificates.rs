@@ -39,6 +39,7 @@ impl OwnCertificates {
             ..ClusterMember::new(Role::Machine, self.name.clone())
         };
         let admin = ClusterMember::new(Role::Admin, ADMIN.parse()?);
+
         let mut has_renewed = false;
         for member in [machine, admin] {
             if !self.is_current(&member, clock) {

@@ -81,6 +81,7 @@ impl MachineDirectory {
             )),
             _ => failed(why),
         })?;
+
         let file = path.join(STATE_FILE);
         let state = match milonga_host::fs::read_regular(&file) {
             Ok(text) => serde_json::from_str(&text).map_err(|why| {
@@ -95,6 +96,7 @@ impl MachineDirectory {
             }
             Err(why) => return Err(Failure::file(&file, why)),
         };
+
         Ok(Self {
             path: path.to_owned(),
             disk,
@@ -181,6 +183,7 @@ impl MachineDirectory {
             return Ok(());
         }
         let config = client_config(all.clone(), files_of(Path::new(CERTS), ADMIN));
+
         let text = toml::to_string(&config).map_err(Failure::failed)?;
         let note = "# An admin's cluster file. `milonga start` rewrites it, so change only a copy.";
         self.write(CLUSTER_FILE, &format!("{note}\n{text}"))?;

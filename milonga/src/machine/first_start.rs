@@ -58,6 +58,7 @@ pub(super) async fn prepare(
         .transpose()
         .map_err(Failure::usage)?;
     check_flags(settings, directory, outside.is_some(), token.as_ref())?;
+
     // Before a token is used up.
     let socket = bind(&settings.listen).await?;
     front_ends
@@ -68,6 +69,7 @@ pub(super) async fn prepare(
     if let Some(files) = outside {
         return Ok(files);
     }
+
     let clock = Clock::real();
     let (cluster, name) = match (directory.state().member.clone(), token) {
         (Some(member), _) => member,
@@ -80,11 +82,13 @@ pub(super) async fn prepare(
         (None, None) => found(settings, directory, &socket, &clock).await?,
     };
     directory.update(|state| state.member = Some((cluster, name.clone())))?;
+
     let mut hosts = vec![bare_host(address).to_owned()];
     hosts.extend(front_ends.hosts());
     hosts.extend(["localhost", "127.0.0.1"].map(str::to_owned));
     hosts.sort();
     hosts.dedup();
+
     let dir = directory.certs();
     let certificates = OwnCertificates { dir, name, hosts };
     let files = certificates.files();
@@ -136,6 +140,7 @@ fn check_flags(
             "the name `{wanted}` is reserved; choose another one"
         )));
     }
+
     let Some((cluster, name)) = &state.member else {
         return Ok(());
     };
@@ -147,12 +152,14 @@ fn check_flags(
             )));
         }
     }
+
     if state.has_outside_certificate != is_outside {
         let how = if is_outside { "without" } else { "with" };
         return Err(Failure::conflict(format!(
             "{path} belongs to cluster {cluster}, and was started {how} a certificate from outside; start it so again, or use an empty directory"
         )));
     }
+
     let is_renamed = settings.name.is_some() && wanted.bare() != name.bare();
     if is_renamed || settings.zone.is_some() && wanted.place() != name.place() {
         return Err(Failure::conflict(format!(
@@ -198,6 +205,7 @@ async fn found(
             "`--peers` lets no machine in; pass `--join TOKEN`, or `--certs` with a certificate of that cluster",
         ));
     }
+
     // Clients of front ends in plain text would not notice the new authority.
     if !settings.new_cluster
         && let Ok(caller) = clock.within(LISTEN_TIME, await_caller(socket)).await
@@ -210,11 +218,13 @@ async fn found(
             settings.listen
         )));
     }
+
     if settings.front_ends.plaintext {
         tracing::warn!(
             "beginning a new, empty cluster; clients in plain text cannot tell it from an earlier one"
         );
     }
+
     let writes = settings.writes.unwrap_or(DEFAULT_WRITES);
     let restores = settings.backup.is_given();
     directory.update(|state| state.stage = Stage::Founding { writes, restores })?;
@@ -254,6 +264,7 @@ async fn join(
         };
         state.peers.clone_from(&token.addresses);
     })?;
+
     let request = MachineRequest::Join(Box::new(JoinRequest {
         name: settings.name.clone(),
         zone: settings.zone.clone(),
@@ -262,6 +273,7 @@ async fn join(
     }));
     let reply = ask_any(&log, &token.addresses, &request).await;
     transport.close().await;
+
     let MachineReply::Joined {
         name,
         authorities,
@@ -272,11 +284,13 @@ async fn join(
             "the cluster runs another version; use one on all machines",
         ));
     };
+
     let authority = CertificatePair {
         certificate: authorities,
         key: authority_key.0,
     };
     milonga_certs::store_authority(&directory.certs(), &authority)?;
+
     if settings.writes.is_some() {
         tracing::warn!("`--writes` is for a new cluster; see `milonga cluster set writes=MODE`");
     }
@@ -298,6 +312,7 @@ fn connect_with(token: &JoinToken) -> Outcome<(Log, Transport)> {
         )),
         error => Failure::failed(error).about("the token cannot be used"),
     })?;
+
     let caller = credentials.identity();
     let random = Random::real();
     let tasks = Tasks::new();
@@ -309,6 +324,7 @@ fn connect_with(token: &JoinToken) -> Outcome<(Log, Transport)> {
         random,
         tasks,
     };
+
     let options = Options {
         call: JOIN_TIMEOUT,
         ..Options::default()
@@ -346,6 +362,7 @@ async fn ask_any(
             }
         }
     }
+
     let all: Vec<&str> = machines.iter().map(Address::as_str).collect();
     Err(match last {
         None => Failure::unavailable(format!(

@@ -244,6 +244,7 @@ impl MachineSettings {
             (None, _) | (_, None) => Ok(self.listen.clone()),
         };
         let address = address.map_err(Failure::usage)?;
+
         if [own, port(&address)]
             .iter()
             .any(|it| matches!(it, None | Some(0)))

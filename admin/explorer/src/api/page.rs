@@ -50,6 +50,7 @@ impl Blob {
             }
             text => text.ok(),
         };
+
         // In JSON, each of these takes six bytes.
         let escaped = shown
             .iter()

@@ -60,6 +60,7 @@ impl ChangeList {
             }
             return;
         }
+
         let committed = write.known.and_then(|it| it.committed.get(&write.part));
         self.push(|bytes_max| Change {
             committed: committed.cloned().unwrap_or_default(),
@@ -84,6 +85,7 @@ impl ChangeList {
         else {
             return None;
         };
+
         let batch = (!self.is_exhausted()).then(|| UnpackedBatch::new(batch))?;
         self.unpacked_bytes += batch
             .as_ref()
@@ -99,6 +101,7 @@ impl ChangeList {
                 .known
                 .and_then(|it| it.batches.iter().find(|it| it.place().1 == write.part)),
         };
+
         for record in facts.batch.records()? {
             self.push(|bytes_max| {
                 let row = facts.row(&record, bytes_max);
@@ -149,6 +152,7 @@ pub(super) fn change_of(
             (&object.name, &*object.entry.kind)
         }
     };
+
     Change {
         object: name.clone(),
         kind: kind.to_owned(),

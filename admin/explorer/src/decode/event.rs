@@ -80,6 +80,7 @@ impl<'a> EventDecoder<'a> {
             bytes_max: self.bytes_max,
             ..ChangeList::default()
         };
+
         let mut kind = content.map_or(kind_name(entry), |it| it.kind);
         let mut verdict = (Outcome::Applied, None);
         match (content, entry.payload()) {
@@ -105,6 +106,7 @@ impl<'a> EventDecoder<'a> {
             (None, None) if matches!(entry.kind, EntryKind::Junk { .. }) => {}
             (None, None) => verdict = (Outcome::Unknown, None),
         }
+
         let (outcome, reason) = (verdict.0, verdict.1.map(str::to_owned));
         self.unpacked_bytes += list.unpacked_bytes;
         let term = match entry.kind {
@@ -116,6 +118,7 @@ impl<'a> EventDecoder<'a> {
             | EntryKind::Unwritten
             | EntryKind::Unknown => None,
         };
+
         (list.is_visible || self.viewer.sees_all()).then(|| Event {
             position: entry.position.0,
             time_ms: entry.time_ms(),
@@ -152,6 +155,7 @@ impl<'a> EventDecoder<'a> {
             let Some((object, viewer)) = self.open(write) else {
                 continue;
             };
+
             let found = self.outcomes.get(&(position, write.stream));
             let known = found.and_then(|it| it.as_ref().ok());
             let observation = known.and_then(|it| it.observations.get(part));
@@ -165,6 +169,7 @@ impl<'a> EventDecoder<'a> {
                 ),
             };
             first.get_or_insert(verdict);
+
             let made = observation.and_then(|it| it.effects.as_deref());
             let effects = made.map_or_else(|| requested(object, write).into(), Cow::Borrowed);
             let facts = WriteFacts {
@@ -193,6 +198,7 @@ impl<'a> EventDecoder<'a> {
                 }
             }
         }
+
         match first {
             _ if content.is_transaction && whole.0 != Outcome::Unknown => whole,
             _ if list
@@ -230,6 +236,7 @@ impl<'a> EventDecoder<'a> {
         if !self.viewer.sees_all() && !streams_of(entry).chain(none).all(is_readable) {
             return;
         }
+
         let names: Vec<_> = streams_of(entry)
             .map(|it| name_of(it).map_or_else(|| it.to_string(), str::to_owned))
             .collect();

@@ -46,6 +46,7 @@ pub(crate) fn record_outcome(
             .iter()
             .filter_map(|it| known.get(&(position, it.stream))?.as_ref().ok())
     };
+
     match &content.outcome {
         Some(TransactionOutcome::Committed) => (Outcome::Applied, None),
         Some(TransactionOutcome::Aborted(AbortReason::Repeated(_))) => repeated,

@@ -59,6 +59,7 @@ impl RequestDecoder {
             {
                 return;
             }
+
             let begun = Box::pin(Inquiry::begin(&self.state, Viewer::UNLIMITED, None));
             match clock.within(NAMES_TIMEOUT, begun).await {
                 Ok(Ok(it)) => (self.names, self.known_below) = (it.names, it.end.counter),

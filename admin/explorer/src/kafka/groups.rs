@@ -28,6 +28,7 @@ impl OpenNamespace<'_> {
         {
             return Err(ExploreError::Forbidden);
         }
+
         let first: String = decode_cursor(query.cursor.as_deref())?.unwrap_or_default();
         let page = self.read(|catalog| {
             let visible = catalog.groups_from(&first).filter(|name| {
@@ -45,6 +46,7 @@ impl OpenNamespace<'_> {
             let groups = visible.filter_map(|name| self.summarize(catalog, name, &mut left));
             take_page(groups, limit_of(query.limit), |(row, _)| row.name)
         });
+
         let rows = page.await?.map(|it| self.with_lag(it));
         Ok(Page {
             items: read_together(rows.items).await?,
@@ -57,10 +59,12 @@ impl OpenNamespace<'_> {
         if !self.viewer.sees_group(name) {
             return Err(ExploreError::Forbidden);
         }
+
         let limit = limit_of(query.limit);
         let first = decode_cursor(query.cursor.as_deref())?.unwrap_or_default();
         let first_member: String =
             decode_cursor(query.member_cursor.as_deref())?.unwrap_or_default();
+
         let found = self.read(|catalog| {
             let mut left = LAG_PARTITIONS_MAX;
             let members = catalog.members(name, &first_member, limit + 1).into_iter();
@@ -73,6 +77,7 @@ impl OpenNamespace<'_> {
                 take_page(offsets, limit, |it| (it.topic.name, it.partition)),
             ))
         });
+
         let (summary, members, Page { items, next }) =
             found.await?.ok_or(ExploreError::NotFound("group"))?;
         Ok(GroupPage {
@@ -98,6 +103,7 @@ impl OpenNamespace<'_> {
         let offsets: Vec<_> = visible.take(*partitions_left + 1).collect();
         let offsets = Some(offsets).filter(|it| it.len() <= *partitions_left);
         *partitions_left -= offsets.as_ref().map_or(0, Vec::len);
+
         let row = GroupRow {
             name: name.to_owned(),
             kind: group.kind,
@@ -136,6 +142,7 @@ impl OpenNamespace<'_> {
         let mut offset = found.offset;
         let consumed = offset.and_then(|it| u64::try_from(it).ok());
         let mut lag = consumed.map(|it| kept.end.saturating_sub(it.max(kept.start)));
+
         if let Some(name) = found.share_object(&self.catalog.name) {
             if let Some(object) = self.inquiry.find(&name, &["kafka-share"]) {
                 let copy = self.inquiry.open(object).await?;
@@ -147,6 +154,7 @@ impl OpenNamespace<'_> {
                 (offset, lag) = (None, None);
             }
         }
+
         Ok(OffsetRow {
             topic: found.topic.name,
             partition: found.partition,
@@ -170,6 +178,7 @@ impl OpenNamespace<'_> {
                 left -= partitions.len();
                 (!partitions.is_empty()).then_some(Assignment { topic, partitions })
             });
+
         MemberRow {
             id: member.id.to_owned(),
             instance: member.instance.map(str::to_owned),

@@ -67,6 +67,7 @@ impl OpenNamespace<'_> {
         if !self.sees_source(&topic) {
             return Err(ExploreError::Forbidden);
         }
+
         let mut scan = RecordScan::new(query)?;
         let first = query
             .partition
@@ -76,12 +77,14 @@ impl OpenNamespace<'_> {
         }
         let end = query.partition.map_or(topic.partitions, |it| it + 1);
         let numbers = first..end.min(first.saturating_add(PARTITIONS_MAX));
+
         let opened = numbers
             .clone()
             .enumerate()
             .map(|(rank, it)| self.begin_scan(&topic, it, rank, &scan))
             .collect();
         let mut partitions = read_together(opened).await?;
+
         while let next @ [_, ..] = &scan.next_batches(&mut partitions)[..] {
             let batches: Vec<_> = next.iter().map(|(_, it)| it).collect();
             for ((rank, batch), stored) in next
@@ -174,12 +177,14 @@ impl<'a> RecordScan<'a> {
             _ if is_forward => 0,
             _ => kept.end,
         };
+
         let boundary = boundary.max(kept.start).min(kept.end);
         let unread = if is_forward {
             boundary..kept.end
         } else {
             kept.start..boundary
         };
+
         // Every other batch may be the marker of a transaction.
         let count = self
             .search
@@ -193,6 +198,7 @@ impl<'a> RecordScan<'a> {
             has_more: batches.len() == count,
             batches: batches.into(),
         };
+
         // A compaction leaves offsets without a batch.
         match scan.batches.back().map(BatchRef::offsets) {
             _ if scan.has_more => {}
@@ -215,6 +221,7 @@ impl<'a> RecordScan<'a> {
             {
                 break;
             }
+
             let heads = partitions.iter().enumerate().filter_map(|(rank, it)| {
                 it.batches
                     .front()
@@ -227,6 +234,7 @@ impl<'a> RecordScan<'a> {
             }) else {
                 break;
             };
+
             let batch = partitions[rank].batches.pop_front().expect("it has a head");
             bytes += batch.bytes();
             next.push((rank, batch));
@@ -244,6 +252,7 @@ impl<'a> RecordScan<'a> {
         if self.is_full() {
             return;
         }
+
         let offsets = indexed.offsets();
         let batch = stored.and_then(UnpackedBatch::new);
         self.batches += 1;
@@ -254,6 +263,7 @@ impl<'a> RecordScan<'a> {
             self.bytes += stored.map_or(0, |_| SCAN_BYTES_MAX / 4);
             return self.pass(partition, offsets);
         };
+
         self.bytes += batch.bytes().max(indexed.bytes());
         let facts = BatchFacts {
             batch,
@@ -262,12 +272,14 @@ impl<'a> RecordScan<'a> {
             offset: Some(offsets.start),
             indexed: Some(indexed),
         };
+
         let offset_of =
             |record: &RecordRef<'_>| offsets.start.saturating_add(record.offset_delta());
         records.retain(|it| partition.unread.contains(&offset_of(it)));
         if !self.is_forward() {
             records.reverse();
         }
+
         for record in &records {
             if self.items.len() == self.limit {
                 return;
@@ -328,6 +340,7 @@ impl<'a> RecordScan<'a> {
                 ..self.cursor
             })
         };
+
         let next = if partitions.iter().any(|it| !it.unread.is_empty()) {
             Some(cursor(self.cursor.is_tail, |it| it.unread.end))
         } else {
@@ -341,6 +354,7 @@ impl<'a> RecordScan<'a> {
                 })
             })
         };
+
         RecordsPage {
             next,
             tail: cursor(true, |it| it.end),

@@ -40,6 +40,7 @@ impl BatchFacts<'_> {
             Some(BatchState::Aborted) => TransactionState::Aborted,
             None => TransactionState::Unknown,
         };
+
         RecordRow {
             partition: self.partition,
             offset: self

@@ -33,6 +33,7 @@ impl Inquiry {
         else {
             return Ok(false);
         };
+
         let Ok(namespace) = self.namespace(Some(name)) else {
             return Ok(false);
         };
@@ -90,6 +91,7 @@ impl OpenNamespace<'_> {
             .viewer
             .may(DescribeConfigs, ResourceKind::Topic, &topic.name)
             .then_some(settings.await?);
+
         let first: i32 = decode_cursor(query.cursor.as_deref())?.unwrap_or(0);
         let page = take_page(
             first.max(0)..topic.partitions,
@@ -101,6 +103,7 @@ impl OpenNamespace<'_> {
             items: read_together(items).await?,
             next,
         };
+
         Ok(TopicPage {
             topic: self.topic_rows(vec![topic]).await.remove(0),
             settings,

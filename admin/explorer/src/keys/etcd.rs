@@ -104,6 +104,7 @@ impl OpenKeyspace<'_> {
                 oldest.pop_last();
             }
         }
+
         let mut claims = oldest.into_values().map(|it| LockClaim {
             owner: Blob::new(it.value.map_or(&[], |value| value), VALUE_BYTES_MAX),
             token: it.created.map(|it| it.to_string()),
@@ -127,6 +128,7 @@ impl OpenKeyspace<'_> {
         if self.is_map() {
             return Ok(Position(revision));
         }
+
         let (inquiry, entry) = (self.inquiry, &self.object.entry);
         let search = (entry.stream, revision);
         let resumed = inquiry.state.search.lock().filter(|(of, left)| {
@@ -136,6 +138,7 @@ impl OpenKeyspace<'_> {
         let middle = |left: Span| Position(left.start.0.midpoint(left.end.0));
         let mut probe = resumed.map_or(Position(left.end.0 - 1), |_| middle(left));
         let mut missing = ExploreError::NotFound("revision");
+
         while left.start < left.end {
             match inquiry.open_span(self.object, Span::one(probe), true).await {
                 Ok(copy) => {
@@ -158,6 +161,7 @@ impl OpenKeyspace<'_> {
                 }
                 Err(error) => return Err(error),
             }
+
             *inquiry.state.search.lock() = Some((search, left));
             probe = middle(left);
         }

@@ -25,6 +25,7 @@ impl OpenKeyspace<'_> {
         if !self.viewer.sees_key(&key) {
             return Err(ExploreError::Forbidden);
         }
+
         let newest = decode_cursor(query.cursor.as_deref())?.or(query.revision);
         let (limit, bytes_max) = sizes_of(query.limit, query.whole);
         let exists = self.read(|store| store.existing(&key).is_some()).await?;
@@ -34,6 +35,7 @@ impl OpenKeyspace<'_> {
         if newest.is_none() && history.items.is_empty() && history.next.is_none() {
             return Err(ExploreError::NotFound("key"));
         }
+
         Ok(KeyPage {
             exists,
             history: self.rows(history, bytes_max).await?,
@@ -51,6 +53,7 @@ impl OpenKeyspace<'_> {
         if !self.is_map() {
             return self.etcd_history(key, newest, limit).await;
         }
+
         let (inquiry, object) = (self.inquiry, self.object);
         let span = Span::one(Position(newest.min(inquiry.horizon().0 - 1)));
         let (opened, compacted) = match inquiry.open_span(object, span, true).await {
@@ -66,12 +69,14 @@ impl OpenKeyspace<'_> {
             opened => (opened, None),
         };
         let copy = opened?;
+
         let mut versions = observed_versions(&copy, key);
         versions.retain(|it| it.revision <= newest);
         let covered = versions
             .first()
             .map_or(u64::MAX, |it| it.revision)
             .min(copy.observed_from().0);
+
         let mut page = take_page(versions.into_iter().rev(), limit, |it| it.revision);
         if page.next.is_none() && compacted.is_none() && covered > object.entry.since.0 {
             page.next = Some(encode_cursor(&(covered - 1)));
@@ -88,6 +93,7 @@ fn observed_versions(copy: &ObjectCopy, key: &Bytes) -> Vec<StoredVersion> {
         versions.pop_if(|last| last.revision == version.revision);
         versions.push(version);
     };
+
     copy.visit_observations(|position, seen| {
         for effect in seen
             .effects
@@ -103,6 +109,7 @@ fn observed_versions(copy: &ObjectCopy, key: &Bytes) -> Vec<StoredVersion> {
             });
         }
     });
+
     if let Some(newest) = copy.read(|it: &MapState| it.existing(key)) {
         add(newest);
     }

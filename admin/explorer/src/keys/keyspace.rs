@@ -83,6 +83,7 @@ impl OpenKeyspace<'_> {
         let id = id
             .map_err(|_| ExploreError::bad("expected the id of a lease"))?
             .cast_signed();
+
         let first: Bytes = decode_cursor(query.cursor.as_deref())?.unwrap_or_default();
         let page = self.read(|store| {
             let lease = store.stored_leases(id).next();
@@ -110,6 +111,7 @@ impl OpenKeyspace<'_> {
         let boundaries = self.viewer.key_boundaries();
         let mut items = vec![];
         let mut scanned = 0;
+
         while let Some(found) = store
             .first_key(&first)
             .filter(|it| it.key.starts_with(prefix))
@@ -182,6 +184,7 @@ impl OpenKeyspace<'_> {
             Some(MapValue::Here(value)) => Some(value),
             None => None,
         };
+
         Ok(KeyRow {
             key: Blob::new(&found.key, bytes_max.max(KEY_BYTES_MAX)),
             value: value.map(|it| Blob::new(&it, bytes_max)),

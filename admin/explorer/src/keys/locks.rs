@@ -22,6 +22,7 @@ impl Inquiry {
                 )),
             };
         }
+
         let first = decode_cursor(query.cursor.as_deref())?.unwrap_or_default();
         let is_visible =
             |it: &&NamedObject| self.has(it, &[LockState::KIND]) && self.viewer.sees_whole(it);

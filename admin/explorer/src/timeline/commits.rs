@@ -87,6 +87,7 @@ impl Inquiry {
         {
             return None;
         }
+
         let marker = known.batches.iter().find(|it| it.place().1 == part)?;
         Some(PartitionCommit {
             object,
@@ -118,6 +119,7 @@ impl Inquiry {
             if rows.len() == RECORDS_MAX || *bytes >= SCAN_BYTES_MAX {
                 break;
             }
+
             let stored = read_batches(self.log(), &[indexed]).await?.pop().flatten();
             let Some(batch) = stored.as_deref().and_then(UnpackedBatch::new) else {
                 *bytes += SCAN_BYTES_MAX / 4;
@@ -127,6 +129,7 @@ impl Inquiry {
             if batch.transactional_producer() != Some(commit.producer) {
                 continue;
             }
+
             let offset = indexed.offsets().start;
             let facts = BatchFacts {
                 batch: &batch,

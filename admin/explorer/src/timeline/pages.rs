@@ -59,6 +59,7 @@ impl Inquiry {
         } else {
             Span::new(start, boundary)
         };
+
         let mut scan = LogScan::new(self.log(), span, is_forward);
         let mut decoder =
             EventDecoder::new(&self.viewer, &self.names, (NESTED_MAX, VALUE_BYTES_MAX));
@@ -76,6 +77,7 @@ impl Inquiry {
             changes += event.as_ref().map_or(0, |it| it.changes.len());
             items.extend(event.filter(|it| query.housekeeping || !it.is_housekeeping));
         }
+
         let (next, tail) = if is_forward {
             (scan.left.start, scan.left.start)
         } else {
@@ -96,6 +98,7 @@ impl Inquiry {
         if position >= self.horizon() {
             return Err(ExploreError::NotFound("position"));
         }
+
         let entry = self.log().read(position).await?;
         if entry.is_trimmed() {
             let end = self
@@ -106,6 +109,7 @@ impl Inquiry {
             let last = end.saturating_sub(1).max(position.0);
             return Err(ExploreError::RecordTrimmed { last });
         }
+
         let mut decoder = EventDecoder::new(
             &self.viewer,
             &self.names,
@@ -115,6 +119,7 @@ impl Inquiry {
         let content = self
             .read_content(&entry, &mut decoder, &mut ReadProgress::default())
             .await?;
+
         let mut entries = [(entry, content)];
         self.find_outcomes(&mut decoder, &mut entries, time).await?;
         let [(entry, content)] = entries;
@@ -159,6 +164,7 @@ impl Inquiry {
             let content = self.read_content(&entry, decoder, &mut progress).await?;
             let writes = content.as_ref().map_or(&[][..], |it| &it.writes);
             scan.charge(std::mem::take(&mut progress.searched_bytes));
+
             let is_wanted = if writes.is_empty() {
                 decoder
                     .decode(&entry, content.as_ref())
@@ -188,6 +194,7 @@ impl Inquiry {
             }
             return Ok(None);
         }
+
         let mut content = RecordContent::parse(entry);
         let mut objects = streams_of(entry).filter_map(|it| self.names.fed_by(it));
         // A wide transaction also writes to other streams than those of this record.
@@ -199,6 +206,7 @@ impl Inquiry {
         else {
             return Ok(content);
         };
+
         let clock = &self.log().host().clock;
         let is_new = entry
             .time_ms()

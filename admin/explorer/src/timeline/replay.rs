@@ -45,6 +45,7 @@ impl Inquiry {
         if !self.viewer.sees_all() {
             self.check_sources(decoder, entries).await?;
         }
+
         let wanted = list_wanted(decoder, entries);
         let outcomes = &mut decoder.outcomes;
         let mut replays = vec![];
@@ -56,11 +57,13 @@ impl Inquiry {
                     .map(|it| self.observe(it, positions)),
             );
         }
+
         let search = Box::pin(async {
             let mut replays = stream::iter(replays).buffer_unordered(REPLAYS_MAX);
             while let Some(found) = replays.next().await {
                 outcomes.extend(found);
             }
+
             for (entry, content) in &mut *entries {
                 // A published decision has the reason for an abort, and outlasts the state.
                 if let Some(content) = content.as_mut().filter(|it| it.outcome.is_none())
@@ -73,6 +76,7 @@ impl Inquiry {
             self.find_committed(entries, &decoder.readable_partitions, outcomes)
                 .await;
         });
+
         // The others stay unknown.
         let _ = self.log().host().clock.within(time, search).await;
         Ok(())
@@ -105,6 +109,7 @@ impl Inquiry {
             .keys()
             .map(|it| ((*it, stream), Err(TOO_MANY)))
             .collect();
+
         let mut from = Position::FIRST;
         while let Err(error) = self.replay_from(from, object, wanted, &mut outcomes).await {
             let (reason, below) = match error {
@@ -120,6 +125,7 @@ impl Inquiry {
             );
             from = Position(below);
         }
+
         if object.entry.kind == crate::names::PARTITION {
             // Without the index, only the states of transactions are unknown.
             let _ = self.consult_index(object, wanted, &mut outcomes).await;
@@ -138,6 +144,7 @@ impl Inquiry {
         else {
             return Ok(());
         };
+
         let copy = self
             .open_span(object, Span::new(*first, last.next()), false)
             .await?;
@@ -155,6 +162,7 @@ impl Inquiry {
                 }),
             );
         }
+
         copy.visit_observations(|position, seen| {
             if let Some(Ok(outcome)) = outcomes.get_mut(&(position, stream)) {
                 outcome.observations.push(seen.clone());
@@ -178,6 +186,7 @@ impl Inquiry {
         let positions = wanted.keys().copied().collect();
         let mut all = PartitionReader::new(&copy).batches_at(&positions).await?;
         all.sort_by_key(BatchRef::place);
+
         for batches in all.chunk_by(|one, other| one.place().0 == other.place().0) {
             let position = batches[0].place().0;
             match outcomes.get_mut(&(position, object.entry.stream)) {
@@ -223,6 +232,7 @@ fn list_wanted(
                 .or_default()
                 .insert(entry.position, writes);
         }
+
         for write in &content.writes {
             if let Some(writes) = wanted
                 .get_mut(&write.stream)

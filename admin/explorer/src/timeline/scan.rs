@@ -58,6 +58,7 @@ impl<'a> LogScan<'a> {
                 self.fetch().await?;
                 continue;
             };
+
             if entry.kind == EntryKind::Unwritten {
                 self.lowest_hole = Some(entry.position);
             }
@@ -68,6 +69,7 @@ impl<'a> LogScan<'a> {
             } else {
                 self.left.start = entry.position.next();
             }
+
             self.positions += 1;
             self.charge(entry.payload().map_or(0, bytes::Bytes::len));
             if !entry.is_trimmed() {

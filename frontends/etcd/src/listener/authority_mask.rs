@@ -61,12 +61,14 @@ impl Decoder for AuthorityMask {
             // HTTP/1.1: everything passes.
             None => u64::MAX,
         };
+
         let count = received.len() as u64;
         while end < count
             && let Some(bytes) = mask_frame(&mut received[end as usize..])
         {
             end += bytes as u64;
         }
+
         let ready = end.min(count);
         self.passing = Some(end - ready);
         Ok((ready > 0).then(|| received.split_to(ready as usize)))
@@ -106,6 +108,7 @@ fn mask_fields(mut fields: &mut [u8]) -> Option<()> {
         if !is_literal {
             continue;
         }
+
         let is_authority = match index {
             0 => take_string(&mut fields)?.1 == AUTHORITY.0,
             index => index == AUTHORITY.1,
@@ -159,11 +162,13 @@ fn mask_huffman(value: &mut [u8]) -> Option<()> {
             (symbols, code, pending) = (symbols + 1, 0, 0);
         }
     }
+
     // The bits that are pending fill the last byte, and stay.
     let bits = value.len() * 8 - pending;
     if bits > symbols * 8 {
         return None;
     }
+
     let mut at = 0;
     for symbol in 0..symbols {
         let length = (bits + symbol) / symbols;

@@ -70,6 +70,7 @@ pub(crate) fn file<F: Fn() -> Pairs + Send>(
         .collect();
     let root = leaf(next, &names, IS_BUCKET);
     let pages = next + (root.len() / PAGE_BYTES) as u64;
+
     let metas = [0, 1].map(|id| meta(id, next, pages));
     let trees = roots
         .into_iter()
@@ -201,6 +202,7 @@ impl Iterator for Tree {
             let first = children.first().map(|(key, _)| key.clone());
             (first, branch(id, &children))
         };
+
         self.level.push((first.unwrap_or_default(), id));
         self.next += (page.len() / PAGE_BYTES) as u64;
         Some(page)
@@ -236,6 +238,7 @@ impl<'a> BoltReader<'a> {
                 newest = newest.max(Some((written, page_bytes, root)));
             }
         }
+
         let (_, page_bytes, root) = newest.ok_or(BoltError::OtherKind)?;
         Ok(Self {
             file,
@@ -263,6 +266,7 @@ impl<'a> BoltReader<'a> {
         let Some(bucket) = found else {
             return Ok(());
         };
+
         let (head, inside) = bucket.split_at_checked(BUCKET_HEAD_BYTES).ok_or(SHORT)?;
         let page = match u64_at(head, 0) {
             // A small bucket is one page inside of its parent's.
@@ -318,6 +322,7 @@ fn elements(page: &[u8]) -> Result<Vec<PairSlices<'_>>, BoltError> {
     };
     let count = usize::from(u16_at(page.get(..PAGE_HEAD_BYTES).ok_or(SHORT)?, 10));
     let heads = page[PAGE_HEAD_BYTES..].chunks_exact(ELEMENT_BYTES);
+
     // Elements that shared their bytes would be larger than the file.
     let mut bytes_left = page.len();
     let read = |(index, head): (usize, &'_ [u8])| {
@@ -336,6 +341,7 @@ fn elements(page: &[u8]) -> Result<Vec<PairSlices<'_>>, BoltError> {
         let child = &page[from + 8..from + ELEMENT_BYTES];
         Some((key, if is_leaf { value } else { child }))
     };
+
     let elements: Option<Vec<_>> = heads.take(count).enumerate().map(read).collect();
     elements
         .filter(|elements| elements.len() == count)

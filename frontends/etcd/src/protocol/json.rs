@@ -59,6 +59,7 @@ fn schema_name(name: String) -> String {
     if let None | Some(0) = name.find(|letter: char| letter.is_ascii_uppercase()) {
         return name;
     }
+
     let mut schema = String::with_capacity(name.len() + 4);
     let mut follows_capital = false;
     for letter in name.chars() {

@@ -93,6 +93,7 @@ impl Access {
         if let Requirement::Nothing = needed {
             return Ok(Admission::default());
         }
+
         if let Self::Client(credentials) = self
             && needed.is_administrative()
         {
@@ -110,12 +111,14 @@ impl Access {
         let Self::Client(credentials) = self else {
             return Ok(Admission::default());
         };
+
         let mut is_current = false;
         loop {
             let rights = credentials.rights().await?;
             if rights.is_admitted() && suffice(&rights) {
                 return Ok(Admission(Some((Arc::clone(credentials), rights))));
             }
+
             if is_current {
                 credentials.logins.audit_unknown_user(rights.client());
                 return Err(credentials.refusal(&rights));
@@ -134,6 +137,7 @@ impl Access {
         let guarded = async move {
             let admission = self.admit(&needed).await.map_err(GrpcError::into_status)?;
             let revoked = admission.clone().until_revoked(needed.clone());
+
             let checked = stream::try_unfold(
                 (serve(self), admission, needed),
                 |(mut answers, mut admission, needed)| async move {
@@ -191,6 +195,7 @@ impl Access {
                 guard.is_some()
             };
             self.admit_if(suffice).await?;
+
             let Some(writable) = guard else {
                 return replica.update(&update.unguarded()).await;
             };
@@ -219,6 +224,7 @@ impl CallCredentials {
         if let Some(rights) = known.filter(Rights::requires_login) {
             return check_privacy(&self.peer).map(|()| rights);
         }
+
         let client = match token {
             Some(token) if self.requires_login().await? => {
                 check_privacy(&self.peer)?;
@@ -234,6 +240,7 @@ impl CallCredentials {
                 .await
                 .map_err(|it| unavailable(&it))?,
         };
+
         self.logins
             .rights(&client)
             .await
@@ -285,6 +292,7 @@ impl Admission {
         if logins.are_unchanged(rights) {
             return Ok(false);
         }
+
         let mut known = match logins.known_rights(rights.client()) {
             Some(known) => known,
             None => Box::pin(logins.current_rights(rights.client()))
@@ -295,6 +303,7 @@ impl Admission {
             // The token was ignored so far.
             known = Box::pin(credentials.rights()).await?;
         }
+
         let has_changed = !std::ptr::eq(known.policy(), rights.policy());
         *rights = known;
         Ok(has_changed)

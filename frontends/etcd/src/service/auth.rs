@@ -45,6 +45,7 @@ impl Auth {
         if !self.newest(&access).await?.requires_login() {
             return Err(EtcdError::AuthNotEnabled);
         }
+
         let peer = access.peer();
         check_privacy(peer)?;
         let failed = |error| login_error(error, EtcdError::AuthFailed);
@@ -292,6 +293,7 @@ impl Auth {
         if rights.requires_login() && demotes_root(&change) {
             return Err(EtcdError::InvalidAuthManagement);
         }
+
         match self.logins.change(rights, change.clone()).await {
             Ok(()) => Ok(HeaderResponse {
                 header: Some(self.header()),
@@ -320,6 +322,7 @@ impl Auth {
                 .and_then(|it| parse_bcrypt(&it));
             return Ok(vec![hash.ok_or(EtcdError::InvalidAuthManagement)?]);
         }
+
         let host = self.replica.host();
         let random = host.random.clone();
         let (reply, done) = oneshot::channel();

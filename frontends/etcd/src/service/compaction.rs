@@ -70,6 +70,7 @@ async fn drop_history(replica: &Replica, revision: i64) -> Answer<()> {
         let update = KeyspaceUpdate::DropHistory { revision };
         return replica.update(&update).await.map(drop);
     }
+
     if revision != compacted || !matches!(FullDisk::find(view.log()).await, Ok(Some(_))) {
         return Ok(());
     }
@@ -115,6 +116,7 @@ impl Compactor {
                 Err(error) => return Err(error),
             }
         }
+
         let (revision, _) = self
             .replica
             .update(&KeyspaceUpdate::Compact { revision })
@@ -155,11 +157,13 @@ impl Compactor {
         let known = |keys: &Keyspace| (keys.revision(), keys.readable_from());
         let (present, compacted) = self.replica.view().read_stale(known);
         revisions.push_back(present);
+
         let is_due = revisions.len() > COMPACTIONS_PER_AGE as usize;
         let oldest = is_due.then(|| revisions.pop_front()).flatten();
         let Some(revision) = oldest.filter(|oldest| *oldest > compacted.max(1)) else {
             return;
         };
+
         let physical = false;
         match self
             .compact(Access::Full, CompactionRequest { revision, physical })

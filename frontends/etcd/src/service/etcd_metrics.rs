@@ -43,9 +43,11 @@ pub(super) async fn report_gauges(clock: Clock, replica: Weak<Replica>, quota: W
     describe_counter!(PROPOSALS_FAILED, "Writes that the log did not confirm.");
     describe_counter!(STARTED, "Calls that have begun, in gRPC or JSON.");
     describe_counter!(HANDLED, "Calls that have ended, by code.");
+
     gauge!(VERSION, "server_version" => API_VERSION).set(1.0);
     // A rate misses the first increase of a counter that was not reported before.
     counter!(PROPOSALS_FAILED).increment(0);
+
     while let Some((replica, quota)) = replica.upgrade().zip(quota.upgrade()) {
         gauge!(HAS_LEADER).set(u8::from(!replica.is_cut_off()));
         let view = replica.view();
@@ -59,6 +61,7 @@ pub(super) async fn report_gauges(clock: Clock, replica: Weak<Replica>, quota: W
             let bytes = bytes as f64;
             gauge!(name).set(bytes);
         }
+
         drop((replica, quota));
         clock.sleep(REPORT_EVERY).await;
     }

@@ -90,6 +90,7 @@ impl Frontend {
         let served = ServedData::Keyspace(replica.view().stream());
         let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
         logins.policy().await?;
+
         let quota = Quota::new(&replica, info.limits.quota_bytes);
         let keys = Keys::new(&replica, &quota, info.limits.operations_max);
         let members = Members::new(&replica, &info);
@@ -114,6 +115,7 @@ impl Frontend {
             health,
             stopping,
         };
+
         log.host().tasks.spawn_essential(
             "periodic checks",
             run_periodic_checks(

@@ -70,11 +70,13 @@ impl Health {
             let this = self.clone();
             move |uri: Uri| async move { this.probe(checks, uri.query().unwrap_or_default()).await }
         };
+
         let mut router = Router::new()
             .route("/", by_proxy.clone().fallback(not_offered))
             .route("/health", by_proxy.clone().get(health))
             .route("/readyz", by_proxy.get(probe(READINESS)))
             .route("/livez", get(probe(LIVENESS)));
+
         for (root, checks) in [("readyz", READINESS), ("livez", LIVENESS)] {
             for check in checks {
                 let path = format!("/{root}/{}", check.0);
@@ -94,6 +96,7 @@ impl Health {
         let mut checks = checks.to_vec();
         checks.retain(|(name, _)| !parameters().any(|it| it == ("exclude", *name)));
         let results = join_all(checks.iter().map(|(_, scope)| self.check_scope(*scope))).await;
+
         let lines = checks
             .iter()
             .zip(&results)
@@ -102,6 +105,7 @@ impl Health {
                 Err(error) => format!("[-]{name} failed: {error}\n"),
             });
         let lines = lines.collect::<Vec<_>>().concat();
+
         if results.iter().any(Result::is_err) {
             (StatusCode::SERVICE_UNAVAILABLE, lines).into_response()
         } else if parameters().any(|(name, _)| name == "verbose") {
@@ -153,12 +157,14 @@ impl Health {
             view.log().check_current().map_err(unhealthy)?;
             return view.read_local(|_| ()).map_err(unhealthy);
         }
+
         let read = self.replica.read(|keyspace| keyspace.check_revision(0));
         let read = self.replica.host().clock.within(LOST_AFTER, read).await;
         read.map_err(|_| EtcdError::LogLost)???;
         if scope == HealthScope::LinearizableReads {
             return Ok(());
         }
+
         match self.check_writable().await {
             Err(AppendObstacle::DiskFull(_)) if scope == HealthScope::WritesGivenSpace => Ok(()),
             Err(obstacle) => Err(unhealthy(obstacle)),

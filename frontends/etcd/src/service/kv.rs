@@ -123,12 +123,14 @@ impl Keys {
     ) -> Answer<TxnResponse> {
         check::size(&request)?;
         check::txn(&request, self.operations_max)?;
+
         let mut ranges = vec![];
         check::collect_ranges(&request, &mut ranges);
         if !ranges.is_empty() {
             let view = self.replica.view();
             view.read_stale(|keyspace| keyspace.check_overlap(&ranges))?;
         }
+
         let mut response = if check::is_serializable(&request) {
             self.read_serializable(|keyspace| keyspace.read(&request))
                 .await?
@@ -149,6 +151,7 @@ impl Keys {
         if has_put(&request) {
             self.quota.check().await?;
         }
+
         let (_, effect) = if leased_puts(&request).is_empty() {
             self.replica.update(&KeyspaceUpdate::Txn(request)).await?
         } else {

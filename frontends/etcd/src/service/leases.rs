@@ -61,15 +61,18 @@ impl Leases {
         if self.due_leases().is_empty() || !self.renew_membership().await {
             return;
         }
+
         // A renewal that waited for the log comes first.
         let clock = self.replica.host().clock.clone();
         clock.sleep(GRACE).await;
         // Leases that become due later wait for the next check.
         let waited: BTreeSet<_> = self.due_leases().into_iter().collect();
         clock.sleep(self.grace().saturating_sub(GRACE)).await;
+
         if self.replica.view().sync().await.is_err() || !self.renew_membership().await {
             return;
         }
+
         let mut due = self.due_leases();
         due.retain(|it| waited.contains(it));
         let ended = iter(due).for_each_concurrent(UPDATES_MAX, |(lease, renewed)| {
@@ -132,6 +135,7 @@ impl Leases {
             .replica
             .update(&KeyspaceUpdate::Grant { lease, ttl })
             .await?;
+
         Ok(LeaseResponse {
             header: Some(self.replica.header(revision)),
             id: lease,
@@ -210,9 +214,11 @@ impl Leases {
         };
         let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.lease(id).map(copy));
         let (revision, lease) = self.replica.read(read).await?;
+
         access
             .admit_if(|rights| lease.as_ref().is_none_or(|it| may_read(rights, &it.keys)))
             .await?;
+
         let now = self.replica.host().clock.now();
         let clocks = self.clocks.lock();
         let ttl = |lease: &Lease| clocks.remaining(id, lease, now);
@@ -238,6 +244,7 @@ impl Leases {
             (keyspace.revision(), leases.collect())
         };
         let (revision, leases) = self.replica.read(read).await?;
+
         let view = self.replica.view();
         access
             .admit_if(|rights| {

@@ -170,6 +170,7 @@ impl Locks {
             ignore_lease: true,
             ..PutRequest::default()
         });
+
         let put = self
             .keys
             .change_if(access, vec![leader.holds()], put)
@@ -222,6 +223,7 @@ impl Locks {
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
             replica.read(|_| ()).await.map_err(GrpcError::into_status)?;
+
             let subscription = replica.subscribe();
             let mut shown = None::<KeyValue>;
             while !out.is_closed() {
@@ -234,12 +236,14 @@ impl Locks {
                     (keyspace.revision(), leader)
                 };
                 let (revision, leader) = replica.view().read_stale(read);
+
                 if leader.is_some() && leader != shown {
                     shown.clone_from(&leader);
                     let header = Some(replica.header(revision));
                     let _ = out.send(Ok(LeaderResponse { header, kv: leader })).await;
                     continue;
                 }
+
                 let queue = keys_with(&prefix);
                 let waiter = subscription.wait_after(revision, move |keys| keys.overlaps(&queue));
                 tokio::select! {
@@ -264,6 +268,7 @@ impl Locks {
         if name.is_empty() {
             return Err(EtcdError::EmptyKey);
         }
+
         let locks = Arc::clone(self);
         let name = name.clone();
         let (reply, queued) = oneshot::channel();
@@ -286,6 +291,7 @@ impl Locks {
     ) -> Answer<QueuedKey> {
         let needed = queue_entry(name, lease);
         let admission = access.admit(&needed).await?;
+
         let lease = if lease == 0 {
             let request = LeaseGrantRequest { ttl: TTL, id: 0 };
             self.leases
@@ -296,6 +302,7 @@ impl Locks {
         } else {
             lease
         };
+
         let key = queued_key(name, lease);
         let put = |ignore_value| {
             let request = Some(Operation::Put(PutRequest {
@@ -315,12 +322,14 @@ impl Locks {
         if value.is_none() {
             (request.compare, request.failure) = (vec![created_at(key.clone(), 0)], put(true));
         }
+
         let mut done = self.keys.clone().txn(access, request).await?;
         let written = revision_of(done.header);
         let before = match done.responses.pop().and_then(|it| it.response) {
             Some(OperationResult::Put(put)) => put.prev_kv,
             Some(_) | None => None,
         };
+
         Ok(QueuedKey {
             locks: Arc::clone(self),
             admission,
@@ -353,6 +362,7 @@ impl Locks {
                 };
                 conditions.push(created_at(key, created));
             }
+
             let delete = Operation::DeleteRange(delete(&own.1));
             if self
                 .keys
@@ -376,6 +386,7 @@ impl Locks {
             let before = place_before(keyspace, &queue, &own);
             (keyspace.revision(), exists(keyspace, &own), before)
         };
+
         let view = self.replica.view();
         let mut revoked = pin!(
             queued
@@ -383,6 +394,7 @@ impl Locks {
                 .clone()
                 .until_revoked(queued.needed.clone())
         );
+
         loop {
             let (revision, is_queued, before) = self.replica.read(read).await?;
             queued.admission.confirm(&queued.needed).await?;
@@ -393,6 +405,7 @@ impl Locks {
                 queued.is_kept = true;
                 return Ok((own.1, revision));
             };
+
             // If each waiter searched the queue at each of its changes, a long one would slow all
             // writes.
             let waits = |keyspace: &Keyspace| {

@@ -57,6 +57,7 @@ impl Maintenance {
             Some(_) => self.replica.view().read_stale(read),
             None => self.replica.read(read).await?,
         };
+
         let header = self.replica.header(revision);
         let member = self.replica.member_id();
         let lacks_space = match lost {
@@ -67,6 +68,7 @@ impl Maintenance {
             Ok(lacks) => lacks.then(|| format!("memberID:{member} alarm:NOSPACE ")),
             Err(error) => Some(error.to_string()),
         };
+
         let applied = self.replica.view().played().0;
         // etcdctl 3.6 divides by it.
         let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);

@@ -54,11 +54,13 @@ impl Members {
             (keyspace.revision(), members)
         };
         let (revision, mut members) = self.replica.read(read).await?;
+
         let this = self.own.clone();
         // Clients that follow the list would go on to write at the source of a copied log.
         members.retain(|it| it.client_urls != this.client_urls && it.cluster_id == this.cluster_id);
         // Some clients take the first one.
         members.insert(0, this);
+
         Ok(MemberListResponse {
             header: Some(self.replica.header(revision)),
             members: members.into_iter().map(to_message).collect(),

@@ -70,6 +70,7 @@ impl Quota {
         #[allow(clippy::cast_precision_loss, reason = "a ratio")]
         let used = bytes as f64 / quota_bytes as f64;
         metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
+
         let is_nearly_full = used > 0.8;
         if !self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed) && is_nearly_full {
             let feeds = view.read_stale(|keyspace| keyspace.retained.clone());

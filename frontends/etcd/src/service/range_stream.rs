@@ -65,6 +65,7 @@ async fn next_message(
             last.header = last.header.map(|it| replica.header(it.revision));
             return Ok(Some((last, None)));
         }
+
         tokio::task::yield_now().await;
         if let RangeProgress::Part(part) = progress {
             return Ok(Some((part, Some(cursor))));

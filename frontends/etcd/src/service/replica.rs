@@ -70,6 +70,7 @@ impl Replica {
         if !caller.may_write_to(view.stream()) {
             tracing::warn!("writes will fail: the certificate is limited to other streams");
         }
+
         let cluster_id = hash(caller.cluster.to_string().as_bytes());
         let dropped = CancellationToken::new();
         let replica = Arc::new(Self {
@@ -83,6 +84,7 @@ impl Replica {
             waiters: Arc::default(),
             _until_dropped: dropped.clone().drop_guard(),
         });
+
         let tasks = &log.host().tasks;
         tasks.spawn_essential("replica", keep_contact(Arc::downgrade(&replica)));
         let waking = wake_waiters(replica.view.clone(), Arc::clone(&replica.waiters));
@@ -119,6 +121,7 @@ impl Replica {
         if let Ok(decided) = log.layout().await {
             self.term.store(decided.layout.term.0, Ordering::Relaxed);
         }
+
         let synced = self.view.sync().await;
         let took = self.view.objects().age().unwrap_or_default();
         let is_near = synced.is_ok() && took <= NEAR_SYNC;
@@ -127,6 +130,7 @@ impl Replica {
             tracing::debug!(%error, "the keyspace cannot be followed");
             return PAUSE;
         }
+
         *self.sync_time.lock() = took;
         // With a near log, reads sync the copy themselves. Only leases are timed by it.
         let has_leases = self.view.read_stale(Keyspace::has_client_leases);
@@ -193,6 +197,7 @@ impl Replica {
         if let Some(age) = self.stale_max {
             return (view.read_within(age, read).await).map_err(|error| unavailable(&error));
         }
+
         // Clients spread their requests over the front ends, and expect to see their own writes.
         if is_near.load(Ordering::Relaxed) && view.objects().age() > Some(FOLLOWER_LAG) {
             let synced = self.host().clock.within(NEAR_SYNC_TIMEOUT, view.sync());
@@ -200,6 +205,7 @@ impl Replica {
                 is_near.store(false, Ordering::Relaxed);
             }
         }
+
         // A copy that has stopped may be empty.
         let read = view.read_within(Duration::MAX, read).await;
         read.map_err(|error| unavailable(&error))

@@ -49,6 +49,7 @@ impl MessageReader {
         if !self.has_more(0).await.map_err(status_of)? {
             return Ok(None);
         }
+
         let (mut prefix, _) = self.read_exact(PREFIX_BYTES).await.map_err(status_of)?;
         let is_compressed = prefix.get_u8() != 0;
         let length = prefix.get_u32() as usize;
@@ -56,6 +57,7 @@ impl MessageReader {
         if length > limits.message_bytes_max {
             return Err(status_of(BodyError::TooLarge(limits.message_bytes_max)));
         }
+
         let read = async move {
             let (bytes, mut share) = self.read_exact(length).await.map_err(status_of)?;
             let message = decode_message(&self.memory, &mut share, bytes, is_compressed, limits)?;
@@ -64,6 +66,7 @@ impl MessageReader {
         if length <= SMALL_BYTES {
             return read.await;
         }
+
         // In a task: a handler whose client reads no answers stops polling, and with that the
         // timeout that frees the share.
         let (mut reply, result) = oneshot::channel();

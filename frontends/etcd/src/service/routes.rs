@@ -144,10 +144,12 @@ impl<S> UnaryMethod<S> {
                 .record(open, begun, answer)
                 .map_err(GrpcError::into_status)
         };
+
         let mut screened = match incoming.screen(&self.context, self.without_login).await {
             Ok(screened) => screened,
             Err(refusal) => return finish(open, begun, Err(refusal)),
         };
+
         let read = {
             let mut read = pin!(read(screened.body, screened.limits));
             if let Some(read) = read.as_mut().now_or_never() {
@@ -167,6 +169,7 @@ impl<S> UnaryMethod<S> {
                 return Err(refused);
             }
         };
+
         let answer = self
             .answer(call, rule, access, screened.admission, request)
             .await;
@@ -214,6 +217,7 @@ impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
         let screened = screened
             .inspect_err(|it| self.counters.start().end(it.code()))
             .map_err(GrpcError::into_status)?;
+
         let requests = read(screened.body, screened.limits).await?;
         let replica = &self.context.replica;
         let mut answers = until_handed_over(replica.clone(), (self.call)(access, requests));
@@ -286,6 +290,7 @@ impl Methods {
                 UnauthenticatedRule::RefuseCall
             },
         });
+
         let for_grpc = Arc::clone(&method);
         self.add_grpc(name, move |mut request| {
             // Hundreds of requests wait at a time, so each keeps as little as possible.
@@ -298,6 +303,7 @@ impl Methods {
                 ))
             })
         });
+
         let json = post(move |mut request: Request| async move {
             let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER_JSON);
             let memory = &method.context.memory;
@@ -366,6 +372,7 @@ impl Methods {
             counters: CallCounters::new(kind, name),
             call: Box::new(call),
         });
+
         let for_grpc = Arc::clone(&method);
         self.add_grpc(name, move |mut request| {
             let method = Arc::clone(&for_grpc);
@@ -379,6 +386,7 @@ impl Methods {
                     Ok(answers) => until_stopping(&context.stopping, answers),
                     Err(why) => return Ok(why.into_http()),
                 };
+
                 // tonic checks the headers and encodes the answers, but does not get the body.
                 let mut server = Grpc::new(ProstCodec::<P, Q>::default())
                     .accept_compressed(CompressionEncoding::Gzip);
@@ -389,6 +397,7 @@ impl Methods {
                 Ok(server.streaming(answer, request).await.map(Body::new))
             })
         });
+
         let json = post(move |mut request: Request| async move {
             let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER_JSON);
             let mut share = MemoryShare::default();
@@ -398,10 +407,12 @@ impl Methods {
                 (requests, *share) = read_json::<Q>(memory, body, limits).await?;
                 Ok(iter(requests.into_iter().map(Ok)).boxed())
             };
+
             let mut answers = match method.open(incoming, read).await {
                 Ok(answers) => answers.peekable(),
                 Err(why) => return failure(&why),
             };
+
             // The status waits for the first answer, as in etcd. Clients take a success for a watch
             // that exists, and only a failure sends them to another front end.
             if let Some(Err(why)) = Pin::new(&mut answers).peek().await {

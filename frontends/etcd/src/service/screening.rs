@@ -138,6 +138,7 @@ impl IncomingCall {
         let Some(permit) = self.unauthenticated.enter() else {
             return Err(refusal);
         };
+
         let clock = context.replica.host().clock.clone();
         let deadline = clock.now().plus(UNAUTHENTICATED_TIME_MAX);
         Ok(ScreenedCall {

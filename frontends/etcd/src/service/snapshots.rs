@@ -60,6 +60,7 @@ impl Snapshots {
             let _permit = permit
                 .or(Err(EtcdError::TooManyLargeRequests))
                 .map_err(GrpcError::into_status)?;
+
             let begin = |keyspace: &Keyspace| {
                 keyspace.check_revision(0)?;
                 Ok::<_, EtcdError>(KeyspaceCopy::begin(keyspace, COPIED_AT_ONCE))
@@ -77,6 +78,7 @@ impl Snapshots {
             {
                 tokio::task::yield_now().await;
             }
+
             let users = self
                 .export_users(&access)
                 .await
@@ -88,6 +90,7 @@ impl Snapshots {
                 drop(reply.send(blobs(copy.finish(), users)));
             })
             .await;
+
             for blob in prepared
                 .await
                 .or(Err(EtcdError::TimedOut))
@@ -113,6 +116,7 @@ impl Snapshots {
         let requires_login = admission
             .rights()
             .map_or(policy.requires_login(), Rights::requires_login);
+
         let mut users = StoredUsers::of(&policy, requires_login);
         if admission.check(&Requirement::Admin).is_err() || !access.peer().may_send_secrets {
             users.remove_hashes();
@@ -138,6 +142,7 @@ impl Snapshots {
         imported
             .await
             .map_err(|it| ImportError::Refused(it.to_string()))?;
+
         if stored.is_enabled {
             self.replica.host().clock.sleep(USERS_SPREAD).await;
         }
@@ -154,6 +159,7 @@ impl Snapshots {
         planned
             .map_err(|it| ImportError::Refused(it.to_string()))?
             .map_err(|it| ImportError::Refused(explain(&it)))?;
+
         let id = self.replica.host().random.next();
         for step in snapshot.steps {
             let is_first = matches!(step, ImportStep::Begin);

@@ -38,6 +38,7 @@ pub(crate) async fn read_message<M: Message + Default + 'static>(
         .read(body, PREFIX_BYTES + limits.message_bytes_max)
         .await;
     let (mut body, mut share) = body.map_err(status_of)?;
+
     let Some((&[compressed, ref length @ ..], _)) = body.split_first_chunk::<PREFIX_BYTES>() else {
         return Err(Status::internal("the request has no message"));
     };
@@ -48,6 +49,7 @@ pub(crate) async fn read_message<M: Message + Default + 'static>(
             "expected one message, of the length before it",
         ));
     }
+
     let message = decode_message(memory, &mut share, message, compressed != 0, limits)?;
     Ok((message, share))
 }
@@ -95,11 +97,13 @@ pub(crate) fn response<M: Message + 'static>(answer: Result<M, Status>) -> Respo
         let why = "the answer is too large; ask for less";
         return Status::resource_exhausted(why).into_http::<Body>();
     };
+
     let large = LargeRange::take_from(&mut message);
     let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
     framed.put_u8(0);
     framed.put_u32(length);
     message.encode(&mut framed).expect("the buffer grows");
+
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let parts = large.into_iter().flat_map(LargeRange::into_protobuf);
     let frames = once(framed.freeze())

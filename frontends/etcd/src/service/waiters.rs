@@ -54,6 +54,7 @@ impl KeyWaiters {
             waiter.woken.notify_one();
             return waiter;
         }
+
         // Without writes, nothing else removes those that have stopped waiting.
         if self.0.len() == self.0.capacity() {
             self.0.retain(|waiter| waiter.strong_count() > 0);
@@ -70,6 +71,7 @@ impl KeyWaiters {
         let Some(unchanged) = waiters.map(|waiter| waiter.unchanged_upto()).min() else {
             return;
         };
+
         let is_known = unchanged + 1 >= keyspace.watchable_from();
         let changed = keyspace.keys_changed(HistoryCursor::at(unchanged + 1), usize::MAX);
         self.0.retain(|waiter| {

@@ -66,6 +66,7 @@ impl WatchSession {
         let mut progress = clock.now().plus(PROGRESS);
         let mut round = 0;
         let mut policy_changes = self.access.policy_changes();
+
         loop {
             let revision = self.deliver_some().await?;
             self.answer_progress_requests(revision).await?;
@@ -74,6 +75,7 @@ impl WatchSession {
                 self.report_progress(revision, round).await?;
                 progress = clock.now().plus(PROGRESS);
             }
+
             // It is woken at once if the stream is behind. Requests come first even then: they may
             // cancel the watcher that overloads it.
             let watchers = self.watchers.clone();
@@ -95,6 +97,7 @@ impl WatchSession {
                 }
                 () = clock.sleep_until(progress) => None,
             };
+
             let unchanged = waiter.unchanged_upto();
             drop(waiter);
             if unchanged > revision {
@@ -103,6 +106,7 @@ impl WatchSession {
                     .distribute(&[], unchanged)
                     .for_each(drop);
             }
+
             if has_new_policy
                 && self
                     .admission
@@ -128,11 +132,13 @@ impl WatchSession {
                 if !self.admit(&request).await? {
                     return Ok(());
                 }
+
                 // A series of such requests would restart a catch-up, for which all watchers wait.
                 let start = Some(request.start_revision).filter(|start| *start > 0);
                 if start.is_some() && start < self.watchers.lowest {
                     self.catch_up().await?;
                 }
+
                 // Events from before this request must not come.
                 let read = |keyspace: &Keyspace| {
                     // During an import, all its history would count as new.
@@ -149,6 +155,7 @@ impl WatchSession {
                 if !self.admit(&request).await? {
                     return Ok(());
                 }
+
                 // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
@@ -214,6 +221,7 @@ impl WatchSession {
         self.admission
             .check(&Requirement::Login)
             .map_err(GrpcError::into_status)?;
+
         let mut forbidden = vec![];
         for (id, request) in self.watchers.requests() {
             if self.admission.check(&rules::watch(request)).is_err() {
@@ -223,6 +231,7 @@ impl WatchSession {
         if !forbidden.is_empty() && forbidden.len() == self.watchers.requests().len() {
             return Err(EtcdError::PermissionDenied.into_status());
         }
+
         for id in forbidden {
             let next = self.watchers.next_revision(id);
             if let Some((mut canceled, next)) = self.watchers_mut().cancel(id).zip(next) {
@@ -257,6 +266,7 @@ impl WatchSession {
                 None => tokio::task::yield_now().await,
             }
         };
+
         for ended in ended {
             self.send(ended, revision).await?;
         }
@@ -268,11 +278,13 @@ impl WatchSession {
         {
             self.end_forbidden().await?;
         }
+
         let mut watchers = std::mem::take(&mut self.watchers);
         for (response, upto) in Arc::make_mut(&mut watchers).distribute(&events, reached) {
             self.send(response, upto).await?;
         }
         self.watchers = watchers;
+
         if reached < revision {
             // Hundreds of streams may catch up at once, and find nothing to send.
             tokio::task::yield_now().await;
@@ -301,6 +313,7 @@ impl WatchSession {
         let Some((_, newest)) = self.progress_wanted.filter(is_due) else {
             return Ok(());
         };
+
         self.progress_wanted = (newest > revision).then_some((newest, newest));
         let progress = WatchResponse {
             watch_id: NO_WATCHER,

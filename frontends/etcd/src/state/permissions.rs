@@ -56,6 +56,7 @@ pub(crate) fn permissions_of(grants: &GrantSet) -> Vec<Permission> {
             *known = PermissionType::Readwrite;
         }
     }
+
     let permissions = kinds.into_iter().map(|((key, end), kind)| Permission {
         perm_type: kind as i32,
         key: key.into(),

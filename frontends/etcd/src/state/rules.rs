@@ -80,6 +80,7 @@ impl Requirement {
         if !rights.is_admitted() {
             return matches!(self, Self::Nothing);
         }
+
         match self {
             Self::Nothing | Self::Login => true,
             Self::LeaseHolder => !is_member || rights.allows(Write, ALL_KEYS),

@@ -95,6 +95,7 @@ impl EtcdSnapshot {
         if !has_checksum && !file.len().is_multiple_of(SECTOR) {
             return Err(CUT_SHORT.into());
         }
+
         let keys = ImportedKeys {
             revision: stored.revision,
             versions: stored.versions.len(),
@@ -104,6 +105,7 @@ impl EtcdSnapshot {
             (!has_checksum).then(|| NO_CHECKSUM.to_owned()),
             warn_of_large_value(&stored),
         ];
+
         Ok(Self {
             keys,
             steps: import_steps(stored)?,
@@ -181,12 +183,14 @@ fn read_database(file: &[u8]) -> Result<StoredKeyspace, BoltError> {
         revision: 1,
         ..StoredKeyspace::default()
     };
+
     reader.visit("meta", &mut |key, value| {
         if COMPACTED.contains(&key) {
             stored.compacted = stored.compacted.max(Some(revision(value)?));
         }
         Ok(())
     })?;
+
     reader.visit("lease", &mut |_, value| {
         let lease = LeaseRecord::decode(value).or(Err(UNREADABLE))?;
         if lease.id == 0 || lease.ttl < 1 {
@@ -198,6 +202,7 @@ fn read_database(file: &[u8]) -> Result<StoredKeyspace, BoltError> {
         });
         Ok(())
     })?;
+
     reader.visit("key", &mut |key, value| {
         let before = stored.versions.last();
         let revision = revision(key)?;
@@ -219,6 +224,7 @@ fn read_database(file: &[u8]) -> Result<StoredKeyspace, BoltError> {
         stored.versions.push((kv.key, version));
         Ok(())
     })?;
+
     keep_last_changes(&mut stored.versions);
     detach_missing_leases(&mut stored);
     let last = stored.versions.last().map_or(1, |(_, last)| last.revision);
@@ -257,6 +263,7 @@ fn import_steps(stored: StoredKeyspace) -> Result<Vec<ImportStep>, ImportError> 
     let mut steps = vec![ImportStep::Begin];
     let leases = stored.leases.chunks(RECORD_BYTES / 16);
     steps.extend(leases.map(|part| ImportStep::Leases(part.to_vec())));
+
     let mut part = vec![];
     let mut bytes = 0;
     for (key, version) in stored.versions {
@@ -265,6 +272,7 @@ fn import_steps(stored: StoredKeyspace) -> Result<Vec<ImportStep>, ImportError> 
             let key = key.escape_ascii().to_string();
             return Err(ImportError::TooLarge { key, bytes: size });
         }
+
         if bytes + size > RECORD_BYTES && !part.is_empty() {
             steps.push(ImportStep::Versions(std::mem::take(&mut part)));
             bytes = 0;
@@ -272,6 +280,7 @@ fn import_steps(stored: StoredKeyspace) -> Result<Vec<ImportStep>, ImportError> 
         bytes += size + size_of::<KeyVersion>();
         part.push((key, version));
     }
+
     steps.push(ImportStep::Versions(part));
     steps.push(ImportStep::End {
         revision: stored.revision,
@@ -323,6 +332,7 @@ fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
             (revision, index) if revision == version.revision => (revision, index + 1),
             _ => (version.revision, 0),
         };
+
         let mut stored_key = stored_key(last.0, last.1);
         let kv = if version.content.is_some() {
             version.to_kv(key)
@@ -377,6 +387,7 @@ pub(crate) fn blobs(
         {
             blob.extend(page);
         }
+
         match &mut hash {
             Some(hash) if !blob.is_empty() => hash.update(&blob),
             _ => blob = hash.take()?.finish().as_ref().to_vec(),

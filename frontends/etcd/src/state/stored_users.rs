@@ -54,6 +54,7 @@ impl StoredUsers {
                 .map(|(name, it)| (name.clone(), permissions_of(it)))
                 .collect(),
         };
+
         let common = policy.grants_of(&Grantee::AllUsers);
         let denies_all = common.is_some_and(|it| denies_keys(it));
         let common = common.and_then(|it| stored.add_role("all-users".to_owned(), it));
@@ -61,6 +62,7 @@ impl StoredUsers {
             let mut roles = user.roles.clone();
             roles.extend(stored.add_role(format!("user-{name}"), &user.grants));
             roles.extend(common.clone());
+
             // etcd has no denials.
             if denies_all
                 || denies_keys(&user.grants)
@@ -166,6 +168,7 @@ impl StoredUsers {
         for change in changes.iter().chain(&enabling) {
             wanted.apply(Position::FIRST, change.clone())?;
         }
+
         let is_new = policy.users().is_empty() && policy.roles().is_empty();
         if !is_new && !changes.is_empty() {
             let [present, wanted] = [policy, &wanted].map(|it| Self::of(it, false));
@@ -174,6 +177,7 @@ impl StoredUsers {
             }
             changes.clear();
         }
+
         changes.extend(enabling.filter(|_| !policy.requires_login()));
         Ok(changes)
     }
@@ -189,6 +193,7 @@ impl StoredUsers {
                 granted,
             }));
         }
+
         for (name, user) in &self.users {
             let hash = parse_bcrypt(&user.password).filter(|_| has_password(user));
             changes.push(PolicyChange::AddUser(

@@ -66,6 +66,7 @@ impl Watchers {
         if request.start_revision < 0 {
             return refusal(&EtcdError::Compacted.to_string());
         }
+
         // The list is searched for each event, and a client may repeat its entries.
         let known = [FilterType::Noput as i32, FilterType::Nodelete as i32].into_iter();
         request.filters = known.filter(|it| request.filters.contains(it)).collect();
@@ -79,6 +80,7 @@ impl Watchers {
         if range.is_empty() {
             return refusal("mvcc: watcher range is empty");
         }
+
         let id = if request.watch_id == 0 {
             while self.all.contains_key(&self.next_id) {
                 self.next_id += 1;
@@ -92,6 +94,7 @@ impl Watchers {
         if self.all.contains_key(&id) {
             return refusal("mvcc: duplicate watch ID provided on the WatchStream");
         }
+
         self.compacted.remove(&id);
         let start = match request.start_revision {
             0 => revision + 1,
@@ -110,6 +113,7 @@ impl Watchers {
         };
         self.all.insert(id, watcher);
         self.lowest = Some(self.lowest.map_or(start, |lowest| lowest.min(start)));
+
         WatchResponse {
             watch_id: id,
             created: true,
@@ -188,6 +192,7 @@ impl Watchers {
         // An import leaves changes below `dropped`.
         let start = HistoryCursor::at(from.max(keyspace.dropped));
         let (mut events, from) = unfinished.unwrap_or((vec![], start));
+
         let keys = keyspace.keys_changed(from, EXAMINED_AT_ONCE);
         let mut wanted = vec![false; keys.len()];
         for (id, _) in self.waiting_for(&keys, keyspace.revision()) {
@@ -195,6 +200,7 @@ impl Watchers {
                 wanted[index] = true;
             }
         }
+
         let (more, next) = keyspace.events_of(from, RESPONSE_BYTES, wanted.into_iter());
         events.extend(more);
         if next.passed > 0 {
@@ -262,6 +268,7 @@ impl Watchers {
         let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| &kv.key));
         let waiting = self.waiting_for(&keys, revision);
         self.advance(revision + 1);
+
         waiting.into_iter().flat_map(move |(id, next)| {
             let watcher = self.all.get_mut(&id).expect("it was just found");
             let mut within: Vec<usize> = keys.within(&watcher.range).collect();
@@ -331,6 +338,7 @@ impl Watcher {
             .chunk_by(|a, b| revision_of_event(a) == revision_of_event(b))
             .count()
             <= SYNCED_REVISIONS;
+
         let mut all: Vec<(WatchResponse, i64)> = vec![];
         let mut bytes = 0;
         for event in events {
@@ -344,6 +352,7 @@ impl Watcher {
                 }
                 open.fragment = true;
             }
+
             bytes = event.encoded_len();
             let response = WatchResponse {
                 watch_id,

@@ -83,6 +83,7 @@ impl AppendRequest {
         if body.is_empty() {
             return Ok(vec![]);
         }
+
         let count_max = LINES_MAX / self.streams.len().max(1);
         let text = body.strip_suffix(b"\n").unwrap_or(&body);
         let lines = text.split(|byte| *byte == b'\n');
@@ -179,6 +180,7 @@ pub(crate) fn decode_cursor_move(
     if to.position.max(to.version.unwrap_or_default()) > NUMBER_MAX {
         return Err(RequestError::CursorNumber);
     }
+
     let expect = match to.version {
         None => CursorCondition::Always,
         Some(0) => CursorCondition::Absent,

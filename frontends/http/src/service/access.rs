@@ -88,12 +88,14 @@ impl ClientAccess {
                 .require(|it| it.rights.allows(operation, ALL_STREAMS))
                 .await;
         }
+
         let streams: Vec<_> = texts.iter().map(|it| StreamId::of_text(it)).collect();
         for (stream, text) in streams.iter().zip(texts) {
             if *stream == StreamId::of_name(text) {
                 self.given.insert(*stream, text.clone());
             }
         }
+
         self.look_up(streams.clone()).await?;
         // The first record of a stream may bring its name.
         self.looked_up.clear();
@@ -137,6 +139,7 @@ impl ClientAccess {
         } else if self.allows(&self.rights, Operation::Read, cursors) {
             return Ok(true);
         }
+
         let found = self
             .api
             .cursors
@@ -145,6 +148,7 @@ impl ClientAccess {
         let Some(kept) = found else {
             return Ok(false);
         };
+
         let named = named.filter(|it| Some(StreamId::of_text(it)) == kept);
         let text = named.cloned().or_else(|| kept.map(|it| it.to_string()));
         match self.require_streams(Operation::Read, text.as_slice()).await {
@@ -186,6 +190,7 @@ impl ClientAccess {
             self.holds(|it| entries.iter().all(|entry| it.may_read(entry)))
                 .await?;
         }
+
         // An empty answer would move the client past records that it may read again later.
         if !self.may_follow(&self.rights, asked) {
             return Err(self.refusal());
@@ -229,6 +234,7 @@ impl ClientAccess {
         if !is_bound_by_grants(&self.rights) {
             return Ok(());
         }
+
         let api = &self.api;
         let mut reserved = api.objects.recent().await?;
         streams.retain(|it| {

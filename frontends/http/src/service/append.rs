@@ -27,15 +27,18 @@ pub(super) async fn append(
     {
         return Err(RequestError::Compressed.into());
     }
+
     let request = AppendRequest::decode(query.as_deref())?;
     check_not_internal(&request.streams)?;
     access
         .require_streams(Operation::Write, &request.stream_texts)
         .await?;
+
     let (body, _share) = api.memory.read(body, BODY_BYTES_MAX).await?;
     let records = request.records(body)?;
     // The client decides how long its body takes.
     access.confirm_append(&request.streams).await?;
+
     api.names.register(&request.stream_texts).await;
     match api.log.producer(&request.streams).append(&records).await {
         Ok(positions) => Ok(Json(json!({

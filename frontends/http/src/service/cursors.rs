@@ -38,6 +38,7 @@ pub(super) async fn move_cursor(
     check_no_parameters(query.as_deref())?;
     check_cursor_name(&name)?;
     let (position, expect, stream) = decode_cursor_move(&body)?;
+
     let has_checked_stream = access
         .require_cursor(Operation::Read, &name, stream.as_ref())
         .await?;
@@ -47,6 +48,7 @@ pub(super) async fn move_cursor(
             .await?;
     }
     check_start(&api.log, position).await?;
+
     // Later requests are checked by the name of the stream. Readers must not fill the table.
     if stream
         .as_deref()
@@ -54,6 +56,7 @@ pub(super) async fn move_cursor(
     {
         api.names.register(stream.as_slice()).await;
     }
+
     let stream = stream.as_deref().map(StreamId::of_text);
     let moved = match stream {
         Some(_) => api.cursors.move_in(&name, stream, position, expect).await,

@@ -43,12 +43,14 @@ pub(super) async fn follow(
         access.require_streams(Operation::Read, &[text]).await?;
     }
     let revoked = access.clone().until_revoked(stream);
+
     let mut end = api.log.end().await?.counter;
     let start = from.unwrap_or(end);
     if start > end && !api.log.is_mirror() {
         // After a restore, the client would miss all new records below its position.
         end = check_start(&api.log, start).await?;
     }
+
     // Without an id, a client that reconnects before its first record would begin later.
 
     let first = from.is_none().then(|| Event::default().id(id_before(end)));
@@ -60,6 +62,7 @@ pub(super) async fn follow(
         let gap = json(&PrintedEntry::trimmed(start, trimmed));
         Event::default().event("trimmed").data(gap)
     });
+
     let following = (
         access,
         api.tail.follow(&api.log, stream, start.max(trimmed), end),
@@ -103,6 +106,7 @@ pub(super) async fn follow(
             ended => stream::iter(ended.ok().flatten().map(rewound)).right_stream(),
         }
     });
+
     let events = stream::iter(first.into_iter().chain(gap))
         .chain(events.flatten())
         .take_until(revoked)

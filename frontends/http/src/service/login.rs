@@ -27,6 +27,7 @@ pub(super) async fn identify(
     if !peer.may_send_secrets {
         return Err(ApiError::PlainSecret);
     }
+
     let address = peer.address;
     let principal = match Authorization::decode(value.as_bytes()).ok_or(ApiError::LoginRequired)? {
         Authorization::Basic(name, password) => {
@@ -69,6 +70,7 @@ pub(super) async fn log_in(
     if !matches!(proof, Some(Authorization::Basic(..))) {
         return Err(ApiError::LoginRequired);
     }
+
     let principal = &access.rights().client().principal;
     let token = access
         .api

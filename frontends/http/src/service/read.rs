@@ -29,6 +29,7 @@ pub(super) async fn read(
     if let Some(text) = request.stream_text {
         access.require_streams(Operation::Read, &[text]).await?;
     }
+
     let Span { start, end } = request.span;
     let trim_point = || match request.stream {
         Some(stream) => api.log.stream_trimmed(stream),
@@ -41,11 +42,13 @@ pub(super) async fn read(
         None => read_log(&api.log, span).await?,
         Some(stream) => read_stream(&api.log, stream, span).await?,
     };
+
     // A short page could be taken for the end of the log.
     api.log.check_current()?;
     if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
         return Err(ApiError::Unreadable(first.position));
     }
+
     // Unwritten positions may be issued again, and unreadable ones repaired: no reader may pass
     // them.
     let written = entries
@@ -53,6 +56,7 @@ pub(super) async fn read(
         .take_while(|entry| !matches!(entry.kind, EntryKind::Unwritten | EntryKind::Unknown));
     entries.truncate(written.count().min(request.limit));
     let next = entries.last().map_or(skipped, |last| last.position.next());
+
     // A trim may have come between the two requests.
     let is_cut = start < trimmed || entries.iter().any(|entry| entry.kind == EntryKind::Trimmed);
     let trimmed = if is_cut {
@@ -60,6 +64,7 @@ pub(super) async fn read(
     } else {
         None
     };
+
     entries.retain(|entry| entry.payload().is_some());
     access.retain_readable(&mut entries, request.stream).await?;
     Ok(Json(json!({
@@ -82,6 +87,7 @@ async fn read_log(log: &Log, mut span: Span) -> Result<(Vec<Entry>, Position), A
         if tombstones == 0 || !entries.is_empty() {
             return Ok((entries, span.start));
         }
+
         let kept = log.skip_trimmed(span).await?;
         // That also passes a new trim of the log, of which the client must be told.
         if log.trimmed().await? <= span.start {
@@ -108,6 +114,7 @@ async fn read_stream(
         let mut reader = log.stream_reader(stream, Span::new(span.start, stop), last);
         Ok::<_, ApiError>((reader.next().await?, stop))
     };
+
     let (mut entries, stop) = read().await?;
     let far = span.start.plus(SKIPPED_MIN);
     let clock = &log.host().clock;

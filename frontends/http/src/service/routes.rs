@@ -136,6 +136,7 @@ async fn check_rule(
         // It would pile up unread while the password is checked.
         body = Body::empty();
     }
+
     if !matches!(rule, RouteRule::Public) {
         let client = identify(&api.logins, &peer, &head).await?;
         api.logins.audit_unknown_user(&client);
@@ -161,6 +162,7 @@ async fn with_reason(response: Response) -> Response {
     if !is_refused || kind.is_some_and(|kind| kind == "application/json") {
         return response;
     }
+
     let (mut head, body) = response.into_parts();
     let text = to_bytes(body, REASON_BYTES_MAX).await.unwrap_or_default();
     let why = match String::from_utf8_lossy(&text) {

@@ -64,6 +64,7 @@ impl SharedTail {
                 Arc::new(receiver)
             });
         known.insert(stream, Arc::downgrade(&running));
+
         TailFollower {
             log: log.clone(),
             stream,
@@ -91,6 +92,7 @@ async fn publish(mut follower: Follower, to: watch::Sender<NewestEntries>) {
             step = advance(&mut follower) => step,
         };
         let Some(step) = step else { return };
+
         let entries: Vec<_> = step
             .entry
             .into_iter()
@@ -100,6 +102,7 @@ async fn publish(mut follower: Follower, to: watch::Sender<NewestEntries>) {
         if entries.iter().any(|entry| entry.kind == EntryKind::Trimmed) {
             return;
         }
+
         let span = Span::new(start, follower.position());
         to.send_replace(NewestEntries { span, entries });
     }

@@ -87,6 +87,7 @@ impl StreamNames {
                 .take(REGISTERED_MAX.saturating_sub(known.names.len()));
             new.map(|(id, name)| (id, name.to_owned())).collect()
         };
+
         let names: Vec<String> = new.values().cloned().collect();
         if !new.is_empty() && control::name_streams(&self.log, &names).await {
             self.insert(new);
@@ -105,6 +106,7 @@ impl StreamNames {
             self.insert(control::stream_names(&self.log).await);
             self.known.lock().read = Some(now);
         }
+
         let known = self.known.lock();
         entries
             .iter()

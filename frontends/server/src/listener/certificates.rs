@@ -90,6 +90,7 @@ impl PortCertificates {
             cipher_suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
             cipher_suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
         ]);
+
         Ok(Self {
             credentials,
             provider: Arc::new(provider),
@@ -122,6 +123,7 @@ impl PortCertificates {
         let chain = parse_certificates(chain)?;
         let (_, leaf) =
             parse_x509_certificate(&chain[0]).map_err(|_| PortCertificateError::Malformed)?;
+
         let valid = leaf.validity().clone();
         let now = (self.clock.wall_ms() / 1_000).cast_signed();
         if !(valid.not_before.timestamp()..=valid.not_after.timestamp()).contains(&now) {
@@ -130,6 +132,7 @@ impl PortCertificates {
                 valid.not_before, valid.not_after
             )));
         }
+
         // The parser's errors could quote the key.
         let own = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .ok()
@@ -178,12 +181,14 @@ impl PortCertificates {
         let mut all = RootCertStore::clone(&current.members);
         all.roots
             .extend(current.users.iter().flat_map(|(it, _)| it.roots.clone()));
+
         let mut config =
             ServerConfig::builder_with_details(self.provider.clone(), usual.time_provider)
                 .with_safe_default_protocol_versions()
                 .expect("there are suites of each version")
                 .with_client_cert_verifier(self.verifier(Arc::new(all), is_certificate_optional))
                 .with_cert_resolver(usual.cert_resolver);
+
         if let Some((own, _)) = &current.own {
             config.cert_resolver = own.clone();
         }
@@ -201,6 +206,7 @@ impl PortCertificates {
             self.verifier(roots.clone(), false)
                 .verify_client_cert(leaf, rest, now)
         };
+
         let current = self.current.borrow();
         // AUTH-30.
         if let Some((users, field)) = &current.users
@@ -210,6 +216,7 @@ impl PortCertificates {
                 format!("the certificate has no single name of the kind {field:?}")
             });
         }
+
         verify(&current.members).map_err(|why| why.to_string())?;
         verified_member(chain)
             .filter(|it| it.cluster == self.credentials.identity().cluster)
@@ -228,6 +235,7 @@ impl PortCertificates {
         let mut reloads = self.current.subscribe();
         let name = self.identify(&chain)?;
         let first = name.clone();
+
         let distrusted = async move {
             loop {
                 reloads.changed().await.expect("this future holds a sender");
@@ -267,6 +275,7 @@ impl UserNameField {
                 (Self::Spiffe, GeneralName::URI(uri)) if uri.starts_with("spiffe://") => Some(*uri),
                 _ => None,
             });
+
         let name = match self {
             Self::Common => only(certificate.subject().iter_common_name())?
                 .as_str()

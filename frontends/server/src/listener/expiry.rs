@@ -29,6 +29,7 @@ impl CertificateExpiry {
             .set(self.not_after as f64);
         metrics::gauge!("milonga_certificate_notice_seconds", &labels)
             .set(self.notice_seconds() as f64);
+
         if self.claim_warning(now, warned_day) {
             let days = (self.not_after - now).max(0) / DAY_SECONDS;
             tracing::warn!(

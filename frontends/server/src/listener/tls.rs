@@ -73,6 +73,7 @@ impl<T: 'static> PendingHandshakes<T> {
         self.running.push(Box::pin(handshake));
         self.handles.insert(number, handle);
         self.begun += 1;
+
         if self.handles.len() > self.count_max
             && let Some((_, oldest)) = self.handles.pop_first()
         {
@@ -131,6 +132,7 @@ impl TlsListener {
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
                 .map_err(|why| explain_failure(address, &why))?;
+
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let chain = chain
                 .iter()
@@ -141,6 +143,7 @@ impl TlsListener {
                 name: None,
                 distrusted: Box::pin(pending()),
             };
+
             if !chain.is_empty() {
                 let (name, distrusted) = certificates.admit(chain).map_err(|why| {
                     io::Error::new(io::ErrorKind::InvalidData, format!("{address}: {why}"))
@@ -188,6 +191,7 @@ async fn refuse_plain_text(tcp: &mut TcpStream, clock: &Clock) -> io::Result<()>
     if tcp.peek(&mut first).await? == 0 || first == [HANDSHAKE_RECORD] {
         return Ok(());
     }
+
     if first[0].is_ascii_uppercase() {
         let answer = async {
             tcp.write_all(USE_HTTPS).await?;
@@ -197,6 +201,7 @@ async fn refuse_plain_text(tcp: &mut TcpStream, clock: &Clock) -> io::Result<()>
         };
         let _ = clock.within(PLAIN_CLOSE_TIMEOUT, answer).await;
     }
+
     let why = "the client speaks plain text; it must use TLS, as with https://";
     Err(io::Error::new(io::ErrorKind::InvalidData, why))
 }

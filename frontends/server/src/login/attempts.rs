@@ -124,6 +124,7 @@ impl LoginPace {
             }
             let _ = answer.send(is_right);
         };
+
         run_blocking(&self.clock, work).await;
         answered.await.unwrap_or(false)
     }
@@ -164,6 +165,7 @@ impl Logins {
                 of_name.pass();
                 return Ok(password_login(name, &user));
             }
+
             let of_address = pace.turn_of_address(address).await?;
             let user = self.policy().await?.users().get(name).cloned();
 
@@ -175,6 +177,7 @@ impl Logins {
                 .unwrap_or_else(|| PasswordHash::Scram(self.decoy(vec![], ScramMechanism::Sha256)));
             let is_right = pace.verify(hash, password.to_vec()).await && !password.is_empty();
             let user = user.filter(|_| is_right).ok_or(LoginError::Invalid)?;
+
             pace.remember(name, &user, password);
             of_name.pass();
             of_address.pass();
@@ -199,6 +202,7 @@ impl Logins {
             .into_iter()
             .flat_map(|it| &it.password);
         let found = hashes.find_map(|it| it.as_scram(mechanism).cloned());
+
         // It is made for users, too, so that neither time nor failures tell them apart.
         let decoy = self.decoy(Box::pin(self.decoy_salt(name, mechanism)).await?, mechanism);
         Ok(found.unwrap_or(decoy))
@@ -266,6 +270,7 @@ impl Logins {
             address,
             why: Some("the client left before the answer".to_owned()),
         };
+
         let outcome = self
             .clock()
             .within(WAIT_MAX, attempt)
@@ -273,6 +278,7 @@ impl Logins {
             .unwrap_or(Err(LoginError::Throttled));
         failure.why = outcome.as_ref().err().map(ToString::to_string);
         drop(failure);
+
         if outcome.is_err() {
             // The time of the answer would show the kind of hash.
             self.clock().sleep_until(began.plus(NAME_PAUSE)).await;
@@ -293,6 +299,7 @@ impl Logins {
             let _ = self.users.update(&UsersUpdate::EnsureDecoyKey(new)).await?;
             key = self.users.read(find).await?;
         }
+
         // It is missing only if all users were lost just now.
         let key = hmac::Key::new(hmac::HMAC_SHA256, &key.ok_or(LoginError::Invalid)?.0);
         let salt = hmac::sign(&key, &[&[mechanism as u8], name.as_bytes()].concat());

@@ -50,6 +50,7 @@ impl AttemptQueues {
             self.queues
                 .retain(|_, it| Arc::strong_count(it) > 1 || !is_free(it, now));
         }
+
         if self.queues.len() >= QUEUES_MAX && !self.queues.contains_key(&key) {
             return None;
         }

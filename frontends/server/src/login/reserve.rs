@@ -42,6 +42,7 @@ impl ReserveBudget {
         if is_shared && is_admin {
             return true;
         }
+
         let divisor = if is_shared { 1 } else { 2 };
         let fits = own.records < USER_RECORDS_MAX / divisor && self.records < RECORDS_MAX / divisor;
         if fits {

@@ -129,6 +129,7 @@ impl Rights {
                 user.is_some_and(|it| login.password_set.is_none() || !it.password.is_empty())
             }),
         };
+
         Self {
             policy,
             client,
@@ -211,6 +212,7 @@ impl Rights {
         if caller.streams.is_empty() {
             return true;
         }
+
         let has_text = |text: &str| caller.may_write_to(StreamId::of_text(text));
         match (resource, &*self.served) {
             (Resource::Named(ResourceKind::Topic, name), ServedData::Topics(namespace)) => {

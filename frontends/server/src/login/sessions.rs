@@ -37,6 +37,7 @@ impl SessionTracker {
             recent_from: AtomicU64::new(u64::MAX),
             budget: Mutex::default(),
         });
+
         let weak = Arc::downgrade(&tracker);
         let clock = users.log().host().clock.clone();
         users
@@ -97,10 +98,12 @@ impl SessionTracker {
             let found = it.policy().users().get(user);
             found.is_some_and(|it| it.roles.contains(ROOT))
         })?;
+
         // Before the append, which may take place although the client leaves.
         if !self.budget.lock().charge(user, token, is_admin) {
             return Err(refused);
         }
+
         let records = [self.users.record(update).map_err(DecideError::from)?];
         let mut results = self.users.update_batch(&records, SpaceClass::Reserve).await;
         let (_, outcome) = results.pop().expect("each record has a result")?;

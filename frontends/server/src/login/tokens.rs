@@ -46,16 +46,19 @@ impl Logins {
         else {
             return Err(LoginError::Invalid);
         };
+
         let token = URL_SAFE_NO_PAD.encode([self.random().id(), self.random().id()].concat());
         let digest = digest_of(token.as_bytes());
         let begin = UsersUpdate::BeginSession(digest, name.to_string(), *password_set);
         let sessions = &self.sessions;
+
         // Without an earlier mark, the new session would be due for renewal.
         sessions.observe().await?;
         let refused = match sessions.write(&begin).await {
             Err(error) if is_disk_full(&error) => error,
             outcome => return outcome.map(|()| token),
         };
+
         let _turn = self.reserve_turn.lock().await;
         let shared = sessions.budget.lock().shared_token(name);
         if let Some(shared) = shared {
@@ -65,6 +68,7 @@ impl Logins {
                 Err(error) => return Err(error),
             }
         }
+
         sessions
             .budget
             .lock()
@@ -86,6 +90,7 @@ impl Logins {
             let due = (!self.sessions.is_recent(session)).then(|| session.user.clone());
             Some((find_login(users, &session.user)?, due))
         };
+
         let (principal, due) = match self.users.read_local(find) {
             Ok(Some(found)) if self.is_fresh() => found,
             // Another front end may have just issued it.
@@ -93,6 +98,7 @@ impl Logins {
                 .await?
                 .ok_or(LoginError::Invalid)?,
         };
+
         if let Some(user) = due {
             self.renew(user, token);
         }
@@ -110,12 +116,14 @@ impl Logins {
         if !self.is_fresh() {
             return None;
         }
+
         let mut cache = cache.0.lock();
         // A proxy may carry the calls of several clients on one connection.
         cache.take_if(|it| it.token.ct_ne(token).into());
         let digest = cache
             .as_ref()
             .map_or_else(|| digest_of(token), |it| it.digest);
+
         let find = |users: &UsersState| {
             let session = users
                 .session(&digest)
@@ -133,6 +141,7 @@ impl Logins {
             }
             Some(users.policy().clone())
         };
+
         let policy = self.users.read_local(find).ok()??;
         Some(self.rights_under(policy, &cache.as_ref()?.client))
     }
@@ -147,8 +156,10 @@ impl Logins {
         {
             return;
         }
+
         renewals.retain(|_, at| now.since(*at) < RENEWAL_RETRY);
         renewals.insert(token, now);
+
         let sessions = self.sessions.clone();
         self.users.log().host().tasks.spawn(async move {
             if let Err(error) = sessions.renew(&user, token).await {

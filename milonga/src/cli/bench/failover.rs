@@ -147,12 +147,14 @@ pub(crate) async fn failover(args: &FailoverArgs) -> Outcome<FailoverReport> {
             kills.push(kill);
         }
     }
+
     let mut totals: Vec<f64> = kills.iter().map(|kill| kill.stall_ms.total).collect();
     totals.sort_by(f64::total_cmp);
     let at = |percent: usize| totals[((totals.len() - 1) * percent).div_ceil(100)];
     let longest = kills
         .iter()
         .max_by(|a, b| a.stall_ms.total.total_cmp(&b.stall_ms.total));
+
     Ok(FailoverReport {
         bench: "failover",
         ops: kills.iter().map(|kill| kill.ops).sum(),
@@ -192,6 +194,7 @@ async fn round(
         .map(|_| cluster.connect())
         .collect::<Outcome<_>>()?;
     let name = name_of(&logs[0], victim, random).await?;
+
     let killed = Arc::new(std::sync::OnceLock::new());
     let stop = Arc::new(AtomicBool::new(false));
     let clients: Vec<_> = logs
@@ -204,6 +207,7 @@ async fn round(
             tokio::spawn(append(log, number as u32, args.size, killed, stop))
         })
         .collect();
+
     let pause = Duration::from_millis(500 + random.below(1_000));
     clock.sleep(pause).await;
     let moment = clock.now();
@@ -218,12 +222,14 @@ async fn round(
     };
     clock.sleep(AFTER).await;
     stop.store(true, Ordering::Relaxed);
+
     let mut done = vec![];
     for client in join_all(clients).await {
         done.push(client.map_err(|error| Failure::failed(format!("a client ended: {error}")))?);
     }
     verify(&logs[0], &done).await?;
     drop(cluster);
+
     let total = done.iter().map(|done| done.longest).max();
     let phases = logs.iter().flat_map(control::changes);
     let first = phases
@@ -293,6 +299,7 @@ async fn append(
         record[4..12].copy_from_slice(&number.to_le_bytes());
         number += 1;
         let record = Bytes::from(record);
+
         match log.append(record.clone()).await {
             Ok(position) => {
                 let now = clock.now();
@@ -328,6 +335,7 @@ async fn verify(log: &Log, done: &[ClientResult]) -> Outcome {
             ));
         }
     }
+
     for (position, record) in done.iter().flat_map(|done| &done.acknowledged) {
         if seen.get(record) != Some(position) {
             return damage(format!("the record acknowledged at {position} is missing"));

@@ -82,6 +82,7 @@ async fn stage_once(log: &Log, progress: WriterProgress) -> Outcome<ResolvedPosi
             ReplicaContent::Record
         }
     };
+
     let before = servers.contents(&units, position).await?;
     if before != staged {
         return Err(Failure::unavailable(format!(
@@ -98,6 +99,7 @@ async fn stage_once(log: &Log, progress: WriterProgress) -> Outcome<ResolvedPosi
             "a read did not resolve position {position} as its head demands; run `milonga cluster verify`"
         )));
     }
+
     Ok(ResolvedPosition {
         position,
         units: units.iter().map(|unit| unit.name.to_string()).collect(),
@@ -190,6 +192,7 @@ impl DirectCalls<'_> {
             payload: Payload::from(payload.to_vec()),
             ..NetworkRequest::new(self.layout.cluster, target, self.layout.term, request)
         };
+
         let peer = Peer::listed(server, kind);
         let response = self
             .log

@@ -42,6 +42,7 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     };
     let mut keys = BTreeSet::new();
     let mut batch: Vec<(Bytes, Bytes)> = vec![];
+
     for (number, text) in (1..).zip(bounded_lines(file)) {
         let put = done.keys;
         let wrong = |why: &dyn std::fmt::Display| {
@@ -57,6 +58,7 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
         if text.trim().is_empty() {
             continue;
         }
+
         let pair: KeyValue = serde_json::from_str(text).map_err(|why| wrong(&why))?;
         let (key, value) = pair.bytes().map_err(|why| wrong(&why))?;
         if pair.lease.is_some() {
@@ -70,6 +72,7 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
                 "a key of {key} and a value of {value} bytes; expected a key up to {KEY_BYTES_MAX}, and {ENTRY_BYTES_MAX} together"
             )));
         }
+
         if batch.len() == CONCURRENT_PUTS || !keys.insert(key.clone()) {
             done.put(map, &mut batch).await?;
             keys = BTreeSet::from([key.clone()]);
@@ -77,6 +80,7 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
         batch.push((key, value));
         bar.set_position(done.keys);
     }
+
     done.put(map, &mut batch).await?;
     bar.finish_and_clear();
     check_not_removed(map).await?;
@@ -117,6 +121,7 @@ impl ImportSummary {
             ),
             error => error.into(),
         })?;
+
         self.keys += positions.len() as u64;
         self.position = positions
             .iter()

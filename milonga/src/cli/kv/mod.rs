@@ -348,6 +348,7 @@ async fn write_key(
 ) -> Outcome {
     let (key, _) = update.written().expect("it writes a key");
     check_key(key)?;
+
     let (position, mut result, repeated) = match (&fenced.fence, retry.once()) {
         (Some(fence), once) => {
             let done = txn::transact_fenced(context, map, fence, once, |txn| {
@@ -374,6 +375,7 @@ async fn write_key(
             (_, UpdateOutcome::Repeated { first, outcome }) => (first, outcome, true),
         },
     };
+
     if repeated {
         let may_have_failed = match first_write(map, update, position).await? {
             Some(first) => is_conditional(&first),
@@ -383,6 +385,7 @@ async fn write_key(
             result = map.outcome_at(position).await?;
         }
     }
+
     let key = &*String::from_utf8_lossy(key);
     match result {
         Some(MapOutcome::NoLease(lease)) => Err(report_ended_lease(context, key, lease)),
@@ -447,6 +450,7 @@ impl CasArgs {
         };
         let key = Bytes::from(self.key);
         let value = Bytes::from(self.new);
+
         let update = match self.bound.lease.map(Position) {
             None => MapUpdate::Cas {
                 key,
@@ -460,6 +464,7 @@ impl CasArgs {
                 expect: Some(expect),
             },
         };
+
         write_key(
             context,
             map,

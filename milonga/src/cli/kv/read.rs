@@ -65,6 +65,7 @@ pub(super) async fn get(
         let found = map.get(key.as_bytes()).await?;
         (found, map.read_stale(look))
     };
+
     let found = found.ok_or_else(no_such_key)?;
     if is_raw {
         return raw(&found.value);
@@ -90,6 +91,7 @@ pub(super) async fn for_each_pair(
     if state.is_none() {
         map.sync().await?;
     }
+
     let mut left = limit;
     let mut retried = None;
     let mut missing = vec![];
@@ -108,6 +110,7 @@ pub(super) async fn for_each_pair(
             Some(state) => look(state),
             None => map.read_local(look)?,
         };
+
         let last = page.entries.last().map(|(key, _)| key.clone());
         let more = page.more;
         let entries = match map.fetch(page.clone()).await {
@@ -127,6 +130,7 @@ pub(super) async fn for_each_pair(
             Err(PlayError::ValueTrimmed(_)) => fetch_one_by_one(map, page).await?,
             Err(error) => return Err(error.into()),
         };
+
         left -= entries.len();
         for ((key, found), lease) in entries.into_iter().zip(leases) {
             match found {
@@ -139,6 +143,7 @@ pub(super) async fn for_each_pair(
             Some(_) | None => break,
         }
     }
+
     match missing.first() {
         None => Ok(()),
         Some(first) => Err(Failure::failed(format!(
@@ -213,6 +218,7 @@ pub(super) async fn watch(
             Ok(change) => change,
             Err(error) => return Err(watch_failure(&watch, error).await),
         };
+
         let mut pair = KeyValue::new(&key, value.as_deref());
         pair.position = Some(position.0);
         context

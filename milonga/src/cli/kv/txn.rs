@@ -216,6 +216,7 @@ pub(super) async fn run(
         open: BTreeMap::new(),
         topics: BTreeMap::new(),
     };
+
     let mut checks = vec![];
     for condition in &asked.conditions {
         checks.push(maps.check(condition).await?);
@@ -227,6 +228,7 @@ pub(super) async fn run(
             done.push(maps.step(step).await?);
         }
     }
+
     let lock = match &fenced.fence {
         Some(fence) => Some((fence.open(objects).await?, fence.fence)),
         None => None,
@@ -235,6 +237,7 @@ pub(super) async fn run(
     if let Some(once) = retry.once() {
         transaction = transaction.once(once);
     }
+
     // Both branches record the remark in the same map. Without a write, no fence would be checked.
     let mut anchor = None;
     if retry.once().is_some() || lock.is_some() {
@@ -245,6 +248,7 @@ pub(super) async fn run(
             None => maps.open(None).await?,
         });
     }
+
     let body = |txn: &mut Transaction<'_>| {
         if let Some((lock, fence)) = &lock {
             txn.fence(lock, *fence);
@@ -262,6 +266,7 @@ pub(super) async fn run(
             steps.iter().map(|step| step.apply(txn)).collect();
         Ok::<_, PlayError>((holds, results?))
     };
+
     let committed = match transaction.run(body).await {
         Ok(committed) => committed,
         Err(error) => {
@@ -270,6 +275,7 @@ pub(super) async fn run(
             return Err(transaction_failure(context, error, bound_to));
         }
     };
+
     let (succeeded, results) = committed.value;
     let mut done = PrintedTransaction {
         succeeded: Some(succeeded),
@@ -281,6 +287,7 @@ pub(super) async fn run(
     let (Some(first), Some(anchor)) = (committed.repeats, anchor) else {
         return print_transaction(context, done, results);
     };
+
     (done.position, done.repeated) = (Some(first.0), true);
     let remark = anchor.remark_at(first).await?;
     let steps = match remark.as_deref() {
@@ -294,6 +301,7 @@ pub(super) async fn run(
             return print_transaction(context, done, vec![]);
         }
     };
+
     done.succeeded = Some(remark.as_deref() == Some(THEN.as_bytes()));
     let mut results = vec![];
     for (number, step) in steps.iter().enumerate() {
@@ -509,6 +517,7 @@ fn print_transaction(
         done.results.push(pair);
         steps.push(text);
     }
+
     context.output.one(&done, || {
         let branch = match done.succeeded {
             Some(true) => THEN,

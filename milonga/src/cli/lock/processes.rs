@@ -125,6 +125,7 @@ pub(super) fn run_guard() -> Outcome {
     let mut input = String::new();
     let read = io::stdin().read_to_string(&mut input);
     read.map_err(Failure::failed)?;
+
     let running = match input.lines().collect::<Vec<_>>()[..] {
         // `lock run` died before it could name the command, which may have started.
         [mark] => numbered_entries("/proc")

@@ -85,9 +85,11 @@ impl AppendArguments {
                 "nothing to append; expected DATA or --lines FILE; try `milonga log append --help`",
             ));
         }
+
         crate::output::ignore_closed_stdout();
         let streams: Vec<StreamId> = self.streams.iter().map(|stream| stream.0).collect();
         check_not_internal(&streams).map_err(Failure::usage)?;
+
         let log = context.cluster.connect()?;
         let (lines_done, writer) = match &self.resume {
             None => (0, LineWriter::New(log.producer(&streams))),
@@ -100,6 +102,7 @@ impl AppendArguments {
                 (input.first_missing(), LineWriter::Resumed(input))
             }
         };
+
         let mut append = InputAppend {
             arguments: &self,
             log: &log,
@@ -113,6 +116,7 @@ impl AppendArguments {
             .filter_map(StreamArgument::name)
             .collect();
         let (outcome, _) = tokio::join!(append.append_all(), control::name_streams(&log, &names));
+
         let summary = append.finish();
         match outcome {
             Ok(()) => context.output.one(&summary, || summary.text()),
@@ -148,6 +152,7 @@ impl InputAppend<'_> {
         let bar = progress(None, "records");
         let shutdown = crate::serve::catch_signals()?;
         let mut ending = std::pin::pin!(shutdown.requested(&self.log.host().tasks));
+
         let ended = loop {
             let batch = tokio::select! {
                 biased;
@@ -159,6 +164,7 @@ impl InputAppend<'_> {
                 Some(Err(failure)) => break Err(failure),
                 Some(Ok(batch)) => batch,
             };
+
             // Finish the batch in flight, so that its outcome is known.
             let signal = {
                 let mut work = std::pin::pin!(self.append_batch(&batch));
@@ -173,6 +179,7 @@ impl InputAppend<'_> {
                 break Err(self.interrupted(signal));
             }
         };
+
         bar.finish_and_clear();
         ended.map_err(|failure| match self.lines_done {
             0 => failure,
@@ -205,6 +212,7 @@ impl InputAppend<'_> {
                 appended.map(drop)
             }
         };
+
         appended.map_err(|error| self.append_failure(error))?;
         self.lines_done += lines.len() as u64;
         Ok(())
@@ -275,6 +283,7 @@ async fn print_outcome(context: &CommandContext, log: &Log, stamp: &SavedAppend)
     let records = find_outcomes(log, stamp)
         .await
         .map_err(|error| resume_failure(error, stamp))?;
+
     let saved = records.len() as u64;
     let mut summary = AppendSummary::default();
     summary.note(records.iter().filter_map(|record| record.position));
@@ -286,6 +295,7 @@ async fn print_outcome(context: &CommandContext, log: &Log, stamp: &SavedAppend)
     };
     summary.outcome = Some(outcome);
     summary.records = records;
+
     context.output.one(&summary, || {
         let mut text = format!("{outcome}: {} of {saved} records", summary.appended);
         if summary.appended > 0 && missing > 0 {
@@ -293,6 +303,7 @@ async fn print_outcome(context: &CommandContext, log: &Log, stamp: &SavedAppend)
         }
         text
     })?;
+
     if missing == 0 {
         return Ok(());
     }
@@ -313,6 +324,7 @@ async fn find_outcomes(log: &Log, stamp: &SavedAppend) -> Result<Vec<ResumedReco
     if records.iter().all(|record| record.position.is_some()) {
         return Ok(records);
     }
+
     // A resume with input may have appended the others since.
     let mut found = log.resume_input(stamp, &[]).await;
     if let Err(ResumeError::OtherStreams(streams)) = found {

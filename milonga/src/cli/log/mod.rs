@@ -168,12 +168,14 @@ async fn print_streams(context: &CommandContext, asked: Vec<String>) -> Outcome 
     let log = context.cluster.connect()?;
     log.layout().await?;
     log.check_current()?;
+
     let mut names = control::stream_names(&log).await;
     for (name, listed) in Objects::new(&log).all().await? {
         names.insert(listed.stream, format!("{} {name}", listed.kind));
     }
     let known = asked.into_iter().chain(INTERNAL_STREAMS.map(str::to_owned));
     names.extend(known.map(|name| (StreamId::of_name(&name), name)));
+
     let mut streams: Vec<PrintedStream> = control::streams(&log)
         .await?
         .into_iter()
@@ -187,6 +189,7 @@ async fn print_streams(context: &CommandContext, asked: Vec<String>) -> Outcome 
         })
         .collect();
     streams.sort_by_key(|stream| std::cmp::Reverse(stream.last));
+
     let head = ["last", "stream", "name"];
     context.output.list(&streams, &head, |one| {
         vec![
@@ -204,6 +207,7 @@ async fn print_stat(context: &CommandContext, interval: Duration) -> Outcome {
     log.host().clock.sleep(interval).await;
     let end = log.end().await?.position;
     let seconds = log.host().clock.now().since(began).as_secs_f64();
+
     let watermark = log.watermark().await?;
     let probe = ClusterProbe::of(&log, &log.layout().await?.layout, ANSWER_TIMEOUT).await;
     let trimmed = probe.trimmed().unwrap_or_default();
@@ -218,6 +222,7 @@ async fn print_stat(context: &CommandContext, interval: Duration) -> Outcome {
         units: probe.units.len(),
         records_per_s: end.0.saturating_sub(before.0) as f64 / seconds,
     };
+
     context.output.one(&stat, || {
         format!(
             "end        {}\nwatermark  {}\ntrimmed    {}\npositions  {}\nbytes      {} on {}\ngrows by   {:.0} records/s",

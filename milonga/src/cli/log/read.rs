@@ -133,6 +133,7 @@ impl ReadArguments {
             Some(stream) => log.stream_trimmed(stream),
             None => log.trimmed(),
         };
+
         let range = self.range(&log).await?;
         printer.read_names(&log).await;
         if self.since.is_some()
@@ -143,6 +144,7 @@ impl ReadArguments {
             let is_cut = matches!(range, ReadRange::Many(from, _) if from <= trimmed);
             printer.kept_from = is_cut.then_some(trimmed);
         }
+
         match (range, stream) {
             (ReadRange::One(position), _) => {
                 let entry = log.read(position).await?;
@@ -157,6 +159,7 @@ impl ReadArguments {
                 read_stream(&log, stream, from, to, &mut printer).await?;
             }
         }
+
         if printer.kept_from.is_some() {
             // A stream reader reports only the start of each gap.
             printer.kept_from = printer.kept_from.max(Some(trim_point().await?));
@@ -170,6 +173,7 @@ impl ReadArguments {
         if self.since.is_none() && self.until.is_none() {
             return Ok(range);
         }
+
         let (mut from, mut to) = match range {
             ReadRange::One(position) => (position, Some(position.next())),
             ReadRange::Many(from, to) => (from, to),
@@ -197,6 +201,7 @@ async fn read_all(log: &Log, span: Span, printer: &mut EntryPrinter) -> Outcome 
             rest.start = log.skip_trimmed(rest).await?;
             printer.trimmed.end = rest.start;
         }
+
         printer.prepare(&entries).await;
         let mut next = std::pin::pin!(maybe_done(log.read_some(rest)));
         let began = clock.now();
@@ -228,6 +233,7 @@ async fn read_stream(
             "the stream has no records; expected its name or its id; see `milonga log streams`";
         return Err(Failure::not_found(text.to_owned()));
     }
+
     let stop = to.unwrap_or(end.position).min(end.position).max(from);
     let known = last.as_ref().filter(|_| stop == end.counter);
     let mut reader = log
@@ -255,6 +261,7 @@ impl FollowArguments {
             Some(name) => Some(ExclusiveCursor::take(&log, name, stream).await?),
             None => None,
         };
+
         let stopped = cursor.as_ref().and_then(|cursor| cursor.at);
         let from = match (stopped, self.from, self.since) {
             (Some(at), _, _) => at,
@@ -265,23 +272,27 @@ impl FollowArguments {
         if let Some(cursor) = &mut cursor {
             cursor.move_to(from).await?;
         }
+
         if let Some(stream) = stream
             && is_empty_stream(&log.end_of(&[stream]).await?)
         {
             notice("note: the stream has no records yet");
         }
+
         let mut printer = EntryPrinter::new(context, self.raw, stream);
         printer.decoder = (!self.raw).then(|| RequestDecoder::new(&log));
         if cursor.is_some() {
             printer.on_error = left_unread;
         }
         printer.read_names(&log).await;
+
         let mut follower =
             stream.map_or_else(|| log.follow(from), |it| log.follow_stream(it, from));
         let mut left = self.count.unwrap_or(u64::MAX);
         let mut closed = Box::pin(stdout_closed());
         // Entries since the cursor was saved.
         let mut passed = 0;
+
         while left > 0 {
             let next = match follower.next_ready().await {
                 Ok(None) => {
@@ -344,6 +355,7 @@ impl FollowArguments {
                 }
             }
         }
+
         printer.flush()?;
         printer.report_trimmed();
         match cursor.as_mut().filter(|_| passed > 0) {
@@ -393,6 +405,7 @@ impl ExclusiveCursor {
     async fn take(log: &Log, name: String, stream: Option<StreamId>) -> Outcome<Self> {
         let cursors = Cursors::of(&Objects::new(log));
         let found = cursors.get(&name).await?;
+
         // Its consumer would skip records, and its stream could be trimmed.
         let kept = cursors.read_stale(|all| all.stream_of(&name));
         if found.is_some() && stream != kept {
@@ -409,6 +422,7 @@ impl ExclusiveCursor {
                 "the cursor `{name}` belongs to {owner}; nothing was changed; follow that {flag} `--stream`, or use another cursor"
             )));
         }
+
         let mut cursor = Self {
             changes: cursors.changes(),
             cursors,
@@ -423,12 +437,14 @@ impl ExclusiveCursor {
         let Some(at) = cursor.at else {
             return Ok(cursor);
         };
+
         let expect = cursor.expect;
         let contested = cursor.cursors.move_to(&cursor.name, at, expect).await?;
         let (version, Moved::Done) = contested else {
             return Err(cursor.in_use());
         };
         cursor.expect = CursorCondition::Version(version);
+
         let clock = &log.host().clock;
         let until = clock.now().plus(ANSWER_TIMEOUT);
         while clock.now() < until {
@@ -493,6 +509,7 @@ impl ExclusiveCursor {
         if expect == self.expect {
             return Ok(false);
         }
+
         if found.is_none() {
             let text = format!("the cursor `{}` was deleted", self.name);
             return Err(Failure::conflict(text));
@@ -639,6 +656,7 @@ impl EntryPrinter {
                     entry.position
                 ));
             }
+
             let decoded = self.decoder.as_ref().and_then(|it| it.decode(entry));
             let out = &mut self.out;
             let written = match (self.form, decoded) {
@@ -675,6 +693,7 @@ impl EntryPrinter {
         if from >= end {
             return Ok(());
         }
+
         let printed = PrintedEntry::trimmed(from, end);
         let written = match self.form {
             EntryFormat::Raw => Ok(()),
@@ -734,6 +753,7 @@ fn text(out: &mut impl Write, entry: &Entry, decoded: Option<&Event>) -> io::Res
     if let Some(event) = decoded {
         return decoded_text(out, event);
     }
+
     match shown_payload(entry).map(|payload| std::str::from_utf8(payload)) {
         Some(Ok(text)) => match kind_of_record(text.as_bytes()) {
             // Updates of objects contain control characters, text does not.

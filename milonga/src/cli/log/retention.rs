@@ -67,6 +67,7 @@ impl RetentionArguments {
         let policy = open_retention(context)?;
         let known = |state: &RetentionState| (state.retention(), state.every());
         let (before, every) = policy.read(known).await?;
+
         let age_ms = self.age.map(millis);
         let retention = if self.keep_all {
             Retention::default()
@@ -79,6 +80,7 @@ impl RetentionArguments {
         if retention != before {
             policy.update(&RetentionUpdate::Retain(retention)).await?;
         }
+
         let new = SnapshotInterval {
             updates: self.snapshot_updates.unwrap_or(every.updates),
             bytes: self.snapshot_bytes.unwrap_or(every.bytes),
@@ -86,6 +88,7 @@ impl RetentionArguments {
         if new != every {
             policy.update(&RetentionUpdate::Snapshots(new)).await?;
         }
+
         let log = policy.log();
         let now_ms = agreed_time(log).await;
         let trimmed = log.trimmed().await?;
@@ -95,6 +98,7 @@ impl RetentionArguments {
         };
         let (Retention { age_ms, bytes }, snapshots, from) = policy.read(kept).await?;
         let needs = policy.needs().await?;
+
         // Lower positions may be trimmed unless something needs them.
         let kept = printed! { age_ms, bytes, snapshots, retained_from: from, needs: &needs };
         context.output.one(&kept, || {
@@ -184,6 +188,7 @@ pub(super) async fn trim_by_force(
             return Err(Failure::conflict(why));
         }
     }
+
     let forced = Box::pin(policy.trim_by_force(to)).await?;
     for need in forced.lose {
         let what = need.what;
@@ -196,6 +201,7 @@ pub(super) async fn trim_by_force(
         }
     }
     report_lost(&forced.lost);
+
     let trimmed = forced.trimmed;
     let held_by = None;
     print_trim(context, &TrimResult { trimmed, held_by }, "")

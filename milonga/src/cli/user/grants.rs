@@ -87,6 +87,7 @@ impl GrantArguments {
                 ROOT.to_owned(),
             ));
         }
+
         // A misspelt name must not pass along with the others.
         if let Some(held) = policy.grants_of(&grantee)
             && self.grants().any(|it| it.is_disjoint(held.all()))

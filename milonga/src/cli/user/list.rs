@@ -48,11 +48,13 @@ pub(super) async fn print_users(context: &CommandContext, users: &Users) -> Outc
             roles: BTreeSet::new(),
             grants: merge_grants(it),
         });
+
     if !policy.requires_login() {
         notice(
             "note: ports without TLS and --require-login serve anonymous clients; `milonga user require-login` ends that",
         );
     }
+
     let all: Vec<_> = named.chain(common).collect();
     context
         .output
