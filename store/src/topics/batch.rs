@@ -208,6 +208,9 @@ impl BatchRules {
             .map(|it| it.ok_or(KafkaError::CorruptBatch))
             .transpose()?
             .unwrap_or_default();
+        if !records.iter().all(KeyedRecord::has_valid_headers) {
+            return Err(KafkaError::CorruptBatch);
+        }
         let is_unchecked = limits.needs_records() && records.is_empty();
         if is_unchecked
             || !records
@@ -292,6 +295,15 @@ impl<'a> KeyedRecord<'a> {
         let count = varint(&mut rest).unwrap_or(0);
         (0..count)
             .map_while(move |_| Some((take_bytes(&mut rest).ok()??, take_bytes(&mut rest).ok()?)))
+    }
+
+    /// True if the record has the headers that it announces, and ends with the last one.
+    fn has_valid_headers(&self) -> bool {
+        let mut rest = self.headers;
+        let count = varint(&mut rest).unwrap_or(-1);
+        let has_all = (0..count)
+            .all(|_| matches!(take_bytes(&mut rest), Ok(Some(_))) && take_bytes(&mut rest).is_ok());
+        count >= 0 && has_all && rest.is_empty()
     }
 }
 
@@ -582,6 +594,27 @@ mod tests {
         checked[HEADER_BYTES - UNCHECKED_BYTES + 3] = 100;
         let checked = check(&with_checksum(&checked));
         assert_eq!(checked, Err(KafkaError::CorruptBatch));
+    }
+
+    /// Consumers cannot parse such a record, and so never get to those behind it.
+    #[test]
+    fn a_record_with_malformed_headers_is_refused() {
+        let check_headers = |headers: &[u8]| {
+            let sent = batch((-1, -1, -1), 50, &["a"]);
+            let mut checked = sent[UNCHECKED_BYTES..HEADER_BYTES].to_vec();
+            // Attributes, time, offset, and an empty key and value.
+            let mut record = vec![0; 5];
+            record.extend_from_slice(headers);
+            put_bytes(&mut checked, Some(&record));
+            check(&with_checksum(&checked))
+        };
+
+        assert_eq!(check_headers(&[2, 2, b'h', 1]), Ok(()));
+        // No count, a negative count, a missing header, a null name, and a surplus byte.
+        let malformed: [&[u8]; 5] = [&[], &[1], &[2], &[2, 1, 1], &[0, 0]];
+        for headers in malformed {
+            assert_eq!(check_headers(headers), Err(KafkaError::CorruptBatch));
+        }
     }
 
     /// Regression: sarama sends -1, kafkajs and kafka-go the time of an old record. Retention
