@@ -56,12 +56,7 @@ impl KeyClient {
         };
         check::range(&request)?;
 
-        let read = |keyspace: &Keyspace| {
-            if !keyspace.is_ready() {
-                return Err(EtcdError::Importing);
-            }
-            keyspace.range(&request)
-        };
+        let read = |keyspace: &Keyspace| keyspace.range(&request);
         Ok(self.view.read(read).await??.kvs.pop())
     }
 

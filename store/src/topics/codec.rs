@@ -182,7 +182,6 @@ impl Writer {
         }
     }
 
-    #[allow(dead_code, reason = "for tagged fields, which no served version has")]
     pub fn finish(self) -> Bytes {
         let mut parts = self.into_parts();
         parts.copy_to_bytes(parts.remaining())

@@ -18,14 +18,12 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
 use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
-use crate::topics::batch;
-use crate::topics::batch::BatchHeader;
+use crate::topics::batch::{self, BatchHeader};
 use crate::topics::cache::PartitionCache;
 use crate::topics::error::KafkaError;
 use crate::topics::index::{BatchIndex, LoadedPages, Lookup, MissingPage, PageRef};
 use crate::topics::page::{AbortedTransaction, BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use crate::topics::producers::ProducerSummary;
-use crate::topics::producers::{ProducerTable, SendOrder};
+use crate::topics::producers::{ProducerSummary, ProducerTable, SendOrder};
 
 /// Bytes of the largest batch.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
