@@ -15,7 +15,7 @@ use crate::keys::messages::EventType;
 use crate::topics::batch::TopicRecord;
 
 /// Bytes of events that are read at a time.
-const BYTES: usize = 256 << 10;
+const READ_BYTES: usize = 256 << 10;
 
 /// A change of one key.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -96,7 +96,7 @@ impl KeyChanges {
         })
     }
 
-    /// Has the history kept from the next revision on.
+    /// Makes compactions keep the history from the next unread revision on.
     async fn retain(&self) -> Result<(), DecideError> {
         let retain = KeyspaceUpdate::Retain {
             object: self.object.clone(),
@@ -129,7 +129,7 @@ impl KeyChanges {
                 let from = self.next;
                 let (events, revision) = self.view.read_stale(|keyspace| {
                     let mut events = keyspace.puts_before_history(&self.prefix, from);
-                    events.extend(keyspace.events(from.max(keyspace.dropped), BYTES));
+                    events.extend(keyspace.events(from.max(keyspace.dropped), READ_BYTES));
                     (events, keyspace.revision())
                 });
                 let last = events

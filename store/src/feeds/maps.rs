@@ -15,7 +15,7 @@ use crate::topics::batch::TopicRecord;
 /// Changes that are read at a time.
 const RECORDS_MAX: usize = 1_000;
 /// Polling interval for the lowest position that a map needs.
-const POLL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Converts a change into its position and record.
 fn record(change: KeyChange) -> (u64, TopicRecord) {
@@ -47,9 +47,9 @@ struct MapChanges {
     cursor: Cursor,
     /// Time of the last poll of the lowest position that the map needs.
     polled: Moment,
-    /// That position, and one above all changes that were made before the poll.
+    /// The lowest position that the map needed at the last poll, and the end of the log then.
     needed: Option<(Position, Position)>,
-    /// That position, once the watch has returned those changes.
+    /// The next position of the cursor, set once the watch has passed the end in `needed`.
     passed: Option<Position>,
 }
 
@@ -61,7 +61,7 @@ impl MapChanges {
             if let Some(to) = self.passed.take() {
                 self.move_cursor(to).await?;
             }
-            if clock.now().since(self.polled) >= POLL {
+            if clock.now().since(self.polled) >= POLL_INTERVAL {
                 self.polled = clock.now();
                 self.needed = self.find_need().await?;
             }
@@ -79,7 +79,7 @@ impl MapChanges {
                 return Ok(changes);
             }
             if self.passed.is_none() {
-                let left = POLL.saturating_sub(clock.now().since(self.polled));
+                let left = POLL_INTERVAL.saturating_sub(clock.now().since(self.polled));
                 let waited = clock.within(left, self.watch.wait()).await;
                 waited.unwrap_or(Ok(())).map_err(text)?;
             }

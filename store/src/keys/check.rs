@@ -20,7 +20,8 @@ pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
     Ok(())
 }
 
-/// Unlike etcd, it also refuses a sort target without an order, which sorts a `Range`.
+/// Checks a `RangeStream` request. Unlike etcd, it also refuses a sort target without an order,
+/// which sorts a `Range`.
 pub fn range_stream(request: &RangeRequest) -> Result<(), EtcdError> {
     range(request)?;
     if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {

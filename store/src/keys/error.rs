@@ -108,7 +108,7 @@ pub enum EtcdError {
     LoginsRequiredByPort,
     #[error("etcdserver: the lease has got other keys meanwhile; repeat the request")]
     LeaseKeysChanged,
-    /// A name or a number of users that etcd would accept.
+    /// A name or a number of users exceeds a limit that etcd does not have.
     #[error("etcdserver: {0}")]
     UsersLimit(String),
     /// A refusal by `Lock` or `Election`, where etcd keeps the text and loses the code.

@@ -47,7 +47,7 @@ pub struct BatchHeader {
     pub latest_ms: i64,
     first_ms: i64,
     attributes: i16,
-    /// Negative without idempotence.
+    /// The id of the producer; negative without idempotence.
     pub producer: i64,
     pub epoch: i16,
     /// Sequence number of the first record, per producer and partition.
@@ -132,7 +132,7 @@ pub struct BatchLimits {
     pub bytes_max: Option<usize>,
     /// Size of a record of a compressed batch, once it is decompressed.
     pub record_bytes_max: Option<usize>,
-    /// Distances between the time of a record and the present.
+    /// The furthest that the time of a record may lie in the past.
     pub before_max_ms: Option<i64>,
     pub after_max_ms: Option<i64>,
     /// True if records get the present time in place of their own.
@@ -275,7 +275,7 @@ pub fn with_latest_ms(batch: &[u8], latest_ms: i64) -> Bytes {
 /// A record, as a compaction sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyedRecord<'a> {
-    /// With its length.
+    /// The encoded record, with its length prefix.
     whole: &'a [u8],
     /// Size without its length.
     body_bytes: usize,
@@ -284,7 +284,7 @@ pub struct KeyedRecord<'a> {
     pub time_ms: i64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
-    /// Their number, then each name and value.
+    /// The encoded headers: their number, then each name and value.
     headers: &'a [u8],
 }
 

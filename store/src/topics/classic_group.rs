@@ -58,7 +58,7 @@ enum Phase {
     Stable,
     Preparing {
         until: Moment,
-        /// More members may come until then.
+        /// True if the group was empty. It then waits the whole time, for more members.
         is_first: bool,
     },
     Completing {
@@ -125,7 +125,7 @@ impl ClassicGroup {
         group
     }
 
-    /// The generation to save. Assignments are those of the last one, unless `assigned` has others.
+    /// The generation to save, with the assignments in `assigned`. Other members get none.
     fn saved(&self, mut assigned: BTreeMap<String, Bytes>) -> SavedGeneration {
         let members = self.members.iter().map(|(id, member)| SavedMember {
             assignment: assigned.remove(id).unwrap_or_default(),

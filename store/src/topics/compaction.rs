@@ -29,7 +29,7 @@ pub struct Compaction {
     /// Digests of the keys whose newest record was found.
     seen: BTreeSet<[u8; 16]>,
     keys_max: usize,
-    /// The batch whose keys were too many.
+    /// Offset of the newest batch with a key that did not fit into `seen`.
     overflow: Option<u64>,
     /// Tombstones below this offset may be removed.
     tombstones_below: u64,
@@ -40,7 +40,7 @@ pub struct Compaction {
 }
 
 impl Compaction {
-    /// Begins at the end.
+    /// Begins a pass, which takes the newest batch first.
     pub fn new(tombstones_below: u64, last_batch: u64) -> Self {
         Self {
             seen: BTreeSet::new(),

@@ -82,7 +82,7 @@ pub struct ConsumerMember {
     pub(crate) previous_epoch: i32,
     /// The partitions that it may consume, each with the epoch in which it got it.
     pub assigned: BTreeMap<PartitionId, i32>,
-    /// Likewise, the partitions that it must give up.
+    /// The partitions that it must give up, each with the epoch in which it got it.
     pub revoking: BTreeMap<PartitionId, i32>,
     /// `None` if it speaks the `consumer` protocol.
     pub classic: Option<ClassicDetails>,

@@ -96,7 +96,7 @@ pub struct ShareSettings {
     pub heartbeat_interval: Duration,
     /// Time that a member has for acknowledging a record.
     pub lock_duration: Duration,
-    /// Deliveries of one record.
+    /// The most deliveries that one record gets.
     pub delivery_limit: i16,
     /// Records of one partition that may be in flight.
     pub locks_max: usize,
@@ -104,7 +104,7 @@ pub struct ShareSettings {
     pub may_renew: bool,
     pub is_read_committed: bool,
     pub offset_reset: OffsetReset,
-    /// The topic need not exist.
+    /// The topic for records that are given up, which need not exist.
     pub dead_letter_topic: Option<String>,
     /// True if a dead letter has the content of its record.
     pub copies_dead_records: bool,
@@ -115,7 +115,7 @@ pub struct ShareSettings {
 pub enum OffsetReset {
     Earliest,
     Latest,
-    /// So long before the present.
+    /// The first record that is at most this old.
     ByDuration(Duration),
 }
 

@@ -52,19 +52,19 @@ pub enum SendError {
 }
 
 impl Topic {
-    /// Opens a topic of the front ends with this name; `None` if there is none. Partitions that it
-    /// gets later are not written to.
+    /// Opens a topic of a namespace; `None` if there is none. Partitions that it gets later are not
+    /// written to.
     ///
     /// # Errors
     /// [`OpenError`].
     pub async fn open(
         objects: &Objects,
-        front_ends: &str,
+        namespace: &str,
         topic: &str,
     ) -> Result<Option<Self>, OpenError> {
         // To decide a commit whose front end has died.
         namespace_admin::register(objects);
-        let Some(catalog) = objects.find::<Catalog>(front_ends).await? else {
+        let Some(catalog) = objects.find::<Catalog>(namespace).await? else {
             return Ok(None);
         };
         let find = |catalog: &Catalog| catalog.topics.get(topic).cloned();
@@ -74,7 +74,7 @@ impl Topic {
         let mut partitions = vec![];
         for number in 0..found.partitions {
             partitions
-                .push(open_partition(&catalog, front_ends, topic, number, found.created).await?);
+                .push(open_partition(&catalog, namespace, topic, number, found.created).await?);
         }
         Ok(Some(Self {
             catalog,

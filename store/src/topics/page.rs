@@ -66,16 +66,16 @@ impl BatchEntry {
 /// Totals and extremes of one or more consecutive batches.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct BatchSummary {
-    /// Offsets of the first and of the last batch, and the one after the last record.
+    /// Offset at which the first batch begins.
     pub first: u64,
     pub last: u64,
     pub end: u64,
     pub count: u64,
     pub bytes: u64,
-    /// Positions of their records in the log.
+    /// The lowest position of a batch in the log.
     pub lowest: Position,
     pub highest: Position,
-    /// The time of a batch is that of its newest record.
+    /// The earliest time of a batch, where each batch has the time of its newest record.
     pub(crate) earliest_ms: i64,
     pub latest_ms: i64,
 }

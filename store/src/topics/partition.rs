@@ -157,7 +157,7 @@ pub struct CompactionRules {
     pub(crate) lag_min_ms: i64,
     /// A dirty batch, one that no compaction has seen, makes a compaction due at this age.
     pub(crate) lag_max_ms: i64,
-    /// So does this share of dirty bytes.
+    /// The share of dirty bytes that makes a compaction due.
     pub(crate) dirty_ratio_min: f64,
     /// Time for which a tombstone stays after all older records of its key were removed.
     pub(crate) tombstones_kept_ms: i64,
@@ -251,7 +251,7 @@ pub struct Partition {
     garbage: StreamGarbage,
     /// Rises by the bytes that the log may be able to free after the next snapshot.
     released_bytes: u64,
-    /// That number in the snapshot from which this copy began.
+    /// `released_bytes` in the snapshot from which this copy began.
     restored_releases: u64,
     /// Gets the batches and pages that are applied. It is no part of the state.
     cache: OnceCell<PartitionCache>,
@@ -392,7 +392,7 @@ impl Partition {
         let surplus = limits.bytes.map_or(0, |it| all.bytes.saturating_sub(it));
         let mut below = self.index.end_within(surplus, loaded)?.max(self.start);
         let young_ms = limits.age_ms.map_or(0, |age| now_ms.saturating_sub(age));
-        // A batch without a valid time is neither, and goes with the next one that is old.
+        // A batch without a valid time is neither old nor young, and goes with the next old one.
         let is_old = |it: &BatchSummary| it.may_have_time(0, young_ms);
         let is_young = |it: &BatchSummary| it.may_have_time(young_ms, now_ms + AHEAD_MAX_MS + 1);
         if is_old(&all) {
@@ -634,7 +634,7 @@ impl Object for Partition {
                 transaction,
                 committed,
             } => return Ok(self.end(place, (producer, epoch), transaction, committed)),
-            // Unless another front end was first.
+            // If `after` differs, another front end has fed these changes first.
             PartitionUpdate::Feed { after, upto, batch } if after == self.fed => {
                 self.fed = Some(upto);
                 if let Some(batch) = batch {

@@ -1,11 +1,11 @@
 //! Kafka's numbers for the source and the type of a setting. Pure.
 
-/// Sources of a setting's value.
+/// The value was given to the topic.
 pub(crate) const SOURCE_TOPIC: i8 = 1;
 pub const SOURCE_STATIC_BROKER: i8 = 4;
 pub const SOURCE_DEFAULT: i8 = 5;
 pub(crate) const SOURCE_GROUP: i8 = 8;
-/// Types of a setting's value.
+/// The type of `true` and `false`.
 pub const TYPE_BOOLEAN: i8 = 1;
 pub(crate) const TYPE_STRING: i8 = 2;
 pub const TYPE_INT: i8 = 3;

@@ -22,7 +22,7 @@ const BROKER_NAMES: [(&str, &str); 12] = [
     ("retention.ms", "log.retention.ms"),
 ];
 
-/// Likewise for groups.
+/// Settings of groups, each with Kafka's name for its default at a broker.
 #[rustfmt::skip] // One row for each.
 const BROKER_NAMES_OF_GROUPS: [(&str, &str); 7] = [
     ("consumer.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),

@@ -115,7 +115,7 @@ pub struct KeyspaceOutcome {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum UpdateEffect {
     Txn(#[serde(with = "protobuf")] TxnResponse),
-    /// Lifetime of the lease, in seconds.
+    /// A lease was granted or renewed.
     Lease {
         ttl: i64,
     },

@@ -18,7 +18,7 @@ pub fn batch(sent_by: (i64, i16, i32), first_ms: i64, values: &[&str]) -> Bytes 
     encode(sent_by, 0, &records(first_ms, values))
 }
 
-/// The same within a transaction.
+/// Like [`batch`], within a transaction and from the time 0 on.
 pub fn transactional(sent_by: (i64, i16, i32), values: &[&str]) -> Bytes {
     encode(sent_by, TRANSACTIONAL, &records(0, values))
 }

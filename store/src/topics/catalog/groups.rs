@@ -15,7 +15,7 @@ impl Catalog {
         self.groups.get(group).map(|group| group.generation.number)
     }
 
-    /// Groups with members.
+    /// The names of the classic groups with members.
     pub fn used_groups(&self) -> Vec<String> {
         let used = self
             .groups

@@ -168,6 +168,6 @@ pub struct CommittedOffset {
 pub(super) struct OffsetOrder {
     /// Pending offsets that were added below this position have been deleted.
     pub(super) announced: Position,
-    /// Those added below this one have been deleted or replaced.
+    /// Pending offsets that were added below this position have been deleted or replaced.
     pub(super) replaced: Position,
 }

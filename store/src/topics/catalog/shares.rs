@@ -13,7 +13,7 @@ use crate::topics::share::group::{ShareGroup, ShareGroupChange, ShareOrigin};
 
 /// Limit of [`ShareGroup::bytes`] for all groups together, with their names.
 const ALL_GROUPS_BYTES_MAX: usize = 128 << 20;
-/// The part of it that no new group gets, so that forgotten groups stop no running one.
+/// The part of that limit that only existing groups may use, so that they can still grow.
 const GROWTH_BYTES: usize = 32 << 20;
 
 /// A partition as one share group reads it, from one origin on.
@@ -28,8 +28,8 @@ pub struct ShareName {
 }
 
 impl ShareName {
-    /// Name of the object with its progress. The origin stands for the group, whose name may be too
-    /// long: a record of the log changes only one.
+    /// Name of the object with the group's progress. A group's name may be too long for it, so the
+    /// position of the origin identifies the group: each record of the log changes only one group.
     pub fn object(&self, namespace: &str) -> String {
         let Self {
             topic,

@@ -84,13 +84,13 @@ pub fn name_of(topic: &str, partition: i32) -> String {
 }
 
 /// Name of the object that holds a partition. Another topic of the same name has others.
-pub fn object_of(front_ends: &str, topic: &str, partition: i32, created: Position) -> String {
-    format!("{front_ends}/{topic}/{partition}@{created}")
+pub fn object_of(namespace: &str, topic: &str, partition: i32, created: Position) -> String {
+    format!("{namespace}/{topic}/{partition}@{created}")
 }
 
 /// Name of the parent of a topic's partitions.
-pub fn folder_of(front_ends: &str, topic: &str, created: Position) -> String {
-    format!("{front_ends}/{topic}@{}", created.0)
+pub fn folder_of(namespace: &str, topic: &str, created: Position) -> String {
+    format!("{namespace}/{topic}@{}", created.0)
 }
 
 /// Checks the name of a new topic, by Kafka's rules.

@@ -1,4 +1,4 @@
-//! The records that tell of deliveries which a share group has given up. Pure.
+//! Dead letters: the records that report deliveries which a share group has given up. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 

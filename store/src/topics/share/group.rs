@@ -65,11 +65,11 @@ pub struct SharedTopic {
 /// Change of a share group, as encoded in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShareGroupChange {
-    /// Adds, changes or removes a member, and takes up the new partitions of its topics.
+    /// Adds, changes or removes a member, and adds the new partitions of its topics to the group.
     Heartbeat(ShareHeartbeat),
     /// Removes members that have become silent.
     Expire(Vec<String>),
-    /// Begins partitions again, except in topics that were created after `newest_topic`.
+    /// Resets start offsets, except in topics that were created after `newest_topic`.
     Reset {
         offsets: Vec<(PartitionName, Option<u64>)>,
         newest_topic: Position,
@@ -147,7 +147,7 @@ impl ShareGroup {
                         .iter()
                         .filter_map(|it| topics.get_key_value(it))
                     {
-                        next.take_up(at, topic);
+                        next.add_partitions(at, topic);
                     }
                     next.members.insert(beat.member, member);
                 }
@@ -162,7 +162,7 @@ impl ShareGroup {
                     if let Some(topic) = topics.get_key_value(&name)
                         && topic.1.created <= newest_topic
                         && let Ok(number) = usize::try_from(number)
-                        && let Some(origin) = next.take_up(at, topic).get_mut(number)
+                        && let Some(origin) = next.add_partitions(at, topic).get_mut(number)
                     {
                         *origin = ShareOrigin { since: at, offset };
                     }
@@ -257,7 +257,7 @@ impl ShareGroup {
 
     /// Enters all partitions of a topic. Those that were added while the group knew the topic begin
     /// at offset 0, so that it misses none of their records.
-    fn take_up(
+    fn add_partitions(
         &mut self,
         since: Position,
         (name, topic): (&String, &TopicEntry),

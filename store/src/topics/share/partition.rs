@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::topics::error::KafkaError;
 
-/// Consecutive records that are delivered for the same time.
+/// Consecutive records with the same delivery count.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
     pub offsets: Range<u64>,
@@ -44,7 +44,7 @@ pub enum ShareUpdate {
     Start(u64),
     /// Ends all these deliveries, or none if one has ended before (KAFKA-50).
     End(Vec<EndedDelivery>),
-    /// Passes offsets that have no record for consumers.
+    /// Marks offsets as done that have no record for consumers.
     Skip(Vec<Range<u64>>),
 }
 
