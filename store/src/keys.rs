@@ -1,11 +1,5 @@
 //! etcd's keys, with their revisions and leases, for front ends and tools.
 
-#![allow(
-    missing_docs,
-    clippy::missing_errors_doc,
-    reason = "for front ends, which know the protocol"
-)]
-
 pub mod check;
 pub(crate) mod client;
 pub mod error;

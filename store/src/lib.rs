@@ -18,8 +18,20 @@
 //! The program is a client of the log, so its certificate decides what it may do. The quotas of
 //! front ends, and grants for single keys, do not apply.
 //!
-//! Applications need only the items at this level. The modules are for front ends and tools, and
-//! may change in any release.
+//! # For applications
+//!
+//! Applications need only the items at this level, and begin with [`Store`].
+//!
+//! - Keys: [`KeyClient`], [`KeyValue`], [`KeyError`], [`EtcdError`] and [`DEFAULT_KEYSPACE`].
+//! - Topics: [`Topic`], [`TopicRecord`], [`SendError`] and [`DEFAULT_NAMESPACE`].
+//!
+//! # For front ends and tools
+//!
+//! All other items of the modules are for Milonga's own crates, and may change in any release.
+//!
+//! - [`keys`] has etcd's keyspace, its messages and the checks of requests.
+//! - [`topics`] has Kafka's catalogue, partitions, groups and transactions.
+//! - [`feeds`] reads the changes of keys and maps for change feeds.
 
 pub mod feeds;
 pub mod keys;

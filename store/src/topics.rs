@@ -5,12 +5,6 @@
 //! an enum that gains variants at its end. A snapshot begins with an enum whose variant names the
 //! form of all that follows. A stored variant, and the structs within it, never change.
 
-#![allow(
-    missing_docs,
-    clippy::missing_errors_doc,
-    reason = "for front ends, which know the protocol"
-)]
-
 pub mod batch;
 pub mod browse;
 pub mod cache;

@@ -13,6 +13,10 @@ use crate::keys::messages::{
     TxnRequest,
 };
 
+/// Checks a `Range` request.
+///
+/// # Errors
+/// [`EtcdError::EmptyKey`] or [`EtcdError::InvalidSortOption`].
 pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
     has_key(&request.key)?;
     SortOrder::try_from(request.sort_order).or(Err(EtcdError::InvalidSortOption))?;
@@ -22,6 +26,9 @@ pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
 
 /// Checks a `RangeStream` request. Unlike etcd, it also refuses a sort target without an order,
 /// which sorts a `Range`.
+///
+/// # Errors
+/// [`EtcdError::SortedRangeStream`], [`EtcdError::FilteredRangeStream`], and those of [`range`].
 pub fn range_stream(request: &RangeRequest) -> Result<(), EtcdError> {
     range(request)?;
     if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
@@ -39,6 +46,10 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), EtcdError> {
     Ok(())
 }
 
+/// Checks a `Put` request.
+///
+/// # Errors
+/// [`EtcdError::EmptyKey`], [`EtcdError::ValueProvided`] or [`EtcdError::LeaseProvided`].
 pub fn put(request: &PutRequest) -> Result<(), EtcdError> {
     has_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -50,10 +61,19 @@ pub fn put(request: &PutRequest) -> Result<(), EtcdError> {
     Ok(())
 }
 
+/// Checks a `DeleteRange` request.
+///
+/// # Errors
+/// [`EtcdError::EmptyKey`].
 pub fn delete(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
     has_key(&request.key)
 }
 
+/// Checks both branches of a transaction, and all nested ones.
+///
+/// # Errors
+/// [`EtcdError::TooManyOperations`], [`EtcdError::DuplicateKey`], or the error of a condition or an
+/// operation.
 pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
     operations(request, operations_max)?;
     if count_nested(request) > DecodeLimits::new(operations_max).items_max {
@@ -172,6 +192,10 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
     Ok(all)
 }
 
+/// Checks the encoded size of a request.
+///
+/// # Errors
+/// [`EtcdError::RequestTooLarge`] beyond [`REQUEST_BYTES_MAX`].
 pub fn size(request: &impl Message) -> Result<(), EtcdError> {
     if request.encoded_len() > REQUEST_BYTES_MAX {
         return Err(EtcdError::RequestTooLarge);

@@ -103,6 +103,7 @@ impl Keyspace {
         self.import.is_none()
     }
 
+    /// The current revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }

@@ -13,6 +13,7 @@ const REVISIONS_PER_MS: i64 = 100;
 /// The least jump of a keyspace that is ahead of the clock: the one that etcd's manual recommends.
 const FIXED_JUMP: i64 = 1_000_000_000;
 
+/// The revision to which a keyspace at `restored` jumps, at `wall_ms` since 1970.
 pub fn revision_after_restore(restored: i64, wall_ms: u64) -> i64 {
     let elapsed_ms = wall_ms.saturating_sub(ORIGIN_MS).cast_signed();
     let by_clock = elapsed_ms.saturating_mul(REVISIONS_PER_MS);

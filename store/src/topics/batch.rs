@@ -18,6 +18,7 @@ use crate::topics::compression;
 use crate::topics::error::KafkaError;
 use crate::topics::leader_epoch::LEADER_EPOCH;
 
+/// Bytes of a batch before its first record.
 pub const HEADER_BYTES: usize = 61;
 /// Bytes before the checksummed part.
 pub const UNCHECKED_BYTES: usize = 21;
@@ -49,6 +50,7 @@ pub struct BatchHeader {
     attributes: i16,
     /// The id of the producer; negative without idempotence.
     pub producer: i64,
+    /// The epoch of the producer.
     pub epoch: i16,
     /// Sequence number of the first record, per producer and partition.
     pub sequence: i32,
@@ -82,6 +84,7 @@ impl BatchHeader {
         (is_whole && header.count <= header.records).then_some(header)
     }
 
+    /// True if the records are compressed.
     pub fn is_compressed(&self) -> bool {
         self.attributes & COMPRESSION != 0
     }
@@ -120,7 +123,9 @@ impl BatchHeader {
 pub struct BatchRules {
     /// True if its request names a transaction. Some clients do so for every batch.
     pub allows_transaction: bool,
+    /// The limits of the topic.
     pub limits: BatchLimits,
+    /// The present time, in milliseconds since 1970.
     pub now_ms: i64,
 }
 
@@ -129,11 +134,13 @@ pub struct BatchRules {
 pub struct BatchLimits {
     /// True for a compacted topic, where a record without a key could never be removed.
     pub needs_keys: bool,
+    /// Size limit of a batch as it is sent.
     pub bytes_max: Option<usize>,
     /// Size of a record of a compressed batch, once it is decompressed.
     pub record_bytes_max: Option<usize>,
     /// The furthest that the time of a record may lie in the past.
     pub before_max_ms: Option<i64>,
+    /// The furthest that the time of a record may lie in the future.
     pub after_max_ms: Option<i64>,
     /// True if records get the present time in place of their own.
     pub sets_append_time: bool,
@@ -268,6 +275,7 @@ pub fn with_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
     [Bytes::from(place), batch.slice(PLACE_BYTES..)]
 }
 
+/// Returns the batch with another latest time in its header, and a new checksum.
 pub fn with_latest_ms(batch: &[u8], latest_ms: i64) -> Bytes {
     with_checksum(&[&batch[21..35], &latest_ms.to_be_bytes(), &batch[43..]].concat())
 }
@@ -281,8 +289,11 @@ pub struct KeyedRecord<'a> {
     body_bytes: usize,
     /// Offset delta within the batch.
     pub number: u32,
+    /// The time that consumers see, in milliseconds since 1970.
     pub time_ms: i64,
+    /// The key, unless it is null.
     pub key: Option<&'a [u8]>,
+    /// The value; `None` for a tombstone.
     pub value: Option<&'a [u8]>,
     /// The encoded headers: their number, then each name and value.
     headers: &'a [u8],

@@ -31,6 +31,7 @@ struct CacheEntries {
 }
 
 impl SharedCache {
+    /// Creates an empty cache of at most `bytes_max`.
     pub fn new(bytes_max: u64) -> Self {
         Self(Arc::new(Mutex::new(CacheEntries {
             bytes_max,
@@ -38,6 +39,7 @@ impl SharedCache {
         })))
     }
 
+    /// Returns the access for the partition with this stream.
     pub fn of(&self, stream: StreamId) -> PartitionCache {
         PartitionCache {
             shared: self.clone(),
@@ -54,6 +56,7 @@ pub struct PartitionCache {
 }
 
 impl PartitionCache {
+    /// Returns the batch or page at `place`, and marks it as recently used.
     pub fn get(&self, place: UpdatePlace) -> Option<Bytes> {
         let key = (place.position, place.part, self.stream);
         let entries = &mut *self.shared.0.lock();

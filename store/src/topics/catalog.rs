@@ -44,102 +44,163 @@ use crate::topics::time_marks::{TimeMark, TimeMarks};
 pub enum CatalogUpdate {
     /// Creates a topic, unless there is one of that name.
     CreateTopic {
+        /// The name of the topic.
         name: String,
+        /// The number of partitions.
         partitions: i32,
+        /// The checked settings, by name.
         settings: BTreeMap<String, String>,
     },
     /// Deletes the topic that was `created` at a position, and its committed offsets (KAFKA-49).
-    DeleteTopic { name: String, created: Position },
+    DeleteTopic {
+        /// The name of the topic.
+        name: String,
+        /// Position at which the topic was created.
+        created: Position,
+    },
     /// Raises the number of partitions.
-    AddPartitions { name: String, partitions: i32 },
+    AddPartitions {
+        /// The name of the topic.
+        name: String,
+        /// The new total.
+        partitions: i32,
+    },
     /// Changes settings of a topic; `None` restores the default.
     Configure {
+        /// The name of the topic.
         name: String,
+        /// The new values, by name.
         settings: BTreeMap<String, Option<String>>,
     },
     /// Heartbeat of a front end. The first one replaces another front end at the same address.
     Join {
+        /// The address that clients are told.
         address: BrokerAddress,
+        /// Tells this process from others that have served at the address.
         incarnation: u64,
+        /// True for the first heartbeat of the process.
         is_start: bool,
     },
     /// Marks a front end as stopped, if its last heartbeat is still `renewed`.
-    Leave { broker: i32, renewed: Position },
+    Leave {
+        /// The id of the front end.
+        broker: i32,
+        /// Position of the last heartbeat that the writer has seen.
+        renewed: Position,
+    },
     /// Saves a generation of a group, if it is the newest.
     SaveGeneration {
+        /// The name of the group.
         group: String,
+        /// The members and their assignments.
         generation: SavedGeneration,
     },
     /// Replaces the id of a static member that has restarted.
     RenameMember {
+        /// The name of the group.
         group: String,
         /// [`SavedGeneration::origin`] at the coordinator.
         origin: Option<Position>,
+        /// The member's id before its restart.
         from: String,
+        /// The member's new id.
         to: String,
     },
     /// Deletes a group without members, unless it was changed at or after a position.
     DeleteGroup {
+        /// The name of the group.
         group: String,
+        /// The position from which on a change keeps the group; `None` if no change does.
         unchanged_since: Option<Position>,
     },
     /// Commits offsets that belong to a transaction of a producer.
     CommitTransaction {
+        /// The name of the group.
         group: String,
+        /// The offset for each partition.
         offsets: Vec<(PartitionName, PendingOffset)>,
     },
     /// Commits offsets of a group, unless the front end `broker` has stopped at or after
     /// `received`. `generation` is `None` for consumers with manual assignment. In a group of the
     /// `consumer` protocol it is the epoch of `member`.
     Commit {
+        /// The id of the front end that received the request.
         broker: i32,
+        /// A position that the log had reached when the request arrived.
         received: Position,
+        /// The name of the group.
         group: String,
+        /// The id of the member.
         member: String,
+        /// The generation or epoch that the member has named.
         generation: Option<i32>,
+        /// The offset for each partition.
         offsets: Vec<(PartitionName, CommittedOffset)>,
         /// [`Catalog::newest_topic`] for the offsets. Those of newer topics are dropped.
         newest_topic: Option<Position>,
     },
     /// Notes that the creation of a topic was refused, unless the topic exists.
-    RefuseTopic { name: String },
+    RefuseTopic {
+        /// The name of the topic.
+        name: String,
+    },
     /// Creates a topic with the default settings, unless it exists or its creation was refused.
-    CreateOnUse { name: String, partitions: i32 },
+    CreateOnUse {
+        /// The name of the topic.
+        name: String,
+        /// The number of partitions.
+        partitions: i32,
+    },
     /// Makes the namespace this cluster's, unless it is. That stops all front ends and empties all
     /// groups: in a restored backup or a promoted mirror they are those of another cluster, and
     /// clients would go on to write there, or commit its offsets here (KAFKA-9).
-    Adopt { cluster: ClusterId },
+    Adopt {
+        /// The cluster that takes the namespace over.
+        cluster: ClusterId,
+    },
     /// Notes the time, by which groups and transactional ids expire.
     MarkTime(TimeMark),
     /// Deletes offsets of a group, unless a member subscribes to one of their topics.
     DeleteOffsets {
+        /// The name of the group.
         group: String,
+        /// The partitions whose offsets are deleted.
         partitions: Vec<PartitionName>,
     },
     /// Changes a group of the `consumer` protocol, if the live front ends are still `brokers`.
     ChangeConsumers {
+        /// The name of the group.
         group: String,
+        /// [`Catalog::broker_ids`] when the change was decided.
         brokers: Vec<i32>,
+        /// The coordinator's decision.
         change: GroupChange,
     },
     /// Changes settings of a group; `None` restores the default (KAFKA-60).
     ConfigureGroup {
+        /// The name of the group.
         group: String,
+        /// The new values, by name.
         settings: BTreeMap<String, Option<String>>,
     },
     /// Changes a share group. A member or an offset creates it.
     ChangeShareGroup {
+        /// The name of the group.
         group: String,
+        /// The change of members or offsets.
         change: ShareGroupChange,
     },
     /// Notes that the same record adds offsets to a transaction, and creates their group.
     AnnounceOffsets {
+        /// The name of the group.
         group: String,
+        /// The partitions whose offsets are added.
         partitions: Vec<PartitionName>,
     },
     /// Deletes all groups without members that were not changed at or after a position. Needs
     /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
     ExpireGroups {
+        /// The position from which on a change keeps a group.
         unchanged_since: Position,
         /// Also deletes all share groups without members. Their last use is not recorded.
         with_shares: bool,
@@ -162,9 +223,11 @@ impl CatalogUpdate {
 /// Outcome of an update that was not refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum CatalogOutcome {
+    /// The update took place, and has no result.
     Applied,
     /// The outcome of [`CatalogUpdate::Join`], with the id of the front end.
     Joined {
+        /// The id of the front end.
         broker: i32,
     },
 }
@@ -194,10 +257,12 @@ enum CatalogSnapshot {
     },
 }
 
+/// The topics, front ends and groups of a namespace.
 #[derive(Debug, Default, Eq, PartialEq)]
 pub struct Catalog {
     /// `None` until the first front end starts.
     owner: Option<OwningCluster>,
+    /// The topics, by name.
     pub topics: BTreeMap<String, TopicEntry>,
     /// The names of all `topics`.
     names_by_id: BTreeMap<TopicId, String>,
@@ -205,10 +270,13 @@ pub struct Catalog {
     refused: BTreeMap<String, Position>,
     /// All front ends ever registered: an address keeps its broker id.
     brokers: Vec<BrokerEntry>,
+    /// The classic and `consumer` groups, by name.
     pub groups: BTreeMap<String, SavedGroup>,
+    /// The share groups.
     pub shares: ShareGroupTable,
     /// The groups that were given settings.
     pub configured_groups: BTreeMap<String, GivenSettings>,
+    /// The times at which the log had reached some positions.
     pub times: TimeMarks,
 }
 

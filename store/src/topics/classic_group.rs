@@ -25,6 +25,7 @@ pub const INITIAL_DELAY: Duration = Duration::from_millis(300);
 pub const SESSION_TIMEOUTS: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(1_800));
 
+/// The outcome of a join that was not refused.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Admission {
     /// The client is a member, and waits for the generation.
@@ -36,8 +37,11 @@ pub enum Admission {
 /// A new generation, as its members learn of it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct JoinAnswer {
+    /// The generation id.
     pub generation: i32,
+    /// The assignment protocol that was elected.
     pub protocol: String,
+    /// The id of the member that computes the assignments; empty if none does.
     pub leader: String,
     /// The generation has its assignments already: a static member has restarted.
     pub is_assigned: bool,
@@ -67,6 +71,7 @@ enum Phase {
     },
 }
 
+/// A group of the classic protocol at its coordinator.
 #[derive(Clone, Debug)]
 pub struct ClassicGroup {
     generation: i32,
@@ -142,6 +147,7 @@ impl ClassicGroup {
         }
     }
 
+    /// The state that tools show.
     pub fn state(&self) -> GroupState {
         match self.phase {
             Phase::Stable if self.members.is_empty() => GroupState::Empty,
@@ -163,6 +169,10 @@ impl ClassicGroup {
 
     /// Adds a member, or updates its metadata and the protocol type. `id` is for a client that has
     /// none; with `requires_id`, it must join again with it.
+    ///
+    /// # Errors
+    /// [`KafkaError::InvalidSessionTimeout`], [`KafkaError::InconsistentProtocol`],
+    /// [`KafkaError::FencedInstance`] or [`KafkaError::UnknownMember`].
     pub fn join(
         &mut self,
         now: Moment,
@@ -410,6 +420,9 @@ impl ClassicGroup {
 
     /// Takes the assignments of the leader, or another member's request for its own. Returns the
     /// generation with the assignments, which count once it is saved.
+    ///
+    /// # Errors
+    /// Those of [`Self::heartbeat`].
     pub fn sync(
         &mut self,
         now: Moment,
@@ -461,6 +474,9 @@ impl ClassicGroup {
     }
 
     /// Records a member's heartbeat. Fails during a rebalance, so that the member rejoins.
+    ///
+    /// # Errors
+    /// [`KafkaError::RebalanceInProgress`], and those of [`Self::check_member`].
     pub fn heartbeat(
         &mut self,
         now: Moment,
@@ -478,6 +494,10 @@ impl ClassicGroup {
 
     /// Checks that a request comes from a member of the newest generation. `instance` is its
     /// `group.instance.id`: another member may have fenced it.
+    ///
+    /// # Errors
+    /// [`KafkaError::FencedInstance`], [`KafkaError::UnknownMember`] or
+    /// [`KafkaError::IllegalGeneration`].
     pub fn check_member(
         &self,
         (id, generation): (&str, i32),
@@ -499,6 +519,9 @@ impl ClassicGroup {
     }
 
     /// Removes a member. Admin tools name a static one by its `instance` alone.
+    ///
+    /// # Errors
+    /// [`KafkaError::FencedInstance`] or [`KafkaError::UnknownMember`].
     pub fn leave(
         &mut self,
         now: Moment,

@@ -22,6 +22,7 @@ const SHARED_BYTES_MIN: usize = 4 << 10;
 #[error("a malformed request: {0}")]
 pub struct Malformed(pub &'static str);
 
+/// Decodes the fields of a message in order.
 #[derive(Clone, Debug)]
 pub struct Reader {
     rest: Bytes,
@@ -32,6 +33,7 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// Begins to read `rest` in the classic encoding.
     pub fn new(rest: Bytes) -> Self {
         Self {
             rest,
@@ -45,6 +47,7 @@ impl Reader {
         self.is_flexible = is_flexible;
     }
 
+    /// Returns the bytes that were not read.
     pub fn into_rest(self) -> Bytes {
         self.rest
     }
@@ -56,22 +59,42 @@ impl Reader {
         Ok(self.rest.split_to(count))
     }
 
+    /// Reads an 8-bit integer.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the message ends early.
     pub fn i8(&mut self) -> Result<i8, Malformed> {
         Ok(self.take(1)?.get_i8())
     }
 
+    /// Reads a byte, which is true unless it is 0.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the message ends early.
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         Ok(self.i8()? != 0)
     }
 
+    /// Reads a 16-bit integer.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the message ends early.
     pub fn i16(&mut self) -> Result<i16, Malformed> {
         Ok(self.take(2)?.get_i16())
     }
 
+    /// Reads a 32-bit integer.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the message ends early.
     pub fn i32(&mut self) -> Result<i32, Malformed> {
         Ok(self.take(4)?.get_i32())
     }
 
+    /// Reads a 64-bit integer.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the message ends early.
     pub fn i64(&mut self) -> Result<i64, Malformed> {
         Ok(self.take(8)?.get_i64())
     }
@@ -92,6 +115,10 @@ impl Reader {
         })
     }
 
+    /// Reads a string that may be null.
+    ///
+    /// # Errors
+    /// [`Malformed`] if it is incomplete, too long or not UTF-8.
     pub fn nullable_string(&mut self) -> Result<Option<String>, Malformed> {
         let Some(length) = self.length(true)? else {
             return Ok(None);
@@ -103,11 +130,19 @@ impl Reader {
         text.map(Some).map_err(|_| Malformed("invalid UTF-8"))
     }
 
+    /// Reads a string.
+    ///
+    /// # Errors
+    /// [`Malformed`] if it is null, incomplete, too long or not UTF-8.
     pub fn string(&mut self) -> Result<String, Malformed> {
         let text = self.nullable_string()?;
         text.ok_or(Malformed("a string is null"))
     }
 
+    /// Reads bytes without copying them, and takes null for empty.
+    ///
+    /// # Errors
+    /// [`Malformed`] if they are incomplete.
     pub fn bytes(&mut self) -> Result<Bytes, Malformed> {
         match self.length(false)? {
             Some(length) => self.take(length),
@@ -115,6 +150,10 @@ impl Reader {
         }
     }
 
+    /// Reads an array that may be null.
+    ///
+    /// # Errors
+    /// [`Malformed`] if it is incomplete or too long, or `element` fails.
     pub fn nullable_array<T>(
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,
@@ -135,6 +174,10 @@ impl Reader {
             .map(Some)
     }
 
+    /// Reads an array, and takes null for empty.
+    ///
+    /// # Errors
+    /// Those of [`Self::nullable_array`].
     pub fn array<T>(
         &mut self,
         element: impl FnMut(&mut Self) -> Result<T, Malformed>,
@@ -143,6 +186,9 @@ impl Reader {
     }
 
     /// The end of a structure: calls `read` with the tag and the value of each tagged field.
+    ///
+    /// # Errors
+    /// [`Malformed`] if a field is incomplete, or `read` fails.
     pub fn tagged_fields(
         &mut self,
         read: &mut dyn FnMut(u32, &mut Self) -> Result<(), Malformed>,
@@ -161,11 +207,15 @@ impl Reader {
     }
 
     /// The end of a structure: skips its tagged fields.
+    ///
+    /// # Errors
+    /// [`Malformed`] if a field is incomplete.
     pub fn end(&mut self) -> Result<(), Malformed> {
         self.tagged_fields(&mut |_, _| Ok(()))
     }
 }
 
+/// Encodes the fields of a message in order.
 #[derive(Debug, Default)]
 pub struct Writer {
     /// All that comes before `to`.
@@ -175,6 +225,7 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// Begins a message in the flexible or the classic encoding.
     pub fn new(is_flexible: bool) -> Self {
         Self {
             is_flexible,
@@ -182,6 +233,7 @@ impl Writer {
         }
     }
 
+    /// Returns the message in one buffer.
     pub fn finish(self) -> Bytes {
         let mut parts = self.into_parts();
         parts.copy_to_bytes(parts.remaining())
@@ -192,22 +244,27 @@ impl Writer {
         self.earlier.chain(self.to.freeze())
     }
 
+    /// Writes an 8-bit integer.
     pub fn i8(&mut self, value: i8) {
         self.to.put_i8(value);
     }
 
+    /// Writes a byte that is 1 or 0.
     pub fn bool(&mut self, value: bool) {
         self.to.put_u8(u8::from(value));
     }
 
+    /// Writes a 16-bit integer.
     pub fn i16(&mut self, value: i16) {
         self.to.put_i16(value);
     }
 
+    /// Writes a 32-bit integer.
     pub fn i32(&mut self, value: i32) {
         self.to.put_i32(value);
     }
 
+    /// Writes a 64-bit integer.
     pub fn i64(&mut self, value: i64) {
         self.to.put_i64(value);
     }
@@ -236,6 +293,7 @@ impl Writer {
         self.to.put_slice(&text.as_bytes()[..end]);
     }
 
+    /// Writes a string, or null.
     pub fn nullable_string(&mut self, text: Option<&str>) {
         match text {
             Some(text) => self.string(text),
@@ -244,6 +302,7 @@ impl Writer {
         }
     }
 
+    /// Writes bytes with their length.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.count(bytes.len());
         self.to.put_slice(bytes);
@@ -269,6 +328,7 @@ impl Writer {
         }
     }
 
+    /// Writes the number of `elements`, and then each with `element`.
     pub fn array<T>(
         &mut self,
         elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
@@ -279,6 +339,7 @@ impl Writer {
         elements.for_each(|one| element(self, one));
     }
 
+    /// Writes null in the place of an array.
     pub fn null_array(&mut self) {
         if self.is_flexible {
             self.to.put_u8(0);

@@ -19,8 +19,11 @@ const KEYS_MAX: usize = 2 << 20;
 /// Remainder of a batch.
 #[derive(Debug, Eq, PartialEq)]
 pub enum CompactedBatch {
+    /// The batch stays as it is.
     Same,
+    /// This batch, with fewer records, replaces it.
     Smaller(Bytes),
+    /// The whole batch is removed.
     Empty,
 }
 

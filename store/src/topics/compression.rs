@@ -49,6 +49,7 @@ pub fn is_plausible(method: i16, records: &[u8]) -> bool {
     }
 }
 
+/// Compresses the records of a batch with gzip.
 pub fn gzip(records: &[u8]) -> Vec<u8> {
     let mut to = flate2::write::GzEncoder::new(vec![], flate2::Compression::default());
     let written = to.write_all(records).and_then(|()| to.finish());

@@ -57,26 +57,36 @@ const ENTRY_BYTES: usize = 32;
 
 /// Topic id and number of a partition.
 pub type PartitionId = (TopicId, i32);
+/// Partitions of any topics.
 pub type PartitionSet = BTreeSet<PartitionId>;
 
 /// The settings of a member on which the targets depend.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Subscription {
+    /// The topics that the member has named, which need not exist.
     pub names: BTreeSet<String>,
+    /// A regular expression for the names of further topics.
     pub pattern: Option<String>,
+    /// The assignor that the member asks for.
     pub assignor: Option<Assignor>,
 }
 
+/// A member of a [`ConsumerGroup`].
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerMember {
     /// The `group.instance.id` of a static member.
     pub instance: Option<String>,
+    /// The member's `client.rack`.
     pub rack: Option<String>,
+    /// The client id of the member.
     pub client: String,
+    /// The address from which the member has connected.
     pub host: String,
     /// Its time for giving up partitions.
     pub rebalance_ms: u32,
+    /// The topics and the assignor that the member wants.
     pub subscription: Subscription,
+    /// The epoch of the group that the member has reached, or [`AWAY`].
     pub epoch: i32,
     /// The epoch in the heartbeat that last moved it. It still has that if the response was lost.
     pub(crate) previous_epoch: i32,
@@ -119,6 +129,7 @@ impl ConsumerMember {
 pub struct SubscribedTopics {
     /// Id and number of partitions of each that exists.
     pub by_name: BTreeMap<String, (TopicId, i32)>,
+    /// The topics that each pattern of the members matches.
     pub matches: PatternMatches,
 }
 
@@ -136,6 +147,7 @@ impl SubscribedTopics {
     }
 }
 
+/// A group whose coordinator assigns the partitions.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerGroup {
     /// Position of the last change; `None` for a group that is not saved yet.
@@ -144,9 +156,11 @@ pub struct ConsumerGroup {
     last_generation: i32,
     /// Rises whenever the targets are computed.
     pub epoch: i32,
+    /// The members, by id.
     pub members: BTreeMap<String, ConsumerMember>,
     /// The partitions that each member is to have in the end.
     pub targets: BTreeMap<String, PartitionSet>,
+    /// The topics for which the targets were computed.
     pub topics: SubscribedTopics,
 }
 
@@ -190,6 +204,9 @@ impl ConsumerGroup {
     }
 
     /// Applies a change, unless the group has changed since it was decided (KAFKA-36).
+    ///
+    /// # Errors
+    /// [`KafkaError::NotCoordinator`] if the group has changed.
     pub fn apply(&mut self, at: Position, change: GroupChange) -> Result<(), KafkaError> {
         if change.base != self.revision {
             return Err(KafkaError::NotCoordinator);
@@ -241,6 +258,7 @@ impl ConsumerGroup {
         bytes + topics.map(of_text).sum::<usize>() + ENTRY_BYTES * (targeted + held.max(targeted))
     }
 
+    /// The state that tools show.
     pub fn state(&self) -> GroupState {
         let is_at_target = |(id, member): (&String, &ConsumerMember)| {
             member.epoch == self.epoch && member.assigned.keys().eq(self.target_of(id))
@@ -254,6 +272,7 @@ impl ConsumerGroup {
         }
     }
 
+    /// The partitions that a member is to have in the end; none for an unknown member.
     pub fn target_of(&self, id: &str) -> &PartitionSet {
         static NONE: PartitionSet = PartitionSet::new();
         self.targets.get(id).unwrap_or(&NONE)
@@ -300,6 +319,9 @@ impl ConsumerGroup {
     }
 
     /// Checks that a member which reads offsets has its current epoch.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownMember`] or [`KafkaError::StaleMemberEpoch`].
     pub fn check_fetch(&self, id: &str, epoch: i32) -> Result<(), KafkaError> {
         let member = self.members.get(id).ok_or(KafkaError::UnknownMember)?;
         (epoch == member.epoch)

@@ -10,15 +10,20 @@ use crate::topics::names::{ByTopic, TopicPartitions, read_topic_name};
 /// The fields with which every version of a consumer's metadata begins.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConsumerSubscription {
+    /// The version of the encoding.
     pub version: i16,
+    /// The topics that the consumer subscribes to.
     pub topics: Vec<String>,
 }
 
 /// All of a consumer's metadata, of which [`ConsumerSubscription`] is the beginning.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConsumerMetadata {
+    /// The version of the encoding.
     pub version: i16,
+    /// The topics that the consumer subscribes to.
     pub topics: Vec<String>,
+    /// Data that only the clients' assignor understands.
     pub user_data: Bytes,
     /// The partitions that a cooperative consumer keeps during the rebalance; from version 1 on.
     pub owned: ByTopic<i32>,
@@ -31,13 +36,19 @@ pub struct ConsumerMetadata {
 /// The assignment of a consumer, which is alike in all versions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConsumerAssignment {
+    /// The version of the encoding.
     pub version: i16,
+    /// The numbers of the consumer's partitions, by topic.
     pub partitions: ByTopic<i32>,
+    /// Data that only the clients' assignor understands.
     pub user_data: Bytes,
 }
 
 impl ConsumerSubscription {
     /// Reads the beginning of a consumer's metadata.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the bytes are not the metadata of a consumer.
     pub fn parse(metadata: Bytes) -> Result<Self, Malformed> {
         Self::read(&mut Reader::new(metadata))
     }
@@ -52,6 +63,9 @@ impl ConsumerSubscription {
 
 impl ConsumerMetadata {
     /// Reads the known fields: later versions only add some at the end.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the bytes are not the metadata of a consumer.
     pub fn parse(metadata: Bytes) -> Result<Self, Malformed> {
         let from = &mut Reader::new(metadata);
         let ConsumerSubscription { version, topics } = ConsumerSubscription::read(from)?;
@@ -76,6 +90,9 @@ impl ConsumerMetadata {
 
 impl ConsumerAssignment {
     /// Reads an assignment. A member that its leader has left out has no bytes, and no partitions.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the bytes are not the assignment of a consumer.
     pub fn parse(assignment: Bytes) -> Result<Self, Malformed> {
         if assignment.is_empty() {
             return Ok(Self::default());

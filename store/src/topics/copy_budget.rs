@@ -50,6 +50,7 @@ pub struct PostponedBatches {
 }
 
 impl PostponedBatches {
+    /// Notes that the batch at `place` could shrink to `bytes`.
     pub fn add(&mut self, place: UpdatePlace, bytes: usize) {
         self.end = self.end.max(Some(place.position.next()));
         self.sizes.insert(place, bytes as u32);
@@ -58,6 +59,7 @@ impl PostponedBatches {
         }
     }
 
+    /// The lowest position of a postponed batch.
     pub fn first(&self) -> Option<Position> {
         self.sizes.keys().next().map(|it| it.position)
     }
@@ -72,12 +74,14 @@ impl PostponedBatches {
 pub struct CopyWindow {
     sizes: BTreeMap<Position, u64>,
     bytes: u64,
+    /// Size limit of all copies together.
     pub bytes_max: u64,
     /// The batches below this position fit.
     pub end: Position,
 }
 
 impl CopyWindow {
+    /// Creates a window without batches that reaches up to `end`.
     pub fn new(end: Position, bytes_max: u64) -> Self {
         Self {
             sizes: BTreeMap::new(),
@@ -113,6 +117,7 @@ impl CopyWindow {
         }
     }
 
+    /// True if the window has no batch.
     pub fn is_empty(&self) -> bool {
         self.sizes.is_empty()
     }

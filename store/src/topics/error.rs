@@ -13,36 +13,54 @@ pub enum KafkaError {
     OffsetOutOfRange = 1,
     /// The checksum of a batch is wrong, or it has another form.
     CorruptBatch = 2,
+    /// The topic or the partition does not exist.
     UnknownTopic = 3,
     /// The outcome is unknown. Clients repeat the request.
     TimedOut = 7,
+    /// A batch, or another update, exceeds its size limit.
     BatchTooLarge = 10,
     /// The group is coordinated by another front end.
     NotCoordinator = 16,
+    /// The name of the topic is invalid, or the topic cannot be used in this way.
     InvalidTopic = 17,
     /// Nothing was written, since the log did not take it, or the producer's batch before it.
     /// Clients repeat the request.
     NotWritten = 6,
     /// The group has a newer generation, or another one.
     IllegalGeneration = 22,
+    /// The member's protocols do not fit those of its group.
     InconsistentProtocol = 23,
+    /// The name of the group is empty or too long.
     InvalidGroup = 24,
+    /// The group has no such member.
     UnknownMember = 25,
+    /// The session timeout is outside of its bounds.
     InvalidSessionTimeout = 26,
+    /// The member must join again.
     RebalanceInProgress = 27,
+    /// The client lacks a right to the topic.
     TopicForbidden = 29,
+    /// The client lacks a right to the group.
     GroupForbidden = 30,
+    /// The client, or its front end, lacks a right to the cluster.
     ClusterForbidden = 31,
+    /// The version of the request is not served, or does not allow what it asks for.
     UnsupportedVersion = 35,
+    /// A topic already has this name.
     TopicExists = 36,
+    /// The topic cannot have this number of partitions.
     InvalidPartitions = 37,
+    /// A setting is unknown, or its value is refused.
     InvalidConfig = 40,
+    /// The request can be decoded, but breaks a rule of the protocol.
     InvalidRequest = 42,
     /// A batch of the producer is missing, and will not come (KAFKA-10).
     OutOfOrderSequence = 45,
     /// A later producer has fenced this one.
     InvalidProducerEpoch = 47,
+    /// The group is still in use.
     NonEmptyGroup = 68,
+    /// No group of the expected kind has this name.
     GroupNotFound = 69,
     /// The client joins again with the id that it gets.
     MemberIdRequired = 79,
@@ -54,6 +72,7 @@ pub enum KafkaError {
     InvalidTransactionState = 48,
     /// No producer with this transactional id has this producer id.
     UnknownProducer = 49,
+    /// The metadata of an offset exceeds its size limit.
     MetadataTooLarge = 12,
     /// A transaction is about to change the offset.
     UnstableOffset = 88,
@@ -64,6 +83,7 @@ pub enum KafkaError {
     InvalidRecord = 87,
     /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
     PolicyViolation = 44,
+    /// The transaction timeout is outside of its bounds.
     InvalidTransactionTimeout = 50,
     /// Nothing was written, since the disk of a log unit is full. Clients repeat the request.
     DiskFull = 56,
@@ -87,11 +107,15 @@ pub enum KafkaError {
     InvalidFetchSessionEpoch = 71,
     /// A fetch session names its topics either by name or by id.
     FetchSessionTopicId = 106,
+    /// The replication factor is invalid, or exceeds the copies that the log keeps.
     InvalidReplicationFactor = 38,
+    /// The assignment of replicas is invalid, or would move copies.
     InvalidReplicaAssignment = 39,
     /// The name, password or token is wrong.
     LoginFailed = 58,
+    /// The partition already has its preferred leader.
     ElectionNotNeeded = 84,
+    /// The partition has no reassignment to cancel.
     NoReassignmentInProgress = 85,
     /// The user has no password.
     ResourceNotFound = 91,
@@ -105,7 +129,9 @@ pub enum KafkaError {
     ProducerFenced = 90,
     /// The producer must abort its transaction, and may then go on.
     TransactionAbortable = 120,
+    /// The transactional id is unknown.
     TransactionNotFound = 105,
+    /// The pattern is malformed or too large.
     InvalidRegularExpression = 128,
     /// The group would exceed a limit on its members or their subscriptions.
     GroupTooLarge = 81,
@@ -113,6 +139,7 @@ pub enum KafkaError {
     FencedMemberEpoch = 110,
     /// Another member with the same instance id has not left yet.
     UnreleasedInstance = 111,
+    /// No assignor has this name.
     UnsupportedAssignor = 112,
     /// The member's epoch is not valid for its offsets. It repeats the request with its next one.
     StaleMemberEpoch = 113,
@@ -122,18 +149,24 @@ pub enum KafkaError {
     UnknownShareSession = 122,
     /// A request of the share session was lost or repeated. Clients begin another.
     InvalidShareSessionEpoch = 123,
+    /// This front end has reached its limit of share sessions.
     TooManyShareSessions = 133,
+    /// The SASL mechanism is not offered.
     UnsupportedMechanism = 33,
     /// A request of SASL is out of its order.
     IllegalSaslState = 34,
+    /// The request names a user or a credential twice.
     DuplicateResource = 92,
+    /// The SCRAM credential is invalid.
     UnacceptableCredential = 93,
 }
 
 /// A refusal with a message, which clients and admin tools show.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AdminError {
+    /// The error whose code the client gets.
     pub error: KafkaError,
+    /// An explanation for people.
     pub message: Option<String>,
 }
 

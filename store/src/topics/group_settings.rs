@@ -86,13 +86,16 @@ pub struct GroupSettings {
     pub session_timeout: Duration,
     /// Time between the heartbeats of such a member.
     pub heartbeat_interval: Duration,
+    /// The settings that apply if it is a share group.
     pub share: ShareSettings,
 }
 
 /// The settings that apply to a share group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ShareSettings {
+    /// Time without a heartbeat after which a member is removed.
     pub session_timeout: Duration,
+    /// Time between the heartbeats of a member.
     pub heartbeat_interval: Duration,
     /// Time that a member has for acknowledging a record.
     pub lock_duration: Duration,
@@ -102,7 +105,9 @@ pub struct ShareSettings {
     pub locks_max: usize,
     /// True if members may renew their locks.
     pub may_renew: bool,
+    /// True if records of open transactions wait, and aborted ones are skipped.
     pub is_read_committed: bool,
+    /// The place at which the group begins in a partition without an offset.
     pub offset_reset: OffsetReset,
     /// The topic for records that are given up, which need not exist.
     pub dead_letter_topic: Option<String>,
@@ -113,13 +118,16 @@ pub struct ShareSettings {
 /// The place at which a share group begins to read a partition.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum OffsetReset {
+    /// The oldest record that is kept.
     Earliest,
+    /// The next record that is appended.
     Latest,
     /// The first record that is at most this old.
     ByDuration(Duration),
 }
 
 impl GroupSettings {
+    /// Parses the `given` settings, and takes the defaults for all others.
     pub fn of(given: &GivenSettings) -> Self {
         let time = |name| Duration::from_millis(value(given, name));
         let text = |name| value::<String>(given, name);
@@ -166,6 +174,9 @@ impl FromStr for OffsetReset {
 
 /// Checks changes of settings, and returns the values that differ afterwards. `None` stands for
 /// the default. No range depends on another setting, so concurrent changes are valid together.
+///
+/// # Errors
+/// [`AdminError`] names a setting that is unknown, or whose value is refused.
 pub fn check_changes(
     given: &GivenSettings,
     changes: impl IntoIterator<Item = (String, SettingChange)>,

@@ -3,9 +3,13 @@
 /// The state of a group, as tools show it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum GroupState {
+    /// The group has no members.
     Empty,
+    /// All members have their assignments.
     Stable,
+    /// A classic group waits for its members to join.
     PreparingRebalance,
+    /// A classic group waits for the assignments of its leader.
     CompletingRebalance,
     /// Members of the `consumer` protocol are on the way to their targets.
     Reconciling,

@@ -34,6 +34,7 @@ const SAVED_ABORT_BYTES: usize = 16;
 /// A page in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct PageRef {
+    /// The place of the update that holds the page.
     pub place: UpdatePlace,
     /// The batches of the page that count. Earlier ones were deleted.
     pub batches: BatchSummary,
@@ -43,6 +44,7 @@ pub struct PageRef {
 #[derive(Debug, Eq, PartialEq)]
 pub struct MissingPage(pub PageRef);
 
+/// The result of a search in the index, or the page that it still needs.
 pub type Lookup<T> = Result<T, MissingPage>;
 
 /// The pages that were loaded for a lookup, by their places and first offsets.
@@ -50,26 +52,34 @@ pub type Lookup<T> = Result<T, MissingPage>;
 pub struct LoadedPages(BTreeMap<(UpdatePlace, u64), IndexPage>);
 
 impl LoadedPages {
+    /// Adds the page that `name` refers to, without its deleted batches.
     pub fn insert(&mut self, name: &PageRef, mut page: IndexPage) {
         page.batches.retain(|it| it.offset >= name.batches.first);
         self.0.insert((name.place, name.batches.first), page);
     }
 
+    /// Returns the page that `name` refers to.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn get(&self, name: &PageRef) -> Lookup<&IndexPage> {
         self.0
             .get(&(name.place, name.batches.first))
             .ok_or(MissingPage(*name))
     }
 
+    /// The number of loaded pages.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
+    /// True if no page is loaded.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
+/// The places of a partition's batches, by offset.
 #[derive(Debug, Default)]
 pub struct BatchIndex {
     pages: VecDeque<PageRef>,
@@ -78,6 +88,7 @@ pub struct BatchIndex {
 }
 
 impl BatchIndex {
+    /// The pages in the log, in the order of their offsets.
     pub fn pages(&self) -> &VecDeque<PageRef> {
         &self.pages
     }
@@ -88,15 +99,20 @@ impl BatchIndex {
         paged.chain(self.tail_summary()).reduce(BatchSummary::join)
     }
 
+    /// The summary of the batches that are in no page yet, if there are any.
     pub fn tail_summary(&self) -> Option<BatchSummary> {
         BatchSummary::of(&self.tail.batches)
     }
 
+    /// The bytes of all batches.
     pub fn bytes(&self) -> u64 {
         self.summary().map_or(0, |it| it.bytes)
     }
 
     /// The summary of the batches that begin in a range of offsets.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn summarize(
         &self,
         offsets: Range<u64>,
@@ -124,6 +140,9 @@ impl BatchIndex {
     }
 
     /// The page with the first batch that ends above an offset, or else the tail.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn page_from<'a>(&'a self, offset: u64, loaded: &'a LoadedPages) -> Lookup<&'a IndexPage> {
         self.pages_from(offset)
             .next()
@@ -137,6 +156,9 @@ impl BatchIndex {
 
     /// The first matching batch that ends above an offset. `matches` must also hold for the summary
     /// of each page with such a batch.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn find(
         &self,
         from: u64,
@@ -225,6 +247,9 @@ impl BatchIndex {
     }
 
     /// The end of the last batch that needs a record below a position. Reads no page below it.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn end_below(&self, position: Position, loaded: &LoadedPages) -> Lookup<Option<u64>> {
         match self.find_last(u64::MAX, |it| it.lowest < position, loaded) {
             Err(MissingPage(page)) if page.batches.highest < position => Ok(Some(page.batches.end)),
@@ -240,6 +265,9 @@ impl BatchIndex {
     }
 
     /// One page in the place of several small ones, if there are enough in a row.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn merged_page(&self, loaded: &LoadedPages) -> Lookup<Option<IndexPage>> {
         let mut row = 0;
         let last = self.pages.iter().position(|page| {
@@ -272,7 +300,7 @@ impl BatchIndex {
             .filter(|it| it != first))
     }
 
-    pub fn push(&mut self, batch: BatchEntry) {
+    pub(crate) fn push(&mut self, batch: BatchEntry) {
         self.tail.batches.push(batch);
     }
 
@@ -334,12 +362,13 @@ impl BatchIndex {
             + self.tail.aborted.len() * SAVED_ABORT_BYTES
     }
 
+    /// Writes the tail and the references to the pages.
     pub fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&self.tail.encode());
         self.pages.iter().for_each(|page| to.write(page));
     }
 
-    pub fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+    pub(crate) fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
         let tail =
             IndexPage::decode(&from.read_required::<Bytes>()?).ok_or_else(|| ImageError {
                 why: "its index is malformed".to_owned(),

@@ -18,6 +18,9 @@ pub const LEADER_EPOCH: i32 = 0;
 pub const NO_LEADER_EPOCH: i32 = -1;
 
 /// Checks the epoch that a client takes for the current one.
+///
+/// # Errors
+/// [`KafkaError::UnknownLeaderEpoch`] or [`KafkaError::FencedLeaderEpoch`].
 pub fn check_leader_epoch(current: i32) -> Result<(), KafkaError> {
     match current.cmp(&LEADER_EPOCH) {
         Ordering::Greater => Err(KafkaError::UnknownLeaderEpoch),

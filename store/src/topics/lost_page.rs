@@ -13,6 +13,7 @@ use crate::topics::batch::BatchHeader;
 use crate::topics::page::{AbortedTransaction, BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use crate::topics::partition::PartitionUpdate;
 
+/// Collects the batches of a lost page from the updates of its partition.
 pub struct PageBuilder {
     lost: BatchSummary,
     page: IndexPage,
@@ -21,6 +22,7 @@ pub struct PageBuilder {
 }
 
 impl PageBuilder {
+    /// Begins to rebuild the page that had the summary `lost`.
     pub fn new(lost: BatchSummary) -> Self {
         Self {
             lost,

@@ -17,7 +17,9 @@ pub struct TopicId(pub i64, pub i64);
 /// A topic as a client has named it. The response must name it in the same way.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum TopicKey {
+    /// The topic that has this name now.
     Name(String),
+    /// The topic with this id, and no later one of its name.
     Id(TopicId),
 }
 
@@ -30,7 +32,9 @@ impl From<String> for TopicKey {
 /// A topic with an entry for each of some partitions. Most messages about partitions list them so.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicPartitions<P> {
+    /// The name of the topic.
     pub name: String,
+    /// An entry for each of the partitions.
     pub partitions: Vec<P>,
 }
 
@@ -38,6 +42,9 @@ pub struct TopicPartitions<P> {
 pub type ByTopic<P> = Vec<TopicPartitions<P>>;
 
 /// Reads the name of a [`TopicPartitions`].
+///
+/// # Errors
+/// [`Malformed`] unless it is a string of at most 249 bytes.
 pub fn read_topic_name(from: &mut Reader) -> Result<String, Malformed> {
     let name = from.string()?;
     if name.len() > TOPIC_BYTES_MAX {

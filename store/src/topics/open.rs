@@ -11,6 +11,9 @@ use crate::topics::partition::Partition;
 pub const CONCURRENT_PARTITIONS_MAX: usize = 100;
 
 /// Opens a partition of the topic that was `created` at a position.
+///
+/// # Errors
+/// [`OpenError`].
 pub async fn open_partition(
     catalog: &View<Catalog>,
     namespace: &str,
@@ -24,6 +27,9 @@ pub async fn open_partition(
 
 /// Opens an object as a part of a topic's folder. That is a part of the catalogue, so one removal
 /// takes all that lies below.
+///
+/// # Errors
+/// [`OpenError`].
 pub async fn open_in_topic<O: Object>(
     catalog: &View<Catalog>,
     namespace: &str,

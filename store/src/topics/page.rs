@@ -9,6 +9,7 @@ use crate::topics::batch::{self, BatchHeader};
 /// The place of an update in its partition's stream.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct UpdatePlace {
+    /// The position of the record with the update.
     pub position: Position,
     /// Number among the updates of this partition in the record.
     pub part: u16,
@@ -26,13 +27,18 @@ impl UpdatePlace {
 pub struct BatchEntry {
     /// Offset of its first record.
     pub offset: u64,
+    /// The place of the update that holds the batch.
     pub place: UpdatePlace,
+    /// The stored size of the batch.
     pub bytes: u32,
+    /// The number of offsets that the batch covers.
     pub records: u32,
+    /// The time of the newest record, in milliseconds since 1970.
     pub latest_ms: i64,
 }
 
 impl BatchEntry {
+    /// Creates the entry of a batch whose first record has `offset`.
     pub fn new(offset: u64, place: UpdatePlace, header: &BatchHeader, bytes: usize) -> Self {
         Self {
             offset,
@@ -48,6 +54,7 @@ impl BatchEntry {
         self.offset.saturating_add(self.records.into())
     }
 
+    /// The summary of this batch alone.
     pub fn summary(&self) -> BatchSummary {
         BatchSummary {
             first: self.offset,
@@ -68,19 +75,26 @@ impl BatchEntry {
 pub struct BatchSummary {
     /// Offset at which the first batch begins.
     pub first: u64,
+    /// Offset at which the last batch begins.
     pub last: u64,
+    /// The offset after the last record.
     pub end: u64,
+    /// The number of batches.
     pub count: u64,
+    /// The stored size of all batches.
     pub bytes: u64,
     /// The lowest position of a batch in the log.
     pub lowest: Position,
+    /// The highest position of a batch in the log.
     pub highest: Position,
     /// The earliest time of a batch, where each batch has the time of its newest record.
     pub(crate) earliest_ms: i64,
+    /// The time of the newest record, in milliseconds since 1970.
     pub latest_ms: i64,
 }
 
 impl BatchSummary {
+    /// Summarizes consecutive batches; `None` if there are none.
     pub fn of<'a>(batches: impl IntoIterator<Item = &'a BatchEntry>) -> Option<Self> {
         batches
             .into_iter()
@@ -112,8 +126,11 @@ impl BatchSummary {
 /// A transaction that was aborted: its records, and the marker at its end.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct AbortedTransaction {
+    /// The offset of the abort marker.
     pub marker: u64,
+    /// The offset of the transaction's first record.
     pub first: u64,
+    /// The id of the producer.
     pub producer: i64,
 }
 
@@ -129,6 +146,7 @@ impl AbortedTransaction {
 /// Consecutive batches of a partition, and the aborted transactions among them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct IndexPage {
+    /// The batches, in the order of their offsets.
     pub batches: Vec<BatchEntry>,
     /// In the order of their markers. Each may begin in an earlier page, and end in a later one.
     pub aborted: Vec<AbortedTransaction>,
@@ -201,6 +219,7 @@ impl IndexPage {
         }
     }
 
+    /// Encodes the page for the log or a snapshot.
     pub fn encode(&self) -> Bytes {
         let mut before = (0, 0, 0);
         let pack = |batch: &BatchEntry| {

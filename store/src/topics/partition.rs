@@ -57,36 +57,62 @@ impl ChangeId {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PartitionUpdate {
     /// Appends a checked batch, as its producer sent it.
-    Append { batch: Bytes, order: SendOrder },
+    Append {
+        /// The encoded batch.
+        batch: Bytes,
+        /// Decides if a gap in the producer's sequence numbers is final.
+        order: SendOrder,
+    },
     /// Removes batches that lie wholly below an offset.
-    Trim { below: u64 },
+    Trim {
+        /// The new log start offset.
+        below: u64,
+    },
     /// Adds this partition to a producer's transaction, which is named by the position at which it
     /// began.
     Begin {
+        /// The id of the producer.
         producer: i64,
+        /// The epoch of the producer.
         epoch: i16,
+        /// Position at which the transaction began.
         transaction: Position,
     },
     /// Ends the transaction of a producer. A higher epoch also fences the producer.
     End {
+        /// The id of the producer.
         producer: i64,
+        /// The epoch of the producer.
         epoch: i16,
+        /// Position at which the transaction began.
         transaction: Position,
+        /// True for a commit, false for an abort.
         committed: bool,
     },
     /// Appends changes of a source, if this partition has those up to `after`.
     Feed {
+        /// The last change that the partition must have; `None` before the first.
         after: Option<ChangeId>,
+        /// The last change that this update covers.
         upto: ChangeId,
+        /// The changes for this partition, if there are any.
         batch: Option<Bytes>,
     },
     /// Holds a rewritten batch, which counts once a page lists it. An urgent one is written even
     /// if the disks refuse producers.
-    Store { batch: Bytes, is_urgent: bool },
+    Store {
+        /// The encoded batch.
+        batch: Bytes,
+        /// True if the batch may use the essential space of a disk.
+        is_urgent: bool,
+    },
     /// Puts an encoded [`IndexPage`] in the place of the `old` batches, unless those have changed.
     Page {
+        /// The summary of the batches from which the page was made.
         old: BatchSummary,
+        /// The result of [`IndexPage::encode`].
         page: Bytes,
+        /// The batches that a compaction has removed or rewritten.
         discarded: StreamGarbage,
     },
     /// Drops the batches of the first page that a trim has deleted.
@@ -146,7 +172,9 @@ pub struct StreamGarbage {
 /// Retention of a topic. Without limits, it keeps everything.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct RetentionLimits {
+    /// The age at which records are deleted.
     pub age_ms: Option<i64>,
+    /// The size of a partition beyond which its oldest batches are deleted.
     pub bytes: Option<u64>,
 }
 
@@ -231,6 +259,7 @@ enum PartitionSnapshot {
     },
 }
 
+/// The offsets, index, producers and open transactions of a partition.
 #[derive(Default)]
 pub struct Partition {
     /// The log start offset.
@@ -263,6 +292,7 @@ impl Partition {
         (self.start, self.next)
     }
 
+    /// The places of the batches in the log.
     pub fn index(&self) -> &BatchIndex {
         &self.index
     }
@@ -278,6 +308,7 @@ impl Partition {
         (SNAPSHOT_BYTES_MIN + producers + self.index.snapshot_bytes()) as u64
     }
 
+    /// A counter that rises by the bytes that the log may free after the next snapshot.
     pub fn released_bytes(&self) -> u64 {
         self.released_bytes
     }
@@ -288,6 +319,7 @@ impl Partition {
             .saturating_sub(saved.max(self.restored_releases))
     }
 
+    /// The last change of its source that a change feed has covered.
     pub fn fed(&self) -> Option<ChangeId> {
         self.fed
     }
@@ -298,6 +330,9 @@ impl Partition {
     }
 
     /// The batch with `offset`, unless that was deleted.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn batch_at(&self, offset: u64, loaded: &LoadedPages) -> Lookup<Option<BatchEntry>> {
         let next = self.index.find(offset.max(self.start), |_| true, loaded)?;
         Ok(next.filter(|it| it.offset <= offset))
@@ -318,6 +353,7 @@ impl Partition {
             .collect()
     }
 
+    /// The producers that the partition remembers, in the order of their ids.
     pub fn describe_producers(&self) -> Vec<ProducerSummary> {
         let first_open = |id| self.open.get(id).and_then(|it| it.first);
         let states = self.producers.states().iter();
@@ -341,6 +377,9 @@ impl Partition {
 
     /// Batches of one page from the one with `offset` on and below `end`: at least one if there is
     /// any, then as many as have at most `bytes_max` together.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn batches_from(
         &self,
         offset: u64,
@@ -368,6 +407,9 @@ impl Partition {
     }
 
     /// The first batch that ends above the offset `from`, and has a record at or after a time.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn first_since(
         &self,
         time_ms: i64,
@@ -378,6 +420,9 @@ impl Partition {
     }
 
     /// The offset below which all records exceed the retention time or size; `None` if none do.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn old_below(
         &self,
         limits: RetentionLimits,
@@ -407,6 +452,9 @@ impl Partition {
     }
 
     /// The end of the first batches, if they have no time and lie below a position of the log.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn undated_below(&self, old: Position, loaded: &LoadedPages) -> Lookup<Option<u64>> {
         let all = self.index.summary();
         if all.is_none_or(|it| it.earliest_ms >= 0 || it.lowest >= old) {
@@ -438,6 +486,9 @@ impl Partition {
 
     /// The next compaction, if enough bytes are dirty, a dirty batch is overdue, or the time of
     /// tombstones is over.
+    ///
+    /// # Errors
+    /// [`MissingPage`] names a page that must be loaded first.
     pub fn due_compaction(
         &self,
         rules: CompactionRules,

@@ -27,16 +27,20 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Bounds of the time that a client waits for a write.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
+/// The offset of an appended batch, or the error for its producer.
 pub type AppendResult = Result<u64, KafkaError>;
 
 /// A partition in use at this front end.
 pub struct PartitionHandle {
+    /// This front end's copy of the partition.
     pub view: View<Partition>,
+    /// The name of the topic.
     pub topic: String,
     /// Position at which its topic was created.
     pub created: Position,
     /// The lost ranges of the log for which its batches were checked.
     pub checked_losses: Mutex<Vec<Span>>,
+    /// The partition's access to the cache of batches and pages.
     pub cache: PartitionCache,
     /// [`Partition::released_bytes`] at this front end's last snapshot.
     pub saved_releases: AtomicU64,
@@ -63,6 +67,7 @@ struct WaitingBatch {
 }
 
 impl PartitionHandle {
+    /// Creates the handle for a partition of the topic that was `created` at a position.
     pub fn new(view: View<Partition>, topic: &str, created: Position, cache: &SharedCache) -> Self {
         Self {
             cache: cache.of(view.stream()),
@@ -78,6 +83,9 @@ impl PartitionHandle {
     }
 
     /// Queues an update. Returns its pending answer, and true if the caller has to begin writing.
+    ///
+    /// # Errors
+    /// [`KafkaError::BatchTooLarge`]; [`KafkaError::NotWritten`] if the queue is full.
     pub fn enqueue(
         &self,
         update: &PartitionUpdate,
@@ -108,6 +116,7 @@ impl PartitionHandle {
         Ok((answered, begins))
     }
 
+    /// True if batches wait to be written.
     pub fn has_waiting(&self) -> bool {
         !self.waiting.lock().all.is_empty()
     }
@@ -142,11 +151,17 @@ impl PartitionHandle {
     }
 
     /// Appends an update, and fails unless it takes place.
+    ///
+    /// # Errors
+    /// [`KafkaError`]. After [`KafkaError::TimedOut`] the update may still take place.
     pub async fn update(&self, update: &PartitionUpdate) -> Result<(), KafkaError> {
         self.view.update(update).await?.1.map(drop)
     }
 
     /// Runs a lookup on this front end's copy, with the pages that it needs.
+    ///
+    /// # Errors
+    /// [`KafkaError::NotReadable`] if the partition or a page cannot be read.
     pub async fn look_up<T>(
         &self,
         lookup: impl Fn(&Partition, &LoadedPages) -> Lookup<T>,
@@ -168,6 +183,9 @@ impl PartitionHandle {
     }
 
     /// Moves the stable batches of the index into pages, until fewer than `batches_min` are left.
+    ///
+    /// # Errors
+    /// [`KafkaError`] if the log fails. Some pages may have been written.
     pub async fn write_pages(&self, batches_min: usize) -> Result<(), KafkaError> {
         let (_, end) = self.view.read_local(Partition::bounds)?;
         while let Some(page) = self.view.read_local(|it| it.next_page(end, batches_min))? {
@@ -181,12 +199,18 @@ impl PartitionHandle {
     }
 
     /// The update that lets go of the deleted batches in the first page, if it has any.
+    ///
+    /// # Errors
+    /// [`KafkaError::NotReadable`] if the partition or a page cannot be read.
     pub async fn due_narrowing(&self) -> Result<Option<PartitionUpdate>, KafkaError> {
         let rest = self.look_up(|it, loaded| it.index().narrowed_page(it.bounds().0, loaded));
         Ok(rest.await?.map(PartitionUpdate::Narrow))
     }
 
     /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now.
+    ///
+    /// # Errors
+    /// [`KafkaError::NotReadable`] if the read fails, or yields no first batch.
     pub async fn stored_batches(
         &self,
         found: Vec<BatchEntry>,

@@ -66,7 +66,9 @@ impl ProducerState {
 /// A producer as a partition remembers it.
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerSummary {
+    /// The id of the producer.
     pub id: i64,
+    /// The producer's latest epoch in this partition.
     pub epoch: i16,
     /// The sequence number of its last record.
     pub last_sequence: Option<i32>,
@@ -87,12 +89,13 @@ pub struct ProducerTable {
 }
 
 impl ProducerTable {
+    /// The producers, by id.
     pub fn states(&self) -> &BTreeMap<i64, ProducerState> {
         &self.states
     }
 
     #[cfg(test)]
-    pub fn sizes(&self) -> (usize, usize) {
+    pub(crate) fn sizes(&self) -> (usize, usize) {
         (self.states.len(), self.by_last_write.len())
     }
 
@@ -141,6 +144,10 @@ impl ProducerTable {
 
     /// Checks the sequence numbers of a batch. Returns the original's offset if it is a duplicate,
     /// and otherwise notes that it gets `offset`.
+    ///
+    /// # Errors
+    /// [`KafkaError::InvalidProducerEpoch`] for a fenced producer. After a gap,
+    /// [`KafkaError::NotWritten`] or [`KafkaError::OutOfOrderSequence`] (KAFKA-10).
     pub fn check_batch(
         &mut self,
         at: Position,

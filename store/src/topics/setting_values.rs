@@ -45,6 +45,7 @@ pub(super) enum ValueKind {
 /// A change of one setting.
 #[derive(Clone, Debug)]
 pub enum SettingChange {
+    /// Replaces the value.
     Set(String),
     /// Restores the default.
     Reset,

@@ -79,6 +79,9 @@ pub type TopicSettings = BTreeMap<String, String>;
 
 /// Checks changes of settings, and returns all settings after them. `log_replicas` is the number of
 /// copies that the log guarantees for each acknowledged record.
+///
+/// # Errors
+/// [`AdminError`] names a setting that is unknown, or whose value is refused.
 pub fn apply_changes(
     mut settings: TopicSettings,
     changes: impl IntoIterator<Item = (String, SettingChange)>,

@@ -36,15 +36,19 @@ const BROKER_NAMES_OF_GROUPS: [(&str, &str); 7] = [
 
 /// A setting with the value that applies.
 pub struct ShownSetting {
+    /// The name of the setting.
     pub name: &'static str,
+    /// The value that was given, or else the default.
     pub value: String,
     /// One of the protocol's `SOURCE_` constants.
     pub source: i8,
     /// One of the protocol's `TYPE_` constants.
     pub value_type: i8,
+    /// True if no request can change the setting.
     pub is_read_only: bool,
     /// Name, value and source of each setting that could apply. The first one does.
     pub synonyms: Vec<(&'static str, String, i8)>,
+    /// A description for people.
     pub documentation: String,
 }
 

@@ -17,15 +17,18 @@ const RECORD_HEAD_BYTES: u64 = 72;
 /// The cost and the gains of a partition's next snapshot, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SnapshotBalance {
+    /// The estimated size of the snapshot.
     pub size: u64,
     /// Updates that the next front end would replay.
     pub unsaved: u64,
     /// Deleted batches that the last snapshot still lists.
     pub released: u64,
+    /// Batches that the partition still has.
     pub kept: u64,
 }
 
 impl SnapshotBalance {
+    /// True if the deleted batches alone are worth a snapshot.
     pub fn frees_space(&self) -> bool {
         self.released > (GAIN_MIN * self.size).min(self.kept / RELEASED_DIVISOR)
     }

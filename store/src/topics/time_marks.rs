@@ -13,7 +13,9 @@ const MARKS_MAX: usize = 256;
 /// All records below `end` are older than `time_ms`, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct TimeMark {
+    /// The time of the mark, in milliseconds since 1970.
     pub time_ms: u64,
+    /// A position that the log had reached by then.
     pub end: Position,
 }
 
@@ -22,12 +24,14 @@ pub struct TimeMark {
 pub struct TimeMarks(Vec<TimeMark>);
 
 impl TimeMarks {
+    /// True unless the last mark is within a minute of `now_ms`.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.0
             .last()
             .is_none_or(|it| it.time_ms.abs_diff(now_ms) >= MINUTE_MS)
     }
 
+    /// Adds the newest mark, and thins out the old ones.
     pub fn add(&mut self, mark: TimeMark) {
         // The clocks may have been set back.
         self.0.retain(|it| it.time_ms < mark.time_ms);

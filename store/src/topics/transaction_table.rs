@@ -32,12 +32,14 @@ use crate::topics::partition::PartitionUpdate;
 /// A producer, as the partitions know it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ProducerName {
+    /// The producer id in batches.
     pub id: i64,
     /// A higher epoch fences earlier producers.
     pub epoch: i16,
 }
 
 impl ProducerName {
+    /// The producer `id` in its first epoch.
     pub fn first(id: i64) -> Self {
         Self { id, epoch: 0 }
     }
@@ -71,13 +73,16 @@ pub struct PendingMarkers {
     pub transaction: Position,
     /// Its producer. A higher epoch fences it.
     pub producer: ProducerName,
+    /// True for a commit, false for an abort.
     pub committed: bool,
+    /// The partitions that need a marker.
     pub partitions: BTreeSet<PartitionName>,
 }
 
 /// The last transaction with a transactional id.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ProducerTransaction {
+    /// The producer that holds the transactional id.
     pub producer: ProducerName,
     timeout_ms: u32,
     /// The producer's previous name, until it uses the new one. It has asked for that, or its
@@ -87,10 +92,13 @@ pub struct ProducerTransaction {
     pub began: Option<Position>,
     /// Time at which it began, in milliseconds since 1970. It stays after the end.
     pub began_ms: Option<i64>,
+    /// The partitions of the open transaction.
     pub partitions: BTreeSet<PartitionName>,
+    /// The offsets that count if the open transaction commits.
     pub offsets: GroupOffsets,
     /// True if the previous transaction was committed.
     pub committed: Option<bool>,
+    /// The decided transaction whose markers may still be missing.
     pub ending: Option<PendingMarkers>,
     changed: Position,
 }
@@ -113,6 +121,11 @@ impl ProducerTransaction {
 
     /// Checks a request to end the transaction and the epoch of `producer` (KAFKA-40). An abort
     /// needs no open transaction: the request that would begin one may still be on its way.
+    ///
+    /// # Errors
+    /// [`KafkaError::InvalidProducerEpoch`] or [`KafkaError::UnknownProducer`] for another
+    /// producer; [`KafkaError::InvalidTransactionState`] if the transaction has ended otherwise, or
+    /// there is none to commit.
     pub fn check_epoch_end(
         &self,
         producer: ProducerName,
@@ -199,6 +212,7 @@ impl ProducerTransaction {
         })
     }
 
+    /// The time after which an open transaction is aborted.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms.into())
     }
@@ -209,17 +223,24 @@ impl ProducerTransaction {
 pub enum TransactionUpdate {
     /// Replaces the previous producer, and aborts its transaction.
     Begin {
+        /// The transactional id.
         id: String,
+        /// The new producer.
         producer: ProducerName,
+        /// The time after which its transactions are aborted.
         timeout_ms: u32,
         /// The same producer, if it asks for its next epoch.
         before: Option<ProducerName>,
     },
     /// Adds partitions and offsets to the transaction of a producer.
     Extend {
+        /// The transactional id.
         id: String,
+        /// The producer, which must still hold the transactional id.
         producer: ProducerName,
+        /// The partitions to add.
         partitions: Vec<PartitionName>,
+        /// The name of a group, and the offsets to add for it.
         group: Option<(String, Vec<(PartitionName, CommittedOffset)>)>,
         /// [`newest_topic`](super::catalog::Catalog::newest_topic) for the offsets.
         newest_topic: Option<Position>,
@@ -228,21 +249,33 @@ pub enum TransactionUpdate {
     },
     /// Decides the transaction.
     End {
+        /// The transactional id.
         id: String,
+        /// True for a commit, false for an abort.
         committed: bool,
         /// The name under which the producer goes on, if it changes.
         next: Option<ProducerName>,
     },
     /// Forgets an id that was not used since a position.
     Forget {
+        /// The transactional id.
         id: String,
+        /// The position from which on a use keeps an id.
         unchanged_since: Position,
     },
     /// All partitions have the markers of the transaction that began at a position.
-    Finish { id: String, transaction: Position },
+    Finish {
+        /// The transactional id.
+        id: String,
+        /// Position at which the transaction began.
+        transaction: Position,
+    },
     /// Forgets all ids that were not used since a position. Needs
     /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
-    ExpireIds { unchanged_since: Position },
+    ExpireIds {
+        /// The position from which on a use keeps an id.
+        unchanged_since: Position,
+    },
 }
 
 impl TransactionUpdate {
@@ -326,10 +359,12 @@ impl TransactionTable {
         }
     }
 
+    /// The entry of a transactional id.
     pub fn get(&self, id: &str) -> Option<&ProducerTransaction> {
         self.entries.get(id)
     }
 
+    /// All transactional ids in order, each with its entry.
     pub fn all(&self) -> impl Iterator<Item = (&String, &ProducerTransaction)> {
         self.entries.iter()
     }
@@ -341,6 +376,9 @@ impl TransactionTable {
     }
 
     /// The entry of a producer that was not replaced.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownProducer`] or [`KafkaError::InvalidProducerEpoch`].
     pub fn of(&self, id: &str, producer: ProducerName) -> Result<&ProducerTransaction, KafkaError> {
         let found = self.entries.get(id).ok_or(KafkaError::UnknownProducer)?;
         found.check_producer(producer).map(|()| found)

@@ -9,9 +9,11 @@ use super::{KeyVersion, Keyspace, LeaseGrant};
 /// All that etcd stores of a keyspace.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct StoredKeyspace {
+    /// The revision that the keyspace has reached.
     pub revision: i64,
     /// The revision of the last compaction, if there was one.
     pub compacted: Option<i64>,
+    /// The leases of clients.
     pub leases: Vec<LeaseGrant>,
     /// Keys and their versions, by revision, and within one in the order of the changes.
     pub versions: Vec<(Bytes, KeyVersion)>,
@@ -30,6 +32,7 @@ pub struct KeyspaceCopy {
 }
 
 impl KeyspaceCopy {
+    /// Begins a copy at the current revision, with `step_items` keys or changes in each step.
     pub fn begin(keyspace: &Keyspace, step_items: usize) -> Self {
         let leases = keyspace.leases().filter(|(_, it)| it.member.is_none());
         Self {
@@ -48,6 +51,7 @@ impl KeyspaceCopy {
         }
     }
 
+    /// The revision that is copied, which changes if the copy has to begin again.
     pub fn revision(&self) -> i64 {
         self.stored.revision
     }

@@ -11,12 +11,14 @@ use crate::keys::messages::{Event, EventType};
 /// The next change to read. One revision may have millions, so a reader can pause within it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HistoryCursor {
+    /// The revision at which reading goes on.
     pub revision: i64,
     /// Changes of that revision that were read.
     pub passed: usize,
 }
 
 impl HistoryCursor {
+    /// The cursor before the first change of `revision`.
     pub fn at(revision: i64) -> Self {
         let passed = 0;
         Self { revision, passed }
@@ -27,20 +29,24 @@ impl HistoryCursor {
 pub struct SortedKeys<'a>(Vec<(&'a Bytes, usize)>);
 
 impl<'a> SortedKeys<'a> {
+    /// Sorts `keys`, and remembers the index of each.
     pub fn new(keys: impl Iterator<Item = &'a Bytes>) -> Self {
         let mut keys: Vec<_> = keys.zip(0..).collect();
         keys.sort_unstable();
         Self(keys)
     }
 
+    /// The number of keys, with repetitions.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
+    /// True if there are no keys.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// The keys in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().map(|(key, _)| &key[..])
     }
@@ -54,6 +60,7 @@ impl<'a> SortedKeys<'a> {
         keys.map(|(_, index)| *index)
     }
 
+    /// True if any of the keys lies in `range`.
     pub fn overlaps(&self, range: &KeyRange) -> bool {
         self.within(range).next().is_some()
     }

@@ -24,6 +24,7 @@ impl LeaseUpdate {
         }
     }
 
+    /// The same update, without a check of the keys of its leases.
     pub fn unguarded(self) -> KeyspaceUpdate {
         match self {
             Self::Txn(request) => KeyspaceUpdate::Txn(request),

@@ -16,6 +16,7 @@ pub struct Lease {
     pub ttl: i64,
     /// Position of the last renewal, or of the grant.
     pub renewed: Position,
+    /// The keys that are deleted when the lease ends.
     pub keys: BTreeSet<Bytes>,
     /// The front end that holds it. Clients see no such lease.
     pub member: Option<MemberInfo>,

@@ -34,6 +34,7 @@ impl KeyRange {
         Self { start, end }
     }
 
+    /// The inclusive lower bound.
     pub fn start(&self) -> &Bytes {
         &self.start
     }
@@ -50,10 +51,12 @@ impl KeyRange {
         }
     }
 
+    /// True if no key can lie in the range.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 
+    /// True if `key` lies in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }
@@ -74,6 +77,7 @@ impl KeyRange {
     }
 }
 
+/// The length of the longest common prefix.
 pub fn shared_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
@@ -94,6 +98,9 @@ impl Keyspace {
 
     /// Checks that `ranges` do not cover all keys again and again. A transaction runs without a
     /// pause, and one that writes does so at every front end.
+    ///
+    /// # Errors
+    /// [`EtcdError::RequestTooLarge`] if they do.
     pub fn check_overlap(&self, ranges: &[KeyRange]) -> Result<(), EtcdError> {
         const TIMES_MAX: usize = 4;
         const VISITS_ALLOWED: usize = 100_000;
@@ -108,6 +115,9 @@ impl Keyspace {
     }
 
     /// Checks that `revision` can be read; 0 is the newest.
+    ///
+    /// # Errors
+    /// [`EtcdError::Importing`], [`EtcdError::FutureRevision`] or [`EtcdError::Compacted`].
     pub fn check_revision(&self, revision: i64) -> Result<(), EtcdError> {
         if self.import.is_some() {
             return Err(EtcdError::Importing);
@@ -122,6 +132,9 @@ impl Keyspace {
     }
 
     /// A checksum of all keys at `revision`; 0 is the newest. All front ends have the same.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_revision`].
     pub fn checksum(&self, revision: i64) -> Result<u32, EtcdError> {
         self.check_revision(revision)?;
         let revision = if revision > 0 {
@@ -141,6 +154,9 @@ impl Keyspace {
     }
 
     /// Answers a range request. Within a transaction, earlier changes of it are visible.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_revision`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
         self.check_revision(request.revision)?;
         let current = self.revision + i64::from(self.has_changes());

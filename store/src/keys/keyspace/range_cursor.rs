@@ -50,6 +50,9 @@ pub enum RangeProgress {
 
 impl RangeCursor {
     /// Fixes the revision of a request that has passed `check::range_stream`.
+    ///
+    /// # Errors
+    /// Those of [`Keyspace::check_revision`].
     pub fn begin(keyspace: &Keyspace, request: &RangeRequest) -> Result<Self, EtcdError> {
         keyspace.check_revision(request.revision)?;
         let positive = |number: i64| (number > 0).then_some(number);
@@ -67,6 +70,9 @@ impl RangeCursor {
     }
 
     /// Examines the next keys. Fails once the revision is compacted.
+    ///
+    /// # Errors
+    /// Those of [`Keyspace::check_revision`].
     pub fn advance(&mut self, keyspace: &Keyspace) -> Result<RangeProgress, EtcdError> {
         keyspace.check_revision(self.revision)?;
         let keys = keyspace.keys.range::<Bytes, _>(self.rest.bounds());

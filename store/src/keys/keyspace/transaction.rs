@@ -32,6 +32,9 @@ impl Keyspace {
     }
 
     /// Answers a transaction that changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_revision`], for a range in the chosen branches.
     pub fn read(&self, request: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         let branches = self.choose(request);
         self.check(request, &branches, None)?;

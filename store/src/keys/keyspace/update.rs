@@ -19,34 +19,77 @@ pub enum KeyspaceUpdate {
     /// A checked transaction; single puts and deletes are transactions of one operation.
     Txn(#[serde(with = "protobuf")] TxnRequest),
     /// Grants a lease with an id that the caller chose.
-    Grant { lease: i64, ttl: i64 },
+    Grant {
+        /// The id of the lease.
+        lease: i64,
+        /// Lifetime without renewal, in seconds.
+        ttl: i64,
+    },
     /// Renews a lease.
-    Renew { lease: i64 },
+    Renew {
+        /// The id of the lease.
+        lease: i64,
+    },
     /// Ends a lease with its keys.
-    Revoke { lease: i64 },
+    Revoke {
+        /// The id of the lease.
+        lease: i64,
+    },
     /// Ends a lease that was not renewed since its renewal at `renewed`.
-    Expire { lease: i64, renewed: Position },
+    Expire {
+        /// The id of the lease.
+        lease: i64,
+        /// Position of the last renewal or grant that the writer has seen.
+        renewed: Position,
+    },
     /// Removes the history below a revision.
-    Compact { revision: i64 },
+    Compact {
+        /// The oldest revision that stays readable.
+        revision: i64,
+    },
     /// Grants or renews the lease of a front end, which is in the list of members until it ends.
     Join {
+        /// The id of the lease.
         lease: i64,
+        /// Lifetime without renewal, in seconds.
         ttl: i64,
+        /// The front end that holds the lease.
         member: MemberInfo,
     },
     /// A step of the import `id`.
-    Import { id: u64, step: ImportStep },
+    Import {
+        /// Tells this import from one that it replaces.
+        id: u64,
+        /// The content of this record.
+        step: ImportStep,
+    },
     /// Keeps the history from a revision on for an object that gets the changes.
-    Retain { object: String, from: i64 },
+    Retain {
+        /// The name of the object that gets the changes.
+        object: String,
+        /// The first revision that the object may lack.
+        from: i64,
+    },
     /// Keeps no more history for that object.
-    Release { object: String },
+    Release {
+        /// The name of the object that gets the changes.
+        object: String,
+    },
     /// Removes the compacted history below a revision, which watchers have had time to get.
-    DropHistory { revision: i64 },
+    DropHistory {
+        /// The revision from which on changes stay.
+        revision: i64,
+    },
     /// Jumps to a revision and compacts all below it, unless it has been reached.
-    RaiseRevision { revision: i64 },
+    RaiseRevision {
+        /// The new revision.
+        revision: i64,
+    },
     /// An update that is refused if one of its leases has a key outside of `writable` (AUTH-22).
     Guarded {
+        /// Ranges that the client may write.
         writable: WritableKeys,
+        /// The client's update.
         update: LeaseUpdate,
     },
 }
@@ -54,9 +97,18 @@ pub enum KeyspaceUpdate {
 /// The updates of a client that concern all keys of a lease.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaseUpdate {
+    /// A transaction that puts keys with leases.
     Txn(#[serde(with = "protobuf")] TxnRequest),
-    Renew { lease: i64 },
-    Revoke { lease: i64 },
+    /// Renews a lease.
+    Renew {
+        /// The id of the lease.
+        lease: i64,
+    },
+    /// Ends a lease with its keys.
+    Revoke {
+        /// The id of the lease.
+        lease: i64,
+    },
 }
 
 /// Disjoint ranges that a client may write: the first key of each, and its end if it has one.
@@ -76,22 +128,30 @@ pub fn has_put(request: &TxnRequest) -> bool {
 /// A front end in the list of members.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MemberInfo {
+    /// The member id that clients see.
     pub id: u64,
     /// The cluster that it serves. A restored or mirrored log has members of its source, too.
     pub cluster_id: u64,
+    /// The member name that clients see.
     pub name: String,
+    /// The addresses at which clients reach the front end.
     pub client_urls: Vec<String>,
 }
 
 /// One record of an import. The variants come in this order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ImportStep {
+    /// Discards any unfinished import, and makes the keys unusable until the end.
     Begin,
+    /// Adds leases of clients.
     Leases(Vec<LeaseGrant>),
     /// Keys and their versions, by revision.
     Versions(Vec<(Bytes, KeyVersion)>),
+    /// Makes the imported keys usable.
     End {
+        /// The revision of the imported keyspace.
         revision: i64,
+        /// The revision of its last compaction, if there was one.
         compacted: Option<i64>,
     },
 }
@@ -99,6 +159,7 @@ pub enum ImportStep {
 /// A client's lease, without its keys and renewals.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct LeaseGrant {
+    /// The id of the lease.
     pub id: i64,
     /// Lifetime without renewal, in seconds.
     pub ttl: i64,
@@ -107,18 +168,23 @@ pub struct LeaseGrant {
 /// The result of an update, and the revision after it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KeyspaceOutcome {
+    /// The revision of the keyspace after the update.
     pub revision: i64,
+    /// The effect of the update, or its refusal.
     pub result: Result<UpdateEffect, EtcdError>,
 }
 
 /// The effect of an update that took place.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum UpdateEffect {
+    /// A transaction ran, with this response.
     Txn(#[serde(with = "protobuf")] TxnResponse),
     /// A lease was granted or renewed.
     Lease {
+        /// Lifetime without renewal, in seconds.
         ttl: i64,
     },
+    /// The update has no result.
     Done,
 }
 

@@ -10,6 +10,7 @@ use crate::keys::messages::KeyValue;
 /// A key from one revision on.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct KeyVersion {
+    /// The revision that put or deleted the key.
     pub revision: i64,
     /// `None` if the revision deleted the key.
     pub content: Option<KeyContent>,
@@ -22,11 +23,14 @@ pub struct KeyContent {
     pub created: i64,
     /// Number of puts since the key was created.
     pub version: i64,
+    /// The lease with which the key ends.
     pub lease: Option<NonZeroI64>,
+    /// The value that was put.
     pub value: Bytes,
 }
 
 impl KeyVersion {
+    /// The bytes of the value; 0 for a deletion.
     pub fn value_len(&self) -> usize {
         self.content.as_ref().map_or(0, |it| it.value.len())
     }

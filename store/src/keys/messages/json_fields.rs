@@ -21,24 +21,44 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+/// Writes an integer as text.
+///
+/// # Errors
+/// Those of the serializer.
 pub fn write_integer<S: Serializer, N: Display>(value: &N, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(value)
 }
 
+/// Reads an integer from a number or from text.
+///
+/// # Errors
+/// Fails unless the value is an integer that fits `N`.
 pub fn read_integer<'de, D: Deserializer<'de>, N: FromStr<Err: Display>>(
     from: D,
 ) -> Result<N, D::Error> {
     number(&Value::deserialize(from)?)
 }
 
+/// Writes bytes in standard base64.
+///
+/// # Errors
+/// Those of the serializer.
 pub fn write_base64<S: Serializer>(value: &Bytes, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(&STANDARD.encode(value))
 }
 
+/// Writes a list with each item in standard base64.
+///
+/// # Errors
+/// Those of the serializer.
 pub fn write_base64_list<S: Serializer>(values: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
     to.collect_seq(values.iter().map(|value| STANDARD.encode(value)))
 }
 
+/// Reads standard or URL-safe base64, with or without padding.
+///
+/// # Errors
+/// Fails for any other value.
 pub fn read_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
     let mut text = String::deserialize(from)?;
     // Some encoders break lines.
@@ -51,6 +71,10 @@ pub fn read_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error
         .map_err(|why| D::Error::custom(format!("`{text}` is not base64: {why}")))
 }
 
+/// Writes the name of a variant, or its number if it is unknown.
+///
+/// # Errors
+/// Those of the serializer.
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
 pub fn write_enum<E: TryFrom<i32> + Serialize, S: Serializer>(
     value: &i32,
@@ -63,6 +87,9 @@ pub fn write_enum<E: TryFrom<i32> + Serialize, S: Serializer>(
 }
 
 /// Reads a name, or any number: a newer client may know more values.
+///
+/// # Errors
+/// Fails unless the value is a known name or a 32-bit integer.
 pub fn read_enum<'de, E: DeserializeOwned + Into<i32>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<i32, D::Error> {
@@ -72,6 +99,10 @@ pub fn read_enum<'de, E: DeserializeOwned + Into<i32>, D: Deserializer<'de>>(
         .or_else(|_| number(&value))
 }
 
+/// Reads a list with [`read_enum`].
+///
+/// # Errors
+/// Fails if the value is no list, or an item is invalid.
 pub fn read_enum_list<'de, E: DeserializeOwned + Into<i32>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Vec<i32>, D::Error> {

@@ -23,6 +23,7 @@ pub fn transactional(sent_by: (i64, i16, i32), values: &[&str]) -> Bytes {
     encode(sent_by, TRANSACTIONAL, &records(0, values))
 }
 
+/// Compresses a plain batch with gzip.
 pub fn gzipped(plain: &[u8]) -> Bytes {
     let mut checked = plain[UNCHECKED_BYTES..HEADER_BYTES].to_vec();
     checked[1] = compression::GZIP as u8;
@@ -30,6 +31,10 @@ pub fn gzipped(plain: &[u8]) -> Bytes {
     with_checksum(&checked)
 }
 
+/// Checks a batch for a topic without limits, outside of a transaction.
+///
+/// # Errors
+/// Those of [`BatchRules::prepare`].
 pub fn check(batch: &[u8]) -> Result<(), KafkaError> {
     let batch = Bytes::copy_from_slice(batch);
     BatchRules::default().prepare(&batch).map(drop)

@@ -21,8 +21,10 @@ pub struct BrokerAddress {
     pub port: u16,
 }
 
+/// A front end that runs, or once ran.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct BrokerEntry {
+    /// The address that clients are told.
     pub address: BrokerAddress,
     /// The process that serves there.
     incarnation: u64,

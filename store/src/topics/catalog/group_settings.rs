@@ -23,6 +23,7 @@ impl Catalog {
             .unwrap_or_default()
     }
 
+    /// The settings that were given to a group, without the defaults.
     pub fn given_settings(&self, group: &str) -> GivenSettings {
         self.configured_groups
             .get(group)
@@ -31,6 +32,9 @@ impl Catalog {
     }
 
     /// The settings of a group after `changes`, unless there is no room for them.
+    ///
+    /// # Errors
+    /// [`KafkaError::PolicyViolation`] if the settings of all groups would exceed their limit.
     pub fn changed_settings(
         &self,
         group: &str,

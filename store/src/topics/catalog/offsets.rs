@@ -17,6 +17,9 @@ use crate::topics::names::TopicKey;
 pub const METADATA_BYTES_MAX: usize = 4_096;
 
 /// Checks the metadata of one offset. A refusal does not concern the others of its request.
+///
+/// # Errors
+/// [`KafkaError::MetadataTooLarge`] beyond [`METADATA_BYTES_MAX`].
 pub fn check_metadata(metadata: &str) -> Result<(), KafkaError> {
     (metadata.len() <= METADATA_BYTES_MAX)
         .then_some(())
@@ -30,6 +33,7 @@ pub struct PendingOffset {
     pub as_of: Position,
     /// Position at which it was added to its transaction.
     pub added: Position,
+    /// The offset to commit.
     pub offset: CommittedOffset,
 }
 

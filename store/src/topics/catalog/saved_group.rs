@@ -16,15 +16,21 @@ use crate::topics::error::KafkaError;
 /// A member of a group, as its coordinator saves it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SavedMember {
+    /// The id that the coordinator gave the member.
     pub id: String,
     /// The `group.instance.id` of a static member, which survives restarts.
     pub instance: Option<String>,
+    /// The client id of the member.
     pub client: String,
+    /// The address from which the member has connected.
     pub host: String,
+    /// Time without a heartbeat after which the member is removed.
     pub session_ms: u32,
+    /// Time that the member asks for in each phase of a rebalance.
     pub rebalance_ms: u32,
     /// Assignment protocols, the preferred one first, each with the member's metadata.
     pub protocols: Vec<(String, Bytes)>,
+    /// The member's assignment, in the encoding of its protocol type.
     pub assignment: Bytes,
 }
 
@@ -34,6 +40,7 @@ impl SavedMember {
         Duration::from_millis(self.session_ms.into())
     }
 
+    /// True if the member supports this assignment protocol.
     pub fn knows(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|(known, _)| known == protocol)
     }
@@ -52,6 +59,7 @@ impl SavedMember {
             .collect()
     }
 
+    /// The member's metadata for a protocol; empty if it does not support that.
     pub fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|(known, _)| known == protocol);
         found.map(|(_, bytes)| bytes.clone()).unwrap_or_default()
@@ -61,11 +69,15 @@ impl SavedMember {
 /// The members of one generation of a group.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SavedGeneration {
+    /// The generation id, which rises with each rebalance.
     pub number: i32,
+    /// The kind of the members, such as `consumer` or `connect`.
     pub protocol_type: String,
+    /// The assignment protocol that was elected.
     pub protocol: String,
     /// `None` without members, and after a downgrade, until the members have rebalanced.
     pub leader: Option<String>,
+    /// The members with their assignments.
     pub members: Vec<SavedMember>,
     /// True if the subscriptions and assignments of the members were left out.
     pub(crate) is_abridged: bool,
@@ -75,6 +87,9 @@ pub struct SavedGeneration {
 
 impl SavedGeneration {
     /// Like [`SavedGroup::subscribed_among`], for these members.
+    ///
+    /// # Errors
+    /// [`KafkaError::NonEmptyGroup`] if the members are not consumers.
     pub fn subscribed_among(
         &self,
         mut asked: BTreeSet<String>,
@@ -111,10 +126,12 @@ impl SavedGeneration {
     }
 }
 
+/// A classic or `consumer` group with its committed offsets.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct SavedGroup {
     /// Position of the last change.
     pub(super) changed: Position,
+    /// The last saved generation, which has no members under the `consumer` protocol.
     pub generation: SavedGeneration,
     /// Position of the last change of `generation` (KAFKA-61).
     pub(super) revision: Option<Position>,
@@ -122,6 +139,7 @@ pub struct SavedGroup {
     pub consumers: Option<Arc<ConsumerGroup>>,
     /// [`ConsumerGroup::bytes`] of `consumers`. Not stored.
     pub(super) consumer_bytes: usize,
+    /// The committed offsets, by partition.
     pub offsets: BTreeMap<PartitionName, CommittedOffset>,
     /// For the partitions whose offsets a transaction has named (KAFKA-70).
     pub(super) orders: BTreeMap<PartitionName, OffsetOrder>,
@@ -160,6 +178,7 @@ pub struct CommittedOffset {
     pub offset: i64,
     /// The leader epoch of the last record that was consumed, or -1, as the client has sent it.
     pub leader_epoch: i32,
+    /// The text that the client has stored with the offset.
     pub metadata: String,
 }
 

@@ -19,11 +19,15 @@ const GROWTH_BYTES: usize = 32 << 20;
 /// A partition as one share group reads it, from one origin on.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ShareName {
+    /// The name of the group.
     pub group: Arc<str>,
+    /// The name of the topic.
     pub topic: String,
     /// Position at which the topic was created.
     pub created: Position,
+    /// The number of the partition.
     pub number: i32,
+    /// The subscription or reset with which this progress began.
     pub origin: ShareOrigin,
 }
 
@@ -49,15 +53,23 @@ pub struct ShareGroupTable {
 }
 
 impl ShareGroupTable {
+    /// The groups, by name.
     pub fn all(&self) -> &BTreeMap<Arc<str>, Arc<ShareGroup>> {
         &self.by_name
     }
 
+    /// Returns the share group `name`.
+    ///
+    /// # Errors
+    /// [`KafkaError::GroupNotFound`] if there is none.
     pub fn find(&self, name: &str) -> Result<&Arc<ShareGroup>, KafkaError> {
         self.by_name.get(name).ok_or(KafkaError::GroupNotFound)
     }
 
     /// Checks that a group of another kind may have this name (KAFKA-54).
+    ///
+    /// # Errors
+    /// [`KafkaError::GroupNotFound`] if a share group has it.
     pub fn check_absent(&self, name: &str) -> Result<(), KafkaError> {
         self.find(name)
             .map_or(Ok(()), |_| Err(KafkaError::GroupNotFound))
@@ -121,6 +133,9 @@ impl ShareGroupTable {
 
 impl Catalog {
     /// The share group of this name, or an empty one if the name is free (KAFKA-54).
+    ///
+    /// # Errors
+    /// [`KafkaError::GroupNotFound`] if a group of another kind has the name.
     pub fn share_group_or_new(&self, name: &str) -> Result<Arc<ShareGroup>, KafkaError> {
         if self.groups.contains_key(name) {
             return Err(KafkaError::GroupNotFound);
@@ -129,6 +144,9 @@ impl Catalog {
     }
 
     /// A partition as a group reads it now. It is unknown until a member has subscribed to it.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownTopic`] or [`KafkaError::UnknownTopicId`].
     pub fn find_share(
         &self,
         group: &str,
@@ -157,6 +175,9 @@ impl Catalog {
     }
 
     /// The position that created `topic`, and its partition for the dead letters of `source`.
+    ///
+    /// # Errors
+    /// [`KafkaError::InvalidTopic`] if `topic` is missing, or may not take these letters.
     pub fn find_letterbox(
         &self,
         topic: &str,

@@ -13,10 +13,12 @@ use crate::topics::settings::CHANGES;
 /// Topic and number of a partition.
 pub type PartitionName = (String, i32);
 
+/// A topic in the catalogue.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct TopicEntry {
     /// Position at which it was created: another topic of that name has another one.
     pub created: Position,
+    /// The number of partitions.
     pub partitions: i32,
     /// Settings that differ from the defaults.
     pub settings: BTreeMap<String, String>,
@@ -29,6 +31,9 @@ impl TopicEntry {
     }
 
     /// Checks that it may be given more partitions, so many in all.
+    ///
+    /// # Errors
+    /// [`KafkaError::InvalidPartitions`] if that adds none, or the topic is a change feed.
     pub fn check_growth(&self, partitions: i32) -> Result<(), KafkaError> {
         // A new partition of a change feed would not know the last change fed.
         if partitions <= self.partitions || self.settings.contains_key(CHANGES) {

@@ -24,6 +24,9 @@ const REFUSED_MAX: usize = 100_000;
 
 impl Catalog {
     /// The name and the entry of the topic that a client has named.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownTopic`] or [`KafkaError::UnknownTopicId`].
     pub fn find_topic(&self, key: &TopicKey) -> Result<(&str, &TopicEntry), KafkaError> {
         let name = match key {
             TopicKey::Name(name) => name,
@@ -35,6 +38,9 @@ impl Catalog {
     }
 
     /// Checks that a topic may be created on first use (KAFKA-12). Clients wait for an unknown one.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownTopic`] if its creation was refused.
     pub fn check_not_refused(&self, name: &str) -> Result<(), KafkaError> {
         if self.refused.contains_key(name) {
             return Err(KafkaError::UnknownTopic);
@@ -94,6 +100,9 @@ pub fn folder_of(namespace: &str, topic: &str, created: Position) -> String {
 }
 
 /// Checks the name of a new topic, by Kafka's rules.
+///
+/// # Errors
+/// [`KafkaError::InvalidTopic`].
 pub fn check_topic_name(name: &str) -> Result<(), KafkaError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let is_valid = (1..=TOPIC_BYTES_MAX).contains(&name.len())

@@ -12,6 +12,7 @@ use crate::topics::names::TopicId;
 /// Topics among which the partition for a move is chosen.
 const CANDIDATES_MAX: usize = 32;
 
+/// A strategy for dividing partitions among members.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Assignor {
     /// Even numbers of partitions, with few moves.
@@ -36,6 +37,7 @@ impl Assignor {
         }
     }
 
+    /// The assignor that Kafka calls `name`, if there is one.
     pub fn named(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range]
             .into_iter()

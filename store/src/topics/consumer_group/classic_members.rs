@@ -58,6 +58,10 @@ impl ConsumerGroup {
 
     /// Decides about the join of an admitted member. The answer may be sent once the change is
     /// saved (KAFKA-36).
+    ///
+    /// # Errors
+    /// [`KafkaError::InconsistentProtocol`] for malformed metadata, and those of
+    /// [`Self::heartbeat`].
     pub fn join_classic(
         &self,
         joins: &SavedMember,
@@ -91,6 +95,10 @@ impl ConsumerGroup {
     }
 
     /// Checks that a request comes from a classic member, in its `generation` if it names one.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownMember`], [`KafkaError::FencedInstance`] or
+    /// [`KafkaError::IllegalGeneration`].
     pub fn find_classic(
         &self,
         id: &str,
@@ -117,6 +125,10 @@ impl ConsumerGroup {
     }
 
     /// The protocol that a member was told when it joined, and its assignment.
+    ///
+    /// # Errors
+    /// [`KafkaError::RebalanceInProgress`] if it must join again; [`KafkaError::UnknownMember`] or
+    /// [`KafkaError::InconsistentProtocol`] if it is no classic consumer.
     pub fn sync_classic(&self, member: &ConsumerMember) -> Result<(String, Bytes), KafkaError> {
         if member.is_inherited() || (member.epoch < self.epoch && member.revoking.is_empty()) {
             return Err(KafkaError::RebalanceInProgress);
@@ -127,6 +139,9 @@ impl ConsumerGroup {
     }
 
     /// Answers a heartbeat. There is no leader that would notice changes of topics.
+    ///
+    /// # Errors
+    /// [`KafkaError::RebalanceInProgress`] if the member must join again.
     pub fn heartbeat_classic(
         &self,
         id: &str,

@@ -10,6 +10,7 @@ use milonga_host::Moment;
 
 use super::{ConsumerGroup, ConsumerMember, PartitionId};
 
+/// The session and rebalance timeouts of one group's members.
 #[derive(Debug, Default)]
 pub struct MemberDeadlines {
     /// The coordinator's period between outages in which the timeouts were started.
@@ -39,6 +40,7 @@ impl MemberDeadlines {
         self
     }
 
+    /// Restarts the session timeout of a member.
     pub fn note_heartbeat(&mut self, member: &str, now: Moment) {
         self.heard_at.insert(member.to_owned(), now);
     }

@@ -22,16 +22,25 @@ const PATTERNS_MAX: usize = 64;
 /// The heartbeat of a member. `None` stands for a value that has not changed.
 #[derive(Clone, Debug, Default)]
 pub struct Heartbeat {
+    /// The id of the member.
     pub member: String,
+    /// The last epoch that the member was told, or [`JOINING`], [`LEAVING`] or [`AWAY`].
     pub epoch: i32,
+    /// The `group.instance.id` of a static member.
     pub instance: Option<String>,
+    /// The member's `client.rack`.
     pub rack: Option<String>,
+    /// The client id of the member.
     pub client: String,
+    /// The address from which the member has connected.
     pub host: String,
+    /// The member's time for giving up partitions.
     pub rebalance_ms: Option<u32>,
+    /// The topics that the member subscribes to by name.
     pub names: Option<BTreeSet<String>>,
     /// The empty pattern ends a subscription by pattern.
     pub pattern: Option<String>,
+    /// The assignor that the member asks for.
     pub assignor: Option<Assignor>,
     /// The partitions that the member consumes.
     pub owned: Option<PartitionSet>,
@@ -39,8 +48,10 @@ pub struct Heartbeat {
     pub classic: Option<ClassicDetails>,
 }
 
+/// The coordinator's answer to a heartbeat.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct HeartbeatAnswer {
+    /// The member's epoch from now on.
     pub epoch: i32,
     /// `None` if the member knows it.
     pub assignment: Option<PartitionSet>,
@@ -56,6 +67,10 @@ pub struct KnownTopics<'a> {
 
 impl ConsumerGroup {
     /// Decides about a heartbeat. The answer may be sent once the change is saved (KAFKA-36).
+    ///
+    /// # Errors
+    /// [`KafkaError`] if the member is unknown or fenced, its instance id is taken or has changed,
+    /// or the group would be too large.
     pub fn heartbeat(
         &self,
         beat: &Heartbeat,
@@ -144,6 +159,10 @@ impl ConsumerGroup {
     }
 
     /// The id of the member that a request names. Admin tools give only the `instance`.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownMember`]; [`KafkaError::FencedInstance`] if another member has
+    /// `instance`.
     pub fn identify(&self, id: &str, instance: Option<&str>) -> Result<&String, KafkaError> {
         let found = match (self.members.get_key_value(id), instance) {
             (Some((id, member)), _)

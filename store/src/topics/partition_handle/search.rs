@@ -11,6 +11,10 @@ use crate::topics::page::BatchEntry;
 pub type TimedOffset = (u64, i64);
 
 impl PartitionHandle {
+    /// The offsets that a consumer with this isolation level may read, by this front end's copy.
+    ///
+    /// # Errors
+    /// [`KafkaError::NotReadable`].
     pub async fn readable_offsets(&self, read_committed: bool) -> Result<Range<u64>, KafkaError> {
         let (start, next, stable) = self
             .look_up(|it, _| {
@@ -22,6 +26,9 @@ impl PartitionHandle {
     }
 
     /// The first record at or after a time.
+    ///
+    /// # Errors
+    /// [`KafkaError::NotReadable`] if the index or a batch cannot be read.
     pub async fn first_since(
         &self,
         time_ms: i64,
@@ -42,6 +49,9 @@ impl PartitionHandle {
     }
 
     /// The first of the records with the greatest time.
+    ///
+    /// # Errors
+    /// [`KafkaError::NotReadable`] if the index or a batch cannot be read.
     pub async fn newest(&self, readable: Range<u64>) -> Result<Option<TimedOffset>, KafkaError> {
         let candidates = self
             .look_up(|it, loaded| it.index().newest_batches(readable.clone(), loaded))

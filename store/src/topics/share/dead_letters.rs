@@ -13,23 +13,30 @@ const BATCH_BYTES: usize = 512 << 10;
 
 /// All that the letters of a share partition have in common.
 pub struct Letterhead<'a> {
+    /// The name of the group.
     pub group: &'a str,
+    /// The topic of the records that were given up.
     pub topic: &'a str,
+    /// The partition of the records that were given up.
     pub partition: i32,
     /// True if a letter has the key and the value of its record.
     pub copies_records: bool,
+    /// The time of the letters, in milliseconds since 1970.
     pub time_ms: i64,
 }
 
 /// Outcomes and their letters, for one record of the log (KAFKA-52).
 #[derive(Debug, Default)]
 pub struct DeadLetters {
+    /// The deliveries that end when the letters are appended.
     pub ended: Vec<EndedDelivery>,
+    /// The records for the dead-letter topic.
     pub letters: Vec<TopicRecord>,
     bytes: usize,
 }
 
 impl DeadLetters {
+    /// True once the letters fill a batch.
     pub fn is_full(&self) -> bool {
         self.bytes >= BATCH_BYTES
     }

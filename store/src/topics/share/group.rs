@@ -27,22 +27,33 @@ type Topics = BTreeMap<String, TopicEntry>;
 /// The numbers of a member's partitions, by topic.
 pub type ShareAssignment<'a> = BTreeMap<&'a str, Vec<i32>>;
 
+/// A member of a share group.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ShareMember {
+    /// The member's `client.rack`.
     pub rack: Option<String>,
+    /// The client id of the member.
     pub client: String,
+    /// The address from which the member has connected.
     pub host: String,
+    /// The topics that the member subscribes to, which need not exist.
     pub topics: BTreeSet<String>,
 }
 
 /// The heartbeat of a member. `None` stands for a value that has not changed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ShareHeartbeat {
+    /// The id of the member.
     pub member: String,
+    /// The last epoch that the member was told, or [`JOINING`] or [`LEAVING`].
     pub epoch: i32,
+    /// The member's `client.rack`.
     pub rack: Option<String>,
+    /// The client id of the member.
     pub client: String,
+    /// The address from which the member has connected.
     pub host: String,
+    /// The topics that the member subscribes to.
     pub topics: Option<BTreeSet<String>>,
 }
 
@@ -58,7 +69,9 @@ pub struct ShareOrigin {
 /// A topic in which a group has offsets.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SharedTopic {
+    /// Position at which the topic was created.
     pub created: Position,
+    /// The origin in each partition, by its number.
     pub partitions: Vec<ShareOrigin>,
 }
 
@@ -71,7 +84,9 @@ pub enum ShareGroupChange {
     Expire(Vec<String>),
     /// Resets start offsets, except in topics that were created after `newest_topic`.
     Reset {
+        /// The new start offsets; `None` leaves one to `share.auto.offset.reset`.
         offsets: Vec<(PartitionName, Option<u64>)>,
+        /// Position at which the newest of the named topics was created.
         newest_topic: Position,
     },
     /// Forgets the progress in these topics.
@@ -88,15 +103,19 @@ impl ShareGroupChange {
     }
 }
 
+/// The members of a share group, and its origins in the topics that it reads.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ShareGroup {
     /// Rises whenever the assignments may change.
     pub epoch: i32,
+    /// The members, by id.
     pub members: BTreeMap<String, ShareMember>,
+    /// The topics in which the group has offsets, by name.
     pub topics: BTreeMap<String, SharedTopic>,
 }
 
 impl ShareGroup {
+    /// The state that tools show: empty or stable.
     pub fn state(&self) -> GroupState {
         if self.members.is_empty() {
             GroupState::Empty
@@ -113,6 +132,9 @@ impl ShareGroup {
     }
 
     /// Checks a heartbeat, and returns true if it has to go into the log.
+    ///
+    /// # Errors
+    /// [`KafkaError::UnknownMember`] or [`KafkaError::FencedMemberEpoch`].
     pub fn is_changed_by(
         &self,
         beat: &ShareHeartbeat,
@@ -129,6 +151,10 @@ impl ShareGroup {
     }
 
     /// This group after the change at a position.
+    ///
+    /// # Errors
+    /// Those of [`Self::is_changed_by`]; [`KafkaError::GroupTooLarge`];
+    /// [`KafkaError::NonEmptyGroup`] for a change of offsets while the group has members.
     pub fn changed(
         &self,
         at: Position,

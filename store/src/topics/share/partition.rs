@@ -12,6 +12,7 @@ use crate::topics::error::KafkaError;
 /// Consecutive records with the same delivery count.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
+    /// The offsets of the records.
     pub offsets: Range<u64>,
     /// 1 for the first delivery.
     pub count: i16,
@@ -20,9 +21,11 @@ pub struct Delivery {
 /// The way in which a delivery ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum DeliveryOutcome {
+    /// A consumer has processed the records.
     Accepted,
     /// The records are delivered again.
     Released,
+    /// A consumer has refused the records, and they are not delivered again.
     Rejected,
     /// Released, but it was the last delivery that the group allows.
     Exhausted,
@@ -35,6 +38,7 @@ impl DeliveryOutcome {
     }
 }
 
+/// A delivery with its outcome.
 pub type EndedDelivery = (Delivery, DeliveryOutcome);
 
 /// Update of a share partition, as encoded in the log.
@@ -55,6 +59,7 @@ enum ShareSnapshot {
     V1 { is_started: bool },
 }
 
+/// The records of one partition that a share group has not finished.
 #[derive(Debug, Default, Eq, PartialEq)]
 pub struct SharePartition {
     is_started: bool,
@@ -81,6 +86,9 @@ impl SharePartition {
     }
 
     /// Checks that none of these deliveries has ended (KAFKA-50).
+    ///
+    /// # Errors
+    /// [`KafkaError::InvalidRecordState`] if one has ended, or is empty.
     pub fn check_open(&self, ended: &[EndedDelivery]) -> Result<(), KafkaError> {
         let is_open = |(it, _): &EndedDelivery| {
             self.pending_in(it.offsets.clone()).next().as_ref() == Some(it)
@@ -161,6 +169,7 @@ fn common(one: &Range<u64>, other: &Range<u64>) -> Range<u64> {
     one.start.max(other.start)..one.end.min(other.end)
 }
 
+/// The number of offsets in a range.
 pub fn length(offsets: &Range<u64>) -> u64 {
     offsets.end.saturating_sub(offsets.start)
 }
