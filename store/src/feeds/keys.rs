@@ -80,11 +80,13 @@ impl KeyChanges {
                     .await;
                 retained.map_err(|error| OpenError::Decide(error.into()))?;
             }
+
             view.sync().await?;
             // The object has all changes below what is retained for it.
             let retained = view.read_stale(|keyspace| keyspace.retained.get(&object).copied());
             // Without an entry, `from` is a revision of an earlier keyspace.
             let retained = retained.ok_or(KeyChangesError::Removed)?;
+
             let opened = Self {
                 view,
                 object,
@@ -119,6 +121,7 @@ impl KeyChanges {
                     return Err(KeyChangesError::Removed);
                 }
                 synced?;
+
                 let is_compacted = self.view.read_stale(|keyspace| {
                     let retained = keyspace.retained.get(&self.object);
                     retained.is_some_and(|from| *from < self.next.min(keyspace.readable_from()))
@@ -126,6 +129,7 @@ impl KeyChanges {
                 if is_compacted && let Err(error) = self.retain().await {
                     tracing::debug!(%error, "history is kept for longer");
                 }
+
                 let from = self.next;
                 let (events, revision) = self.view.read_stale(|keyspace| {
                     let mut events = keyspace.puts_before_history(&self.prefix, from);
@@ -137,6 +141,7 @@ impl KeyChanges {
                     .and_then(|event| event.kv.as_ref())
                     .map_or(revision, |kv| kv.mod_revision);
                 self.next = self.next.max(last + 1);
+
                 let wanted: Vec<EtcdChange> = events
                     .into_iter()
                     .filter_map(|event| {
@@ -149,6 +154,7 @@ impl KeyChanges {
                         })
                     })
                     .collect();
+
                 if !wanted.is_empty() {
                     return Ok(wanted);
                 }

@@ -65,6 +65,7 @@ impl MapChanges {
                 self.polled = clock.now();
                 self.needed = self.find_need().await?;
             }
+
             let mut changes = vec![];
             let mut has_all = false;
             while changes.len() < RECORDS_MAX && !has_all {
@@ -72,9 +73,11 @@ impl MapChanges {
                 has_all = next.is_none();
                 changes.extend(next.map(record));
             }
+
             let last = changes.last().map(|(at, _)| Position(*at));
             let is_passed = |(_, end): &mut _| has_all || last >= Some(*end);
             self.passed = self.needed.take_if(is_passed).map(|(needed, _)| needed);
+
             if !changes.is_empty() {
                 return Ok(changes);
             }
@@ -99,6 +102,7 @@ impl MapChanges {
         if listed.stream != self.map.stream() {
             return Err("the map was removed and recreated".to_owned());
         }
+
         let retention = RetentionPolicy::of(objects);
         let needed = retention.need_of(&self.name, &listed).await.map_err(text)?;
         let end = objects.log().end().await.map_err(text)?.counter;
@@ -155,6 +159,7 @@ pub fn open_map(
         let map = Map::open(&objects, &name).await.map_err(text)?;
         let listed = objects.look_up(&name).await.map_err(text)?;
         let created = listed.ok_or("the map was removed")?.since;
+
         let before = cursors.get(&object).await.map_err(text)?;
         // An older cursor belongs to an earlier map of that name.
         let found = before.filter(|cursor| cursor.version > created);
@@ -167,6 +172,7 @@ pub fn open_map(
             });
             set_cursor(&cursors, &map, &object, all, expect).await?
         };
+
         map.sync().await.map_err(text)?;
         let from = Position(known.unwrap_or_default());
         let mut watch = map.watch(Keys::all(), from);
@@ -182,6 +188,7 @@ pub fn open_map(
             }
             watch = watch.compacted_below(earliest);
         }
+
         let changes = MapChanges {
             polled: log.host().clock.now(),
             name,

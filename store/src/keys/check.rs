@@ -140,6 +140,7 @@ fn operations(request: &TxnRequest, most: usize) -> Result<(), EtcdError> {
     if count > most {
         return Err(EtcdError::TooManyOperations);
     }
+
     for compare in &request.compare {
         has_key(&compare.key)?;
     }
@@ -179,6 +180,7 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
             }
             Some(Operation::Range(_)) | None => continue,
         };
+
         let meet = |puts: &BTreeSet<Bytes>, deletes: &[KeyRange]| {
             puts.iter()
                 .any(|key| deletes.iter().any(|range| range.contains(key)))
@@ -186,6 +188,7 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
         if !puts.is_disjoint(&all.0) || meet(&puts, &all.1) || meet(&all.0, &deletes) {
             return Err(EtcdError::DuplicateKey);
         }
+
         all.0.extend(puts);
         all.1.extend(deletes);
     }

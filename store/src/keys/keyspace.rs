@@ -179,6 +179,7 @@ impl Keyspace {
         if let Some(content) = &mut version.content {
             content.value = Bytes::copy_from_slice(&content.value);
         }
+
         let lease_before = newest_content(versions).and_then(|it| it.lease);
         let lease = version.content.as_ref().and_then(|it| it.lease);
         self.bytes += version.bytes(&key);
@@ -243,6 +244,7 @@ impl Keyspace {
         if std::mem::replace(&mut self.dropped, revision) == revision {
             return;
         }
+
         self.generation = Arc::default();
         let changes = self.changes.iter().take_while(|(at, _)| *at <= revision);
         for (_, key) in changes {
@@ -263,6 +265,7 @@ impl Keyspace {
                 versions.shrink_to(2 * versions.len());
             }
         }
+
         let gone = self.changes.partition_point(|(at, _)| *at < revision);
         self.changes.drain(..gone);
         if self.changes.capacity() > 4 * self.changes.len() {

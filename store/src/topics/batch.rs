@@ -69,6 +69,7 @@ impl BatchHeader {
         let last = fields.get_i32();
         let first_ms = fields.get_i64();
         let latest_ms = fields.get_i64();
+
         let mut header = Self {
             records: u32::try_from(last).ok()?.checked_add(1)?,
             count: 0,
@@ -80,6 +81,7 @@ impl BatchHeader {
             sequence: fields.get_i32(),
         };
         header.count = u32::try_from(fields.get_i32()).ok()?;
+
         let is_whole = length + 12 == batch.len() && version == VERSION;
         (is_whole && header.count <= header.records).then_some(header)
     }
@@ -195,6 +197,7 @@ impl BatchRules {
         if header.is_transactional() && !self.allows_transaction || header.is_control() {
             return Err(KafkaError::InvalidRequest);
         }
+
         let method = header.attributes & COMPRESSION;
         let body = &batch[HEADER_BYTES..];
         // Consumers would never get past it, or offsets would count records that are not there.
@@ -204,10 +207,12 @@ impl BatchRules {
         if !is_plausible {
             return Err(KafkaError::CorruptBatch);
         }
+
         let limits = self.limits;
         if limits.bytes_max.is_some_and(|max| batch.len() > max) {
             return Err(KafkaError::BatchTooLarge);
         }
+
         let unpacked = self.decompresses(batch).then(|| unpack(batch)).flatten();
         let plain = unpacked.as_deref().or((method == 0).then_some(body));
         let records = plain
@@ -226,6 +231,7 @@ impl BatchRules {
         {
             return Err(KafkaError::InvalidRecord);
         }
+
         if limits.sets_append_time {
             return Ok(with_append_time(batch, &header, self.now_ms));
         }
@@ -233,6 +239,7 @@ impl BatchRules {
         if header.has_append_time() {
             return Err(KafkaError::InvalidTimestamp);
         }
+
         let latest_ms = records
             .iter()
             .map(|record| record.time_ms)
@@ -242,6 +249,7 @@ impl BatchRules {
         if !times.all(|time_ms| limits.allows_time(time_ms, self.now_ms)) {
             return Err(KafkaError::InvalidTimestamp);
         }
+
         Ok(if latest_ms == header.latest_ms {
             batch.clone()
         } else {
@@ -331,10 +339,12 @@ pub fn keyed_records<'a>(header: &BatchHeader, mut rest: &'a [u8]) -> Option<Vec
         if all.len() == header.count as usize {
             return None;
         }
+
         let from = rest;
         let length = usize::try_from(varint(&mut rest)?).ok()?;
         let (mut record, behind) = rest.split_at_checked(length)?;
         rest = behind;
+
         record = record.get(1..)?;
         let own_ms = header.first_ms.checked_add(varint(&mut record)?)?;
         let time_ms = if header.has_append_time() {
@@ -346,6 +356,7 @@ pub fn keyed_records<'a>(header: &BatchHeader, mut rest: &'a [u8]) -> Option<Vec
         if number >= header.records || all.last().is_some_and(|last| last.number >= number) {
             return None;
         }
+
         all.push(KeyedRecord {
             whole: &from[..from.len() - rest.len()],
             body_bytes: length,
@@ -356,6 +367,7 @@ pub fn keyed_records<'a>(header: &BatchHeader, mut rest: &'a [u8]) -> Option<Vec
             headers: record,
         });
     }
+
     (all.len() == header.count as usize).then_some(all)
 }
 
@@ -371,6 +383,7 @@ pub fn retain(batch: &[u8], records: &[KeyedRecord<'_>]) -> Bytes {
         attributes = attributes & !COMPRESSION | compression::GZIP;
         kept = compression::gzip(&kept);
     }
+
     // Some clients would fetch offsets after the last record again.
     let last = records.last().map_or(0, |last| last.number);
     let mut checked = attributes.to_be_bytes().to_vec();
@@ -494,6 +507,7 @@ fn encode(sent_by: (i64, i16, i32), attributes: i16, records: &[TopicRecord]) ->
     let first_ms = records.first().map_or(0, |first| first.time_ms);
     let count = records.len() as u32;
     let (producer, epoch, sequence) = sent_by;
+
     let mut checked = vec![];
     checked.extend(attributes.to_be_bytes());
     checked.extend((count - 1).to_be_bytes());
@@ -503,6 +517,7 @@ fn encode(sent_by: (i64, i16, i32), attributes: i16, records: &[TopicRecord]) ->
     checked.extend(epoch.to_be_bytes());
     checked.extend(sequence.to_be_bytes());
     checked.extend(count.to_be_bytes());
+
     for (number, record) in (0..).zip(records) {
         record.put(&mut checked, number, first_ms);
     }

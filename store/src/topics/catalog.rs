@@ -347,6 +347,7 @@ impl Catalog {
         if self.adopted_by(cluster).is_some() {
             return;
         }
+
         self.owner = Some(OwningCluster { cluster, since: at });
         self.shares.remove_members();
         for broker in &mut self.brokers {
@@ -354,6 +355,7 @@ impl Catalog {
                 broker.ended = Some(at);
             }
         }
+
         for group in self.groups.values_mut() {
             if group.has_members() {
                 group.consumers = group.consumers.take().map(|it| Arc::new(it.emptied(at)));
@@ -381,6 +383,7 @@ impl Object for Catalog {
         if let Some(group) = update.saved_group() {
             self.shares.check_absent(group)?;
         }
+
         match update {
             CatalogUpdate::CreateTopic {
                 name,
@@ -490,11 +493,13 @@ impl Object for Catalog {
             }
             _ => false,
         };
+
         // Topics are deleted through a front end, so one must be able to start.
         let is_start = matches!(
             update,
             CatalogUpdate::Join { is_start: true, .. } | CatalogUpdate::Adopt { .. }
         );
+
         if frees_space || is_start {
             SpaceClass::Reserve
         } else {
@@ -520,10 +525,12 @@ impl Object for Catalog {
             configured_groups: self.configured_groups.len() as u64,
             share_groups: self.shares.all().len() as u64,
         });
+
         self.topics.iter().for_each(|topic| to.write(&topic));
         self.refused.iter().for_each(|topic| to.write(&topic));
         self.configured_groups.iter().for_each(|it| to.write(&it));
         self.shares.all().iter().for_each(|it| to.write(&it));
+
         for (name, group) in &self.groups {
             to.write(&(
                 name,
@@ -547,6 +554,7 @@ impl Object for Catalog {
             configured_groups,
             share_groups,
         } = from.read_required()?;
+
         let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
         let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
         let mut restored = Self {
@@ -560,9 +568,11 @@ impl Object for Catalog {
             groups: BTreeMap::new(),
             shares: ShareGroupTable::default(),
         };
+
         for (name, group) in read_entries(from, share_groups)? {
             restored.shares.insert(name, group);
         }
+
         while let Some((name, (changed, revision), generation, consumers, (offsets, orders))) =
             from.read::<(String, _, _, Option<ConsumerGroup>, _)>()?
         {

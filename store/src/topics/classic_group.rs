@@ -111,6 +111,7 @@ impl ClassicGroup {
                 },
             )
         });
+
         let mut group = Self {
             generation: saved.number,
             protocol_type: saved.protocol_type,
@@ -124,6 +125,7 @@ impl ClassicGroup {
             origin: saved.origin,
             departed: vec![],
         };
+
         if must_rebalance {
             group.begin_rebalance(now, None, false);
         }
@@ -181,6 +183,7 @@ impl ClassicGroup {
         requires_id: bool,
     ) -> Result<Admission, KafkaError> {
         check_session(&joins)?;
+
         let named = self.static_member(joins.instance.as_deref());
         let mut replaced = None;
         match (joins.id.is_empty(), named) {
@@ -201,9 +204,11 @@ impl ClassicGroup {
                 }
             }
         }
+
         let id = joins.id.clone();
         let place = replaced.as_ref().unwrap_or(&id);
         self.check_protocols(&joins, &protocol_type, place)?;
+
         let before = self.members.remove(place);
         let has_restarted = replaced.is_some();
         // A leader that rejoins triggers a rebalance, unless it merely restarted.
@@ -214,6 +219,7 @@ impl ClassicGroup {
             }
             self.renamed = Some((old, id.clone()));
         }
+
         let before = before.map(|before| before.saved);
         let is_changed = before.as_ref().is_none_or(|before| {
             // The rest of the metadata has the partitions that it owns, which a restart forgets.
@@ -221,6 +227,7 @@ impl ClassicGroup {
             !is_same && before.protocols != joins.protocols
         });
         let is_first = self.members.is_empty() && before.is_none();
+
         self.protocol_type = protocol_type;
         // The oldest version of the request has no such timeout.
         if joins.rebalance_ms == 0 {
@@ -233,6 +240,7 @@ impl ClassicGroup {
             heartbeat_at: now,
         };
         self.members.insert(id.clone(), member);
+
         let begins = match self.phase {
             Phase::Preparing { .. } => false,
             // The leader assigns partitions to the members that it knows.
@@ -289,6 +297,7 @@ impl ClassicGroup {
             }
             member.is_waiting = Some(id) == joined;
         }
+
         let time = if is_first {
             INITIAL_DELAY
         } else {
@@ -318,12 +327,14 @@ impl ClassicGroup {
             self.members.retain(|_, member| !is_expired(member));
             self.continue_without(now);
         }
+
         if matches!(self.phase, Phase::Completing { until } if now >= until) {
             if let Some(leader) = &self.leader {
                 self.members.remove(leader);
             }
             self.continue_without(now);
         }
+
         let Phase::Preparing { until, is_first } = self.phase else {
             return;
         };
@@ -363,6 +374,7 @@ impl ClassicGroup {
         if !joined.clone().any(|(id, _)| self.is_leader(id)) {
             self.leader = joined.next().map(|(id, _)| id.clone());
         }
+
         self.is_unsaved = self.members.is_empty();
         self.phase = if self.is_unsaved {
             Phase::Stable
@@ -371,6 +383,7 @@ impl ClassicGroup {
                 until: now.plus(self.rebalance_timeout()),
             }
         };
+
         for member in self.members.values_mut().filter(|it| it.is_waiting) {
             (member.is_waiting, member.heartbeat_at) = (false, now);
         }
@@ -400,6 +413,7 @@ impl ClassicGroup {
             member.is_waiting = true;
             return None;
         }
+
         member.is_waiting = false;
         let members =
             self.members
@@ -433,6 +447,7 @@ impl ClassicGroup {
         if self.phase == Phase::Stable {
             return Ok(None);
         }
+
         if self.is_leader(id) {
             return Ok(Some(self.saved(assignments.into_iter().collect())));
         }
@@ -534,6 +549,7 @@ impl ClassicGroup {
             Some(named) => named,
             None => id,
         };
+
         if self.pending.remove(id).is_none() {
             let member = self.members.remove(id).ok_or(KafkaError::UnknownMember)?;
             if !member.saved.assignment.is_empty() {

@@ -168,6 +168,7 @@ impl Reader {
         if self.elements > TOTAL_ELEMENTS_MAX {
             return Err(Malformed("its arrays have more than 327680 elements"));
         }
+
         (0..count)
             .map(|_| element(self))
             .collect::<Result<_, _>>()
@@ -314,6 +315,7 @@ impl Writer {
         self.count(lengths().sum());
         let copied = lengths().filter(|length| *length < SHARED_BYTES_MIN);
         self.to.reserve(copied.sum());
+
         for part in parts {
             if part.len() < SHARED_BYTES_MIN {
                 self.to.put_slice(part);
@@ -322,6 +324,7 @@ impl Writer {
                 self.earlier.push(part.clone());
             }
         }
+
         // Otherwise the next field would double a large buffer.
         if self.to.len() >= SHARED_BYTES_MIN {
             self.earlier.push(self.to.split().freeze());

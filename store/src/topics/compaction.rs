@@ -92,6 +92,7 @@ impl Compaction {
         if is_aborted {
             return CompactedBatch::Empty;
         }
+
         let records = batch::unpack(batch);
         let records = records
             .as_deref()
@@ -101,6 +102,7 @@ impl Compaction {
             self.is_complete = false;
             return CompactedBatch::Same;
         };
+
         let count = records.len();
         records.reverse();
         // Records without a key stay: the topic may have got them before it was compacted.
@@ -111,12 +113,14 @@ impl Compaction {
             })
         });
         records.reverse();
+
         if records
             .iter()
             .any(|it| it.key.is_some() && it.value.is_none())
         {
             self.first_tombstone = Some(self.first_tombstone.unwrap_or(offset).min(offset));
         }
+
         if records.len() == count {
             return CompactedBatch::Same;
         }

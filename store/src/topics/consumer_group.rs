@@ -249,6 +249,7 @@ impl ConsumerGroup {
                 .sum::<usize>();
             held += member.assigned.len() + member.revoking.len();
         }
+
         let SubscribedTopics { by_name, matches } = &self.topics;
         let topics = by_name
             .keys()

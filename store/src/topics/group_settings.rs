@@ -212,6 +212,7 @@ fn parse_duration(text: &str) -> Option<Duration> {
     let parts = FORM
         .captures(text)
         .filter(|_| !text.ends_with(['P', 'p', 'T', 't']))?;
+
     let digits = |number| parts.get(number).map_or("0", |it| it.as_str());
     let mut total = Duration::from_nanos(format!("{:0<9}", digits(5)).parse().ok()?);
     for (number, unit_seconds) in (1..).zip([86_400, 3_600, 60, 1]) {

@@ -122,6 +122,7 @@ impl BatchIndex {
             let below = page.batches_below(offsets.end).iter();
             BatchSummary::of(below.filter(|it| it.offset >= offsets.start))
         };
+
         let mut parts = vec![];
         for page in self.pages_from(offsets.start) {
             if offsets.is_empty() || page.batches.first >= offsets.end {
@@ -133,6 +134,7 @@ impl BatchIndex {
                 parts.extend(part_of(loaded.get(page)?));
             }
         }
+
         Ok(parts
             .into_iter()
             .chain(part_of(&self.tail))
@@ -192,6 +194,7 @@ impl BatchIndex {
                 .copied()
                 .rfind(|it| matches(&it.summary()))
         };
+
         if let Some(found) = search(&self.tail) {
             return Ok(Some(found));
         }
@@ -236,6 +239,7 @@ impl BatchIndex {
         if bytes == 0 {
             return Ok(end);
         }
+
         for batch in &self.page_from(end, loaded)?.batches {
             let Some(rest) = bytes.checked_sub(batch.bytes.into()) else {
                 break;
@@ -278,6 +282,7 @@ impl BatchIndex {
         let Some(last) = last else {
             return Ok(None);
         };
+
         let mut merged = IndexPage::default();
         for page in self.pages.range(last + 1 - MERGED_PAGES..=last) {
             merged.extend(loaded.get(page)?);
@@ -347,6 +352,7 @@ impl BatchIndex {
         if !is_unchanged || new.is_some_and(|it| !fits(it.batches)) {
             return false;
         }
+
         self.pages.drain(from..to);
         self.trim_tail(old.end);
         if let Some(new) = new {

@@ -45,6 +45,7 @@ impl PageBuilder {
         let Some(header) = BatchHeader::parse(&batch) else {
             return true;
         };
+
         let producer = header.producer;
         if let PartitionUpdate::End { committed, .. } = update {
             let first = self.open.remove(&producer).unwrap_or(offset);
@@ -58,6 +59,7 @@ impl PageBuilder {
         } else if header.is_transactional() {
             self.open.entry(producer).or_insert(offset);
         }
+
         self.page
             .batches
             .push(BatchEntry::new(offset, place, &header, batch.len()));

@@ -99,6 +99,7 @@ pub async fn delete_topic(objects: &Objects, path: &str) -> Result<bool, OpenErr
     let Some(listed) = listed.filter(|it| it.kind == Catalog::KIND) else {
         return Ok(false);
     };
+
     register(objects);
     let catalog: View<Catalog> = objects.host(listed.stream);
     let (name, created) = match topic.split_once('@') {
@@ -113,12 +114,14 @@ pub async fn delete_topic(objects: &Objects, path: &str) -> Result<bool, OpenErr
     let Some(created) = created else {
         return Ok(false);
     };
+
     let folder = folder_of(namespace, name, created);
     // Before the deletion: a topic is older than its folder, so this is not that of a later one.
     let has_folder = objects
         .look_up(&folder)
         .await?
         .is_some_and(|it| it.parent == Some(listed.stream));
+
     let delete = CatalogUpdate::DeleteTopic {
         name: name.to_owned(),
         created,
@@ -127,6 +130,7 @@ pub async fn delete_topic(objects: &Objects, path: &str) -> Result<bool, OpenErr
     if deleted.is_err() && !has_folder {
         return Ok(false);
     }
+
     remove_parts(objects, &[object_of(namespace, name, 0, created)]).await?;
     objects.remove(&folder).await?;
     Ok(true)
@@ -319,6 +323,7 @@ pub async fn delete_records_below(
     register(objects);
     let mut all = objects.all().await?;
     all.retain(|(_, listed)| listed.kind == Partition::KIND);
+
     let mut shortened = vec![];
     for some in all.chunks(CONCURRENT_PARTITIONS_MAX) {
         let views: Vec<_> = some.iter().map(|(_, it)| objects.host(it.stream)).collect();
@@ -345,12 +350,14 @@ async fn delete_below(
         let why = "the index of a partition cannot be read; try again".to_owned();
         PlayError::from(Unavailable::Protocol(why))
     };
+
     view.sync().await?;
     let partition = PartitionHandle::new(view.clone(), "", Position::FIRST, &SharedCache::new(0));
     let below = partition.look_up(|it, loaded| it.index().end_below(position, loaded));
     let Some(below) = below.await.map_err(unreadable)? else {
         return Ok(None);
     };
+
     let (_, start) = view.update(&PartitionUpdate::Trim { below }).await?;
     if let Some(narrow) = partition.due_narrowing().await.map_err(unreadable)? {
         let _ = view.update(&narrow).await?;

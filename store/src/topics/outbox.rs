@@ -71,6 +71,7 @@ impl Topic {
         let Some(found) = catalog.read(find).await? else {
             return Ok(None);
         };
+
         let mut partitions = vec![];
         for number in 0..found.partitions {
             partitions
@@ -113,10 +114,12 @@ impl Topic {
             }
             Some(_) | None => return Err(SendError::Deleted(self.name.clone())),
         }
+
         let mut record = record.clone();
         if record.time_ms == 0 {
             record.time_ms = self.catalog.log().host().clock.wall_ms().cast_signed();
         }
+
         let partition = &self.partitions[partition_of(&record, self.partitions.len())];
         let batch = of_records(&[record]);
         transaction.update(

@@ -235,6 +235,7 @@ impl IndexPage {
                 time_step_ms: batch.latest_ms.wrapping_sub(time_ms),
             }
         };
+
         let packed: Vec<_> = self.batches.iter().map(pack).collect();
         let encoded = postcard::to_stdvec(&(packed, &self.aborted));
         encoded.expect("lists of numbers can be encoded").into()

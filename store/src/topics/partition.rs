@@ -393,6 +393,7 @@ impl Partition {
         if offset >= end.min(self.next) {
             return Ok(Ok(IndexPage::default()));
         }
+
         let page = self.index.page_from(offset, loaded)?;
         let mut found = vec![];
         let mut bytes = 0;
@@ -434,8 +435,10 @@ impl Partition {
         let Some(all) = self.index.summary() else {
             return Ok(None);
         };
+
         let surplus = limits.bytes.map_or(0, |it| all.bytes.saturating_sub(it));
         let mut below = self.index.end_within(surplus, loaded)?.max(self.start);
+
         let young_ms = limits.age_ms.map_or(0, |age| now_ms.saturating_sub(age));
         // A batch without a valid time is neither old nor young, and goes with the next old one.
         let is_old = |it: &BatchSummary| it.may_have_time(0, young_ms);
@@ -448,6 +451,7 @@ impl Partition {
             let old = self.index.find_last(young, is_old, loaded)?;
             below = below.max(old.map_or(0, |it| it.end()));
         }
+
         Ok((below > self.start).then_some(below))
     }
 
@@ -552,6 +556,7 @@ impl Partition {
         if !self.index.replace(old, new) {
             return Err(KafkaError::NotWritten);
         }
+
         self.garbage.bytes += discarded.bytes;
         self.garbage.end = self.garbage.end.max(discarded.end);
         // The page may have only batches that were deleted meanwhile.
@@ -587,6 +592,7 @@ impl Partition {
         if header.is_transactional() && !is_open && !self.producers.is_fenced(&header) {
             return Err(KafkaError::InvalidTransactionState);
         }
+
         if header.producer >= 0
             && let Some(offset) =
                 self.producers
@@ -594,6 +600,7 @@ impl Partition {
         {
             return Ok(offset);
         }
+
         if header.is_transactional()
             && let Some(open) = self.open.get_mut(&header.producer)
         {
@@ -628,6 +635,7 @@ impl Partition {
     ) -> u64 {
         let known = self.producers.touch(place.position, producer, epoch);
         known.ended = known.ended.max(Some(transaction));
+
         let open = self.open.get(&producer);
         if open.is_some_and(|open| open.began > transaction) {
             return self.next;
@@ -635,6 +643,7 @@ impl Partition {
         let Some(first) = self.open.remove(&producer).and_then(|open| open.first) else {
             return self.next;
         };
+
         let marker = batch::marker(producer, epoch, committed, self.latest_ms);
         let header = BatchHeader::parse(&marker).expect("it was just encoded");
         let offset = self.push(place, &header, marker);
@@ -669,6 +678,7 @@ impl Object for Partition {
         };
         self.last = Some((at, part));
         let place = UpdatePlace { position: at, part };
+
         match update {
             PartitionUpdate::Append { batch, order } => {
                 return self.append(place, batch, order);
@@ -734,6 +744,7 @@ impl Object for Partition {
             released_bytes,
         } = from.read_required()?;
         let (producers, open) = from.read_required()?;
+
         let mut restored = Self {
             start,
             next,

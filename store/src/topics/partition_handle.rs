@@ -100,12 +100,14 @@ impl PartitionHandle {
             .view
             .record(update)
             .map_err(|_| KafkaError::BatchTooLarge)?;
+
         let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
         let (answer, answered) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         if waiting.bytes + record.len() > WAITING_BYTES_MAX {
             return Err(KafkaError::NotWritten);
         }
+
         waiting.bytes += record.len();
         waiting.all.push_back(WaitingBatch {
             record,
@@ -131,12 +133,14 @@ impl PartitionHandle {
         let mut answers = vec![];
         let mut bytes = 0;
         let mut waiting = self.waiting.lock();
+
         while let Some(next) = waiting.all.pop_front() {
             if next.until <= now {
                 waiting.bytes -= next.record.len();
                 let _ = next.answer.send(Err(KafkaError::TimedOut));
                 continue;
             }
+
             bytes += next.record.len();
             if records.len() == BATCHES_MAX || bytes > SLICE_BYTES_MAX && !records.is_empty() {
                 waiting.all.push_front(next);
@@ -146,6 +150,7 @@ impl PartitionHandle {
             records.push(next.record);
             answers.push(next.answer);
         }
+
         waiting.is_writing = !records.is_empty();
         waiting.is_writing.then_some((records, answers))
     }
@@ -222,6 +227,7 @@ impl PartitionHandle {
         let missing = found.iter().filter(|(_, cached)| cached.is_none());
         let positions = missing.map(|(batch, _)| batch.place.position).collect();
         let updates = self.read_updates(positions).await?;
+
         let stored: Vec<_> = found
             .into_iter()
             .map_while(|(entry, cached)| {
@@ -261,6 +267,7 @@ impl PartitionHandle {
         if positions.is_empty() {
             return Ok(all);
         }
+
         let read = self.view.log().read_each(&Vec::from_iter(positions)).await;
         for entry in read.map_err(|_| KafkaError::NotReadable)? {
             let updates = match self.view.updates_at(&entry).await {

@@ -19,6 +19,7 @@ pub fn murmur2(bytes: &[u8]) -> u32 {
         let word = word.wrapping_mul(FACTOR);
         (word ^ (word >> 24)).wrapping_mul(FACTOR)
     };
+
     let (words, rest) = bytes.as_chunks::<4>();
     let mut hash = SEED ^ bytes.len() as u32;
     for word in words {
@@ -30,6 +31,7 @@ pub fn murmur2(bytes: &[u8]) -> u32 {
             .fold(0, |all, (at, byte)| all | u32::from(*byte) << (8 * at));
         hash = (hash ^ last).wrapping_mul(FACTOR);
     }
+
     hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);
     hash ^ (hash >> 15)
 }

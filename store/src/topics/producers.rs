@@ -161,6 +161,7 @@ impl ProducerTable {
         if let Some(original) = self.offset_of(header) {
             return Ok(Some(original));
         }
+
         let first = header.sequence;
         let last = header.last_sequence();
         let expected = self.expected_sequence(header);
@@ -172,6 +173,7 @@ impl ProducerTable {
                 (SendOrder::Oldest, None) => {}
             }
         }
+
         let producer = self.touch(at, header.producer, header.epoch);
         if producer.batches.len() == DUPLICATES_KNOWN {
             producer.batches.pop_front();
@@ -192,6 +194,7 @@ impl ProducerTable {
         {
             self.states.remove(&oldest);
         }
+
         self.by_last_write.insert((at, id));
         let producer = self.states.entry(id).or_default();
         producer.wrote = at;

@@ -69,6 +69,7 @@ impl SettingChange {
             }
             Some(_) | None => Err(refuse(name, "is not a list")),
         };
+
         Ok(match self {
             Self::Reset => None,
             Self::Set(value) => Some(value),
@@ -122,6 +123,7 @@ pub(super) fn explain_row((.., kind, support): SettingRow) -> (i8, String) {
         OneOf(_) | Text(..) => TYPE_STRING,
         ListOf(_) | Replicas | Names => TYPE_LIST,
     };
+
     let valid = valid.describe();
     (value_type, format!("The value is {valid}. {effect}"))
 }

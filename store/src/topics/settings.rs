@@ -96,11 +96,13 @@ pub fn apply_changes(
         let value = check_value(&name, &value)?;
         settings.insert(name, value);
     }
+
     let lag_min_ms: i64 = number(&settings, "min.compaction.lag.ms");
     if lag_min_ms > number(&settings, "max.compaction.lag.ms") {
         let why = "must not exceed `max.compaction.lag.ms`";
         return Err(refuse("min.compaction.lag.ms", why));
     }
+
     if replicas_min(&settings) > replicas_before.max(log_replicas.into()) {
         let why = format!(
             "must not exceed {log_replicas}, the copies that the log guarantees; \

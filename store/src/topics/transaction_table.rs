@@ -200,6 +200,7 @@ impl ProducerTransaction {
             | TransactionUpdate::ExpireIds { .. }
             | TransactionUpdate::Finish { .. } => return None,
         };
+
         Some(PendingMarkers {
             transaction,
             producer: ProducerName {
@@ -394,6 +395,7 @@ impl Object for TransactionTable {
         let ending = self
             .get(update.id())
             .and_then(|it| it.markers_after(&update));
+
         match update {
             TransactionUpdate::Begin {
                 id,
@@ -423,6 +425,7 @@ impl Object for TransactionTable {
                 if ending.is_some() {
                     return Err(KafkaError::NotWritten);
                 }
+
                 let extended = self.entries.entry(id).or_default();
                 extended.changed = at;
                 extended.before = None;
@@ -430,6 +433,7 @@ impl Object for TransactionTable {
                     extended.began = Some(at);
                     extended.began_ms = Some(time_ms);
                 }
+
                 extended.partitions.extend(partitions);
                 if let Some((group, offsets)) = group {
                     let as_of = newest_topic.unwrap_or(at);

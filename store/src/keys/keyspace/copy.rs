@@ -62,6 +62,7 @@ impl KeyspaceCopy {
             // Versions were removed. Longer steps let the copy finish between two compactions.
             *self = Self::begin(keyspace, self.step_items.saturating_mul(2));
         }
+
         let revision = self.stored.revision;
         let copied = &mut self.stored.versions;
         if let Some(from) = self.next_key.take() {
@@ -75,6 +76,7 @@ impl KeyspaceCopy {
                 return false;
             }
         }
+
         let end = keyspace.changes.partition_point(|(at, _)| *at <= revision);
         let start = self.next_change;
         self.next_change = end.min(start.saturating_add(self.step_items));

@@ -55,9 +55,11 @@ impl Inspect for Keyspace {
             _ => None,
         };
         let is_jump = matches!(update, KeyspaceUpdate::RaiseRevision { .. });
+
         let result = self.apply(position, update).result;
         let number = (self.revision > before).then_some(self.revision.cast_unsigned());
         let has_failed = matches!(&result, Ok(UpdateEffect::Txn(it)) if !it.succeeded);
+
         match (result, number) {
             (Err(error), _) => Observation::rejected(error),
             (_, None) if has_failed => Observation::rejected("a comparison failed"),
@@ -121,6 +123,7 @@ fn describe_txn(request: TxnRequest, is_nested: bool) -> Vec<Effect> {
             }
         }));
     }
+
     if all.is_empty() && !is_nested {
         all.push(Effect::whole("read").housekeeping());
     }

@@ -113,6 +113,7 @@ impl Keyspace {
                     return (events, next);
                 }
             }
+
             let Some(is_wanted) = wanted.next() else {
                 return (events, next);
             };
@@ -122,6 +123,7 @@ impl Keyspace {
                 events.push(event);
             }
         }
+
         (events, HistoryCursor::at(self.revision + 1))
     }
 
@@ -146,6 +148,7 @@ impl Keyspace {
         let index = versions
             .binary_search_by_key(&revision, |version| version.revision)
             .ok()?;
+
         let now = &versions[index];
         let before = index.checked_sub(1).map(|before| &versions[before]);
         let kind = if now.content.is_some() {

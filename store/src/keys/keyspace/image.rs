@@ -65,6 +65,7 @@ impl PendingVersions {
         if !Arc::ptr_eq(&self.generation, &keyspace.generation) {
             return SnapshotProgress::Outdated;
         }
+
         if let Some(from) = self.next_key.take() {
             let mut keys = keyspace.keys.range(from..);
             for (key, versions) in keys.by_ref().take(self.step_items) {
@@ -79,6 +80,7 @@ impl PendingVersions {
             }
             to.write(&END_OF_LIST);
         }
+
         let changes = self.changes.by_ref().take(self.step_items);
         for (key, version) in changes.filter_map(|index| keyspace.version_of_change(index)) {
             write_version(to, key, version);
@@ -86,6 +88,7 @@ impl PendingVersions {
         if !self.changes.is_empty() {
             return SnapshotProgress::Partial;
         }
+
         to.write(&END_OF_LIST);
         SnapshotProgress::Complete
     }
@@ -131,6 +134,7 @@ impl Keyspace {
                 member: lease.member.clone(),
             });
         }
+
         let mut pending = PendingVersions {
             generation: Arc::clone(&self.generation),
             // An import may add any revision, and all its versions are changes.
@@ -174,6 +178,7 @@ impl Keyspace {
             import: head.import,
             ..Self::default()
         };
+
         for _ in 0..head.lease_count {
             let item: LeaseItem = from.read_required()?;
             let lease = Lease {
@@ -182,6 +187,7 @@ impl Keyspace {
             };
             keyspace.leases.insert(item.id, lease);
         }
+
         while let Some((key, version)) = from.read_required()? {
             keyspace.add(&key, |_| version);
             keyspace.changes.clear();

@@ -20,6 +20,7 @@ impl Keyspace {
             if self.import.is_none() && (self.revision > 1 || self.readable_from() > 0) {
                 return Err(EtcdError::NotEmpty);
             }
+
             let mut leases = std::mem::take(&mut self.leases);
             leases.retain(|_, lease| lease.member.is_some());
             *self = Self {
@@ -30,9 +31,11 @@ impl Keyspace {
             };
             return Ok(UpdateEffect::Done);
         }
+
         if self.import != Some(id) {
             return Err(EtcdError::OtherImport);
         }
+
         match step {
             ImportStep::Begin => {}
             ImportStep::Leases(leases) => {

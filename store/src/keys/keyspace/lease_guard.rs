@@ -48,6 +48,7 @@ impl Keyspace {
                 .collect(),
             LeaseUpdate::Renew { .. } | LeaseUpdate::Revoke { .. } => BTreeSet::new(),
         };
+
         let mut writable = WritableKeys::default();
         for keys in self.leased_keys(update).chain([&added]) {
             let mut from: &[u8] = &[];
@@ -90,6 +91,7 @@ impl WritableKeys {
     /// Adds the shortest writable prefix of `key`, or else the key alone. No two of these overlap.
     fn add_around(&mut self, key: &[u8], may_write: &dyn Fn(Resource<'_>) -> bool) -> Option<()> {
         may_write(Resource::Named(ResourceKind::Key, key)).then_some(())?;
+
         let mut widest = NamePattern::Name(key.to_vec());
         let mut last_bytes = 0..key.len();
         while !last_bytes.is_empty() {
@@ -103,6 +105,7 @@ impl WritableKeys {
                 last_bytes.start = last + 1;
             }
         }
+
         let (start, end) = widest.bounds();
         self.0
             .insert(Bytes::copy_from_slice(start), end.map(Bytes::from));

@@ -142,6 +142,7 @@ impl Keyspace {
         } else {
             self.revision
         };
+
         let everything = KeyRange {
             start: Bytes::new(),
             end: None,
@@ -165,6 +166,7 @@ impl Keyspace {
         } else {
             current
         };
+
         let range = KeyRange::new(&request.key, &request.range_end);
         let mut response = RangeResponse {
             header: Some(ResponseHeader {
@@ -177,6 +179,7 @@ impl Keyspace {
             response.count = counted(self.at(&range, revision).count());
             return Ok(response);
         }
+
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let limit = if limit == 0 { usize::MAX } else { limit };
         let order = request.sort_order();
@@ -188,6 +191,7 @@ impl Keyspace {
         let created = (request.min_create_revision, request.max_create_revision);
         // Without an order, etcd sorts only the first keys, one more than the limit.
         let is_cut = order == SortOrder::None && (changed, created) == ((0, 0), (0, 0));
+
         let mut found = vec![];
         for (key, version, content) in self.at(&range, revision) {
             response.count += 1;
@@ -196,9 +200,11 @@ impl Keyspace {
                 found.push((key, version, content));
             }
         }
+
         sort(&mut found, target, order);
         response.more = found.len() > limit;
         found.truncate(limit);
+
         let shown = |(key, version, _): ExistingKey<'_>| {
             let kv = version.to_kv(key);
             if request.keys_only {

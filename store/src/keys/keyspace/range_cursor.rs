@@ -75,6 +75,7 @@ impl RangeCursor {
     /// Those of [`Keyspace::check_revision`].
     pub fn advance(&mut self, keyspace: &Keyspace) -> Result<RangeProgress, EtcdError> {
         keyspace.check_revision(self.revision)?;
+
         let keys = keyspace.keys.range::<Bytes, _>(self.rest.bounds());
         for (examined, (key, versions)) in keys.enumerate() {
             if examined == EXAMINED_AT_ONCE {
@@ -90,6 +91,7 @@ impl RangeCursor {
             }
             self.count += 1;
         }
+
         Ok(RangeProgress::Last(RangeResponse {
             header: Some(ResponseHeader {
                 revision: self.header_revision,

@@ -101,6 +101,7 @@ impl Keyspace {
             let is_value = compare.target() == CompareTarget::Value;
             return !is_value && is_met(compare.result(), 0.cmp(&number(compare)));
         }
+
         found.all(|(_, version, content)| {
             let number = number(compare);
             let ordering = match CompareTarget::try_from(compare.target) {
@@ -123,6 +124,7 @@ impl Keyspace {
     ) -> Result<(), EtcdError> {
         let mut operations = vec![];
         collect(request, &mut branches.iter(), &mut operations);
+
         for operation in operations {
             if let Operation::Put(put) = operation {
                 if put.lease != 0 && self.lease(put.lease).is_none() {
@@ -132,6 +134,7 @@ impl Keyspace {
                     return Err(EtcdError::KeyNotFound);
                 }
             }
+
             if let Operation::Range(range) = operation {
                 self.check_revision(range.revision)?;
                 // Every front end carries out the reads of a transaction that is in the log.
@@ -152,6 +155,7 @@ impl Keyspace {
         let needs_newest = request.prev_kv || request.ignore_value || request.ignore_lease;
         let newest = needs_newest.then(|| self.newest(&request.key));
         let before = newest.flatten().cloned();
+
         let mut value = request.value.clone();
         let mut lease = NonZeroI64::new(request.lease);
         if let Some(before) = before.as_ref().and_then(|it| it.content.as_ref()) {
@@ -162,6 +166,7 @@ impl Keyspace {
                 lease = before.lease;
             }
         }
+
         self.put_key(&request.key, value, lease);
         let before = before.filter(|_| request.prev_kv);
         PutResponse {
@@ -205,6 +210,7 @@ fn respond(
             responses.push(ResponseOp { response });
         }
     }
+
     TxnResponse {
         header: Some(ResponseHeader::default()),
         succeeded,

@@ -161,6 +161,7 @@ impl<'a> PartitionReader<'a> {
                     wanted.rev().take(left).collect()
                 })
             });
+
             let next = next.await?;
             match next.last() {
                 Some(last) if is_forward => offsets.start = last.offsets().end,
@@ -169,6 +170,7 @@ impl<'a> PartitionReader<'a> {
             }
             all.extend(next);
         }
+
         Ok(all)
     }
 
@@ -185,6 +187,7 @@ impl<'a> PartitionReader<'a> {
             let is_wanted = |it: &BatchEntry| positions.contains(&it.place.position);
             let tail = it.index().page_from(u64::MAX, pages)?;
             let mut found: BatchList = list(stream, it, tail, is_wanted).collect();
+
             let near = it.index().pages().iter().filter(|page| {
                 positions
                     .range(page.batches.lowest..)
@@ -208,6 +211,7 @@ impl<'a> PartitionReader<'a> {
                 Ok(found) => return Ok(found),
                 Err(MissingPage(name)) => name,
             };
+
             let log = self.copy.log();
             let entry = log.read(name.place.position).await?;
             let page = match update_at(

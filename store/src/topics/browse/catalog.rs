@@ -149,6 +149,7 @@ impl<'a> CatalogReader<'a> {
             .range::<str, _>(range)
             .map(|(name, _)| &**name)
             .peekable();
+
         std::iter::from_fn(move || {
             let lower = saved.next_if(|name| shares.peek().is_none_or(|share| name < share));
             lower.or_else(|| shares.next())
@@ -170,6 +171,7 @@ impl<'a> CatalogReader<'a> {
             };
             ("classic", state, it.number, it.members.len())
         };
+
         Some(GroupInfo {
             kind,
             state: state.name(),
@@ -212,6 +214,7 @@ impl<'a> CatalogReader<'a> {
                     share: None,
                 })
             });
+
         let topics = self
             .0
             .shares
@@ -232,6 +235,7 @@ impl<'a> CatalogReader<'a> {
                 })
             })
         });
+
         saved.chain(shared)
     }
 
@@ -259,6 +263,7 @@ fn share_members<'a>(group: &'a ShareGroup, first: &str, count: usize) -> Vec<Me
         .map(|(id, it)| (id.as_str(), it))
         .collect();
     let mut assigned = group.assign(|id| members.contains_key(id));
+
     let members = members.iter().map(|(id, it)| {
         let topics = assigned.remove(id).into_iter().flatten();
         let assignment = topics
@@ -286,6 +291,7 @@ fn classic_members<'a>(
         .filter(|it| *it.id >= *first)
         .collect();
     members.sort_by_key(|it| &it.id);
+
     let members = members.into_iter().take(count).map(|it| {
         let parsed = ConsumerAssignment::parse(it.assignment.clone()).ok();
         let topics = parsed

@@ -71,9 +71,11 @@ impl Inspect for Partition {
             PartitionUpdate::End { producer, .. } => self.open_offsets().remove(producer),
             _ => None,
         };
+
         if let refusal @ Err(_) = self.apply(position, update.clone()) {
             return observation(refusal);
         }
+
         let number = (self.bounds().1 > next).then_some(next);
         match update {
             PartitionUpdate::Append { .. } | PartitionUpdate::Feed { batch: Some(_), .. } => {
@@ -158,6 +160,7 @@ impl Inspect for Catalog {
         let sized = |action, name, count| {
             of_topic(action, name).with_detail(format!("partitions: {count}"))
         };
+
         vec![match update {
             CatalogUpdate::CreateTopic {
                 name,
@@ -231,6 +234,7 @@ impl Inspect for Catalog {
         let Some((group, mut offsets)) = commit.filter(|_| result.is_ok()) else {
             return observation(result);
         };
+
         // Offsets of deleted topics are dropped without an error, and so are late ones (KAFKA-70).
         let count = offsets.len();
         let saved = |name: &PartitionName| Some(self.groups.get(&group)?.offsets.get(name)?.offset);

@@ -94,6 +94,7 @@ impl Catalog {
         {
             return Err(KafkaError::NotCoordinator);
         }
+
         let broker = BrokerEntry {
             address,
             incarnation,

@@ -111,6 +111,7 @@ impl Catalog {
                 return Err(KafkaError::GroupTooLarge);
             }
         }
+
         let group = self.groups.entry(name).or_default();
         if let Some(generation) = consumers.downgraded(group.generation.number) {
             group.generation = generation;

@@ -47,6 +47,7 @@ impl Catalog {
                 None => given.remove(&name),
             };
         }
+
         let others = self
             .configured_groups
             .iter()

@@ -47,6 +47,7 @@ impl Catalog {
         if generation.number <= saved.generation.number && generation != saved.generation {
             return Err(KafkaError::NotCoordinator);
         }
+
         saved.generation = generation;
         saved.revision = Some(at);
         saved.consumers = None;
@@ -68,6 +69,7 @@ impl Catalog {
         let Some(group) = self.groups.get_mut(group) else {
             return Ok(());
         };
+
         group.revision = Some(at);
         let saved = &mut group.generation;
         for member in saved.members.iter_mut().filter(|member| member.id == from) {
@@ -91,6 +93,7 @@ impl Catalog {
             self.check_consumer_commit(&group, (member, epoch), names)
                 .transpose()?;
         }
+
         let saved = self.groups.entry(group).or_default();
         match generation {
             Some(number) if saved.consumers.is_none() && number != saved.generation.number => {
@@ -99,6 +102,7 @@ impl Catalog {
             None if saved.has_members() => return Err(KafkaError::UnknownMember),
             Some(_) | None => {}
         }
+
         for (name, offset) in offsets {
             saved.set_offset(at, name, offset);
         }
@@ -119,6 +123,7 @@ impl Catalog {
         if !saved.subscribed_among(topics)?.is_empty() {
             return Err(KafkaError::SubscribedToTopic);
         }
+
         for name in names {
             saved.offsets.remove(name);
             saved.orders.remove(name);
@@ -135,11 +140,13 @@ impl Catalog {
         if since.is_none() && self.shares.find(group).is_ok() {
             return self.shares.delete(group);
         }
+
         let saved = self.groups.get(group).ok_or(KafkaError::GroupNotFound)?;
         let is_changed = since.is_some_and(|since| saved.changed >= since);
         if is_changed || saved.has_members() {
             return Err(KafkaError::NonEmptyGroup);
         }
+
         self.groups.remove(group);
         Ok(())
     }

@@ -97,6 +97,7 @@ impl SavedGeneration {
         if !self.members.is_empty() && self.protocol_type != "consumer" {
             return Err(KafkaError::NonEmptyGroup);
         }
+
         let mut subscribed = BTreeSet::new();
         for member in &self.members {
             // A member that has just joined may not know the protocol of the last generation.
@@ -109,6 +110,7 @@ impl SavedGeneration {
                 Err(_) => return Ok(asked),
             }
         }
+
         asked.retain(|topic| subscribed.contains(topic));
         Ok(asked)
     }

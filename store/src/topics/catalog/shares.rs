@@ -195,6 +195,7 @@ impl Catalog {
             ));
         }
         settings::check_takes_dead_letters(&entry.settings).map_err(refuse)?;
+
         Ok((entry.created, source.number % entry.partitions.max(1)))
     }
 
@@ -210,6 +211,7 @@ impl Catalog {
         ) {
             self.shares.find(name)?;
         }
+
         let next = self
             .share_group_or_new(name)?
             .changed(at, change, &self.topics)?;
@@ -219,6 +221,7 @@ impl Catalog {
         {
             return Err(KafkaError::GroupTooLarge);
         }
+
         self.shares.insert(name.into(), next);
         Ok(())
     }

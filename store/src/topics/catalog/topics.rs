@@ -58,6 +58,7 @@ impl Catalog {
         if self.topics.contains_key(&name) {
             return Err(KafkaError::TopicExists);
         }
+
         let topic = TopicEntry {
             created,
             partitions,

@@ -92,6 +92,7 @@ fn assign_uniformly(
             }
         }
     }
+
     for (&topic, &count) in counts {
         let all = (0..count).map(|number| (topic, number));
         let free: Vec<_> = all.filter(|it| !kept.contains(it)).collect();
@@ -107,6 +108,7 @@ fn assign_uniformly(
             }
         }
     }
+
     while even_out(&mut shares, members) {}
     shares.into_iter().map(Share::into_target).collect()
 }
@@ -126,6 +128,7 @@ fn even_out(shares: &mut [Share], members: &[Subscriber<'_>]) -> bool {
         let Some((taker, topic)) = found else {
             continue;
         };
+
         for member in [giver, taker] {
             by_size.remove(&(shares[member].size, member));
             givers.remove(&(shares[member].size, member));

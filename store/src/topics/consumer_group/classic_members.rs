@@ -37,6 +37,7 @@ impl ConsumerGroup {
         if protocol_type != "consumer" || self.common_protocol(joins).is_none() {
             return Err(KafkaError::InconsistentProtocol);
         }
+
         // Tells a new id from that of a removed member, since each removal begins an epoch.
         let suffix = format!("-{}", self.epoch);
         if joins.id.is_empty() {
@@ -46,11 +47,13 @@ impl ConsumerGroup {
                 .then_some(())
                 .ok_or(KafkaError::MemberIdRequired);
         }
+
         if joins.instance.is_some() || self.members.contains_key(&joins.id) {
             return self
                 .find_classic(&joins.id, joins.instance.as_deref(), None)
                 .map(drop);
         }
+
         // A removed member must learn that it has lost its partitions, or it would commit for them.
         let is_new = metadata.owned.is_empty() || joins.id.ends_with(&suffix);
         is_new.then_some(()).ok_or(KafkaError::UnknownMember)
@@ -85,6 +88,7 @@ impl ConsumerGroup {
             }),
             ..Heartbeat::default()
         };
+
         let (answer, change) = self.heartbeat(&beat, known)?;
         let answer = JoinAnswer {
             generation: answer.epoch,
@@ -116,6 +120,7 @@ impl ConsumerGroup {
                 error
             });
         }
+
         let member = self.members.get(id).filter(|it| it.classic.is_some());
         let member = member.ok_or(KafkaError::UnknownMember)?;
         let is_valid = generation.is_none_or(|it| it == member.epoch) || may_be_unsaved(member);
@@ -178,6 +183,7 @@ impl ConsumerGroup {
             .and_then(|it| self.static_member(it))
             .unwrap_or(&member.id);
         let others = self.members.iter().filter(|(id, _)| *id != place);
+
         let mut own = member.protocols.iter().map(|(name, _)| name);
         let mut common: BTreeSet<_> = own.clone().collect();
         for other in others.filter_map(|(_, it)| it.classic.as_ref()) {

@@ -60,6 +60,7 @@ impl MemberDeadlines {
                 .get(id)
                 .is_some_and(|it| progress_of(it) == *progress)
         });
+
         let mut expired = vec![];
         for (id, member) in &group.members {
             let heard_at = self.heard_at.entry(id.clone()).or_insert(now);
@@ -68,6 +69,7 @@ impl MemberDeadlines {
                 .as_ref()
                 .map(|it| Duration::from_millis(it.session_ms.into()));
             let mut is_expired = now.since(*heard_at) >= own.unwrap_or(session_timeout);
+
             if !member.revoking.is_empty() || (own.is_some() && group.must_rejoin(id, member)) {
                 let entry = self.awaited.entry(id.clone());
                 let (_, since) = entry.or_insert_with(|| (progress_of(member), now));
@@ -76,6 +78,7 @@ impl MemberDeadlines {
             } else {
                 self.awaited.remove(id);
             }
+
             if is_expired {
                 expired.push(id.clone());
             }

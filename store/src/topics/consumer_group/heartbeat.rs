@@ -100,6 +100,7 @@ impl ConsumerGroup {
         }
         let before = next.find_member(beat)?;
         check_epoch(before, beat)?;
+
         let member = updated(before, beat);
         let needs_targets = self.members.is_empty()
             || !next.targets.contains_key(&beat.member)
@@ -111,11 +112,13 @@ impl ConsumerGroup {
                 .insert(beat.member.clone(), member.clone());
             next.check_counts()?;
         }
+
         if needs_targets {
             let next = next.to_mut();
             next.topics = next.find_topics(known);
             next.compute_targets();
         }
+
         let mut moved = next.reconciled(member.clone(), beat);
         let is_moved = moved != member;
         // A client sends all fields after an error, since it may have missed a response.
@@ -127,10 +130,12 @@ impl ConsumerGroup {
             epoch: moved.epoch,
             assignment: is_told.then(|| moved.assigned.keys().copied().collect()),
         };
+
         if is_moved {
             moved.previous_epoch = beat.epoch;
             next.to_mut().members.insert(beat.member.clone(), moved);
         }
+
         let change = match next {
             Cow::Borrowed(_) => None,
             Cow::Owned(next) if next.bytes() > GROUP_BYTES_MAX => {
@@ -192,6 +197,7 @@ impl ConsumerGroup {
         if beat.epoch == LEAVING || member.instance.is_none() {
             return Ok(self.remove(std::slice::from_ref(&beat.member)));
         }
+
         let away = ConsumerMember {
             epoch: AWAY,
             revoking: BTreeMap::new(),
@@ -208,6 +214,7 @@ impl ConsumerGroup {
         if known.is_some_and(|it| it.instance != beat.instance) {
             return Err(KafkaError::InvalidRequest);
         }
+
         let named = beat.instance.as_ref().and_then(|it| self.static_member(it));
         let place = named.unwrap_or(&beat.member).clone();
         let mut member = self.members.remove(&place).unwrap_or_default();
@@ -216,6 +223,7 @@ impl ConsumerGroup {
         if place != beat.member && !is_free {
             return Err(KafkaError::UnreleasedInstance);
         }
+
         member.epoch = member.epoch.max(JOINING);
         member.instance.clone_from(&beat.instance);
         member.classic.clone_from(&beat.classic);
@@ -247,6 +255,7 @@ impl ConsumerGroup {
             )
         };
         let matches: PatternMatches = self.patterns().into_iter().map(matched).collect();
+
         let named = self.members.values().flat_map(|it| &it.subscription.names);
         let names: BTreeSet<&String> = named.chain(matches.values().flatten()).collect();
         let found = names
@@ -273,6 +282,7 @@ impl ConsumerGroup {
             }
         };
         let subscribers: Vec<_> = members.iter().map(subscriber).collect();
+
         let counts = self.topics.by_name.values().copied().collect();
         let targets = self.assignor().assign(&counts, &subscribers);
         self.targets = members
@@ -280,6 +290,7 @@ impl ConsumerGroup {
             .map(|(id, _)| id.clone())
             .zip(targets)
             .collect();
+
         if self.members.values().any(|it| it.classic.is_some()) {
             // The epoch may become the number of a generation (KAFKA-4).
             self.epoch = self.epoch.max(self.last_generation);
@@ -307,12 +318,14 @@ impl ConsumerGroup {
             member.revoking.append(&mut dropped);
             return member;
         }
+
         let target = self.target_of(&beat.member);
         let assigned = std::mem::take(&mut member.assigned).into_iter();
         (member.assigned, member.revoking) = assigned.partition(|(it, _)| target.contains(it));
         if may_own_revoked(&member) {
             return member;
         }
+
         member.revoking.clear();
         member.epoch = self.epoch;
         let others = || self.members.iter().filter(|(id, _)| **id != beat.member);
@@ -360,10 +373,12 @@ fn updated(member: &ConsumerMember, beat: &Heartbeat) -> ConsumerMember {
         member.client.clone_from(&beat.client);
         member.host.clone_from(&beat.host);
     }
+
     if beat.rack.is_some() {
         member.rack.clone_from(&beat.rack);
     }
     member.rebalance_ms = beat.rebalance_ms.unwrap_or(member.rebalance_ms);
+
     let subscription = &mut member.subscription;
     subscription.assignor = beat.assignor.or(subscription.assignor);
     if let Some(names) = &beat.names {

@@ -32,6 +32,7 @@ impl ConsumerGroup {
         if generation.protocol_type != "consumer" || generation.is_abridged {
             return Err(KafkaError::GroupNotFound);
         }
+
         let mut next = Self {
             epoch: generation.number,
             ..self.clone()
@@ -46,9 +47,11 @@ impl ConsumerGroup {
                 .insert(saved.id.clone(), member.assigned.keys().copied().collect());
             next.members.insert(saved.id.clone(), member);
         }
+
         for member in next.members.values_mut() {
             member.revoking.retain(|it, _| !assigned.contains(it));
         }
+
         self.advance(Cow::Owned(next), beat, known)
     }
 
@@ -61,6 +64,7 @@ impl ConsumerGroup {
         if number < number_min || !self.members.values().all(is_ready) {
             return None;
         }
+
         let save = |(id, member): (&String, &ConsumerMember)| {
             let classic = member.classic.clone()?;
             Some(SavedMember {
@@ -75,6 +79,7 @@ impl ConsumerGroup {
             })
         };
         let members: Vec<_> = self.members.iter().filter_map(save).collect();
+
         Some(SavedGeneration {
             number,
             protocol_type: "consumer".to_owned(),
@@ -99,6 +104,7 @@ fn inherit(
     // A leader of librdkafka returns each member's own data to it, which tells it nothing.
     let is_echo =
         generation.protocol == "cooperative-sticky" && assignment.user_data == metadata.user_data;
+
     let held = |topics| {
         known
             .identify(topics)

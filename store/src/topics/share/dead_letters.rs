@@ -53,6 +53,7 @@ impl DeadLetters {
         let records = source.zip(unpacked.as_deref()).and_then(by_offset);
         let first = dead.front().map_or(0, |(it, _)| it.offsets.start);
         let end = source.map_or(first + 1, |(entry, _)| entry.end());
+
         while let Some((delivery, outcome)) = dead.front_mut() {
             let Delivery { offsets, count } = delivery;
             let from = offsets.start;
@@ -67,6 +68,7 @@ impl DeadLetters {
                 }
                 offsets.start += 1;
             }
+
             if offsets.start > from {
                 let taken = Delivery {
                     offsets: from..offsets.start,
@@ -74,6 +76,7 @@ impl DeadLetters {
                 };
                 self.ended.push((taken, *outcome));
             }
+
             if offsets.start < offsets.end {
                 return;
             }
@@ -107,6 +110,7 @@ impl Letterhead<'_> {
             let why = "the record was deleted, or its batch cannot be unpacked";
             headers.push(("omitted", why.to_owned()));
         }
+
         let copied = record.filter(|_| self.copies_records);
         TopicRecord {
             key: copied.and_then(|it| it.key).map(Bytes::copy_from_slice),

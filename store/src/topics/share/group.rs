@@ -201,9 +201,11 @@ impl ShareGroup {
                 }
             }
         }
+
         if next != *self {
             next.raise_epoch();
         }
+
         let fits = next.members.len() <= MEMBERS_MAX && next.bytes() <= GROUP_BYTES_MAX;
         fits.then_some(next).ok_or(KafkaError::GroupTooLarge)
     }
@@ -222,11 +224,13 @@ impl ShareGroup {
                 subscribers.entry(name).or_default().push(id);
             }
         }
+
         let mut all: BTreeMap<_, ShareAssignment<'_>> = BTreeMap::new();
         for (name, mut ids) in subscribers {
             let Some(count) = self.topics.get(name).map(|it| it.partitions.len()) else {
                 continue;
             };
+
             // The partitions that are left over go to other members in each topic.
             let shift = murmur2(name.as_bytes()) as usize % ids.len();
             ids.rotate_left(shift);
@@ -272,6 +276,7 @@ impl ShareGroup {
         if beat.epoch > self.epoch {
             return Err(KafkaError::FencedMemberEpoch);
         }
+
         if beat.rack.is_some() {
             member.rack.clone_from(&beat.rack);
         }
