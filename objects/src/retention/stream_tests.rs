@@ -453,6 +453,25 @@ async fn no_snapshot_is_written_while_the_log_is_marked_as_diverged() {
     }
 }
 
+/// R16. Regression: only the background rounds looked for the cursor.
+#[tokio::test(start_paused = true)]
+async fn a_requested_trim_writes_no_snapshot_of_a_diverged_log() {
+    let mut site = Site::new();
+    let map = site.map("m").await;
+    map.put("k", "7").await.unwrap();
+    site.cursors
+        .move_in(DIVERGED_CURSOR, None, Position::FIRST, Always)
+        .await
+        .unwrap();
+    let end = site.end().await;
+
+    let result = site.task.trim(end).await.unwrap();
+
+    assert_eq!(result.trimmed, Position::FIRST);
+    let listed = snapshot::list(&site.log, map.named()).await.unwrap();
+    assert!(listed.newest().is_none());
+}
+
 /// R7. Regression: the lock was refused, so each task wrote a snapshot into the same room.
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_gets_one_snapshot_once_that_fits() {

@@ -166,10 +166,7 @@ impl RetentionTask {
             if self.snapshots.kinds.is_empty() {
                 noted = noted.and(self.write_mark(&survey, end).await);
             }
-            let written = if self
-                .cursors
-                .read_stale(|all| all.get(DIVERGED_CURSOR).is_some())
-            {
+            let written = if self.is_diverged() {
                 Ok(false)
             } else {
                 Box::pin(self.snapshots.write_due(&survey, full)).await
@@ -185,6 +182,12 @@ impl RetentionTask {
             }
             noted.and(written).and(Ok(result))
         })
+    }
+
+    /// True if snapshots are forbidden (R16). Call it after a survey, which syncs the cursors.
+    fn is_diverged(&self) -> bool {
+        self.cursors
+            .read_stale(|all| all.get(DIVERGED_CURSOR).is_some())
     }
 
     fn adjust_interval(&mut self, survey: &StreamSurvey, is_full: bool) {
@@ -281,9 +284,11 @@ impl RetentionTask {
                 let known = lost_parts();
                 let histories = self.policy.histories().await?;
                 let survey = self.policy.survey().await?;
-                self.snapshots
-                    .write_blocking(&survey, histories, to)
-                    .await?;
+                if !self.is_diverged() {
+                    self.snapshots
+                        .write_blocking(&survey, histories, to)
+                        .await?;
+                }
                 let result = self.policy.trim(to).await?;
                 // Otherwise the trim has found a snapshot that must be replaced.
                 if lost_parts() == known {
