@@ -97,7 +97,7 @@ impl LeaseWatch {
     /// position.
     pub async fn observe_leases(&mut self) -> Result<(), PlayError> {
         self.open_new().await?;
-        // Objects without leases, and those that a forced trim has lost.
+        // Objects without leases, removed ones, and those that a forced trim has lost.
         let mut free = BTreeSet::new();
         let mut round = SharedSync::default();
         for (stream, (lock, observed)) in &mut self.locks {
@@ -107,7 +107,7 @@ impl LeaseWatch {
                         tracing::debug!(%error, "could not expire a lock");
                     }
                 }
-                Ok(None) | Err(PlayError::Trimmed(_)) => {
+                Ok(None) | Err(PlayError::Trimmed(_) | PlayError::Removed) => {
                     free.insert(*stream);
                 }
                 Err(error) => tracing::debug!(%error, "could not check a lock"),
@@ -115,7 +115,7 @@ impl LeaseWatch {
         }
         for (stream, (queue, observed)) in &mut self.queues {
             match round.read(queue, |state| state.claims().count()).await {
-                Ok(0) | Err(PlayError::Trimmed(_)) => {
+                Ok(0) | Err(PlayError::Trimmed(_) | PlayError::Removed) => {
                     free.insert(*stream);
                 }
                 Ok(_) => {
@@ -134,7 +134,7 @@ impl LeaseWatch {
         let mut all = 0;
         for (stream, map) in &self.maps {
             match round.read(map, MapState::has_leases).await {
-                Ok(false) | Err(PlayError::Trimmed(_)) => {
+                Ok(false) | Err(PlayError::Trimmed(_) | PlayError::Removed) => {
                     free.insert(*stream);
                 }
                 Ok(true) if checks_sizes => {
@@ -391,6 +391,26 @@ mod tests {
             [1; 3],
             "those that it has loaded"
         );
+    }
+
+    /// Regression: they stayed in memory, and each cost a sync in every round.
+    #[tokio::test(start_paused = true)]
+    async fn objects_that_were_removed_with_live_leases_are_not_watched() {
+        let cluster = Cluster::new(1, 1, 1);
+        let mut watch = new_watch(&cluster);
+        abandon_leases(&cluster, 0).await;
+        assert_eq!(watched(&mut watch).await, [1; 3]);
+
+        let objects = Objects::new(&cluster.client(Role::Control));
+        for (name, listed) in objects.all().await.unwrap() {
+            objects.remove(&name).await.unwrap();
+            objects
+                .end_stream(listed.stream, listed.since)
+                .await
+                .unwrap();
+        }
+
+        assert_eq!(watched(&mut watch).await, [0; 3]);
     }
 
     /// With a sync for each object, a round over thousands would take longer than their leases.
