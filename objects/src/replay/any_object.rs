@@ -281,8 +281,7 @@ impl<O: Object> AnyObject for TypedObject<O> {
         self.passed = Some(position);
     }
 
-    fn reset(&mut self, at: Position, image: ImageReader) {
-        let mut image = image;
+    fn reset(&mut self, at: Position, mut image: ImageReader) {
         let reset = confined(|| {
             let restored = read_header(&mut image).and_then(|_| O::restore(&mut image));
             // Idempotency keys survive a roll-back: a retry must not take place again.

@@ -83,9 +83,9 @@ pub(crate) struct OwnRecords {
 
 impl OwnRecords {
     /// The range of the positions, if there are several.
-    pub(crate) fn batch_span(&self) -> Option<milonga_wire::Span> {
+    pub(crate) fn batch_span(&self) -> Option<Span> {
         match self.appended.positions[..] {
-            [first, .., last] if first < last => Some(milonga_wire::Span::new(first, last.next())),
+            [first, .., last] if first < last => Some(Span::new(first, last.next())),
             _ => None,
         }
     }
@@ -622,8 +622,7 @@ impl Player {
                     && let Some(Ok(ObjectRecord::Decision(decision))) =
                         entry.payload().map(|bytes| ObjectRecord::parse(bytes))
                 {
-                    let streams = streams.iter().map(|link| link.stream).collect();
-                    state.add_decision(streams, decision);
+                    state.add_decision(streams_of(streams), decision);
                 }
             }
             drop(state);

@@ -293,7 +293,7 @@ impl ReplayState {
             }
             // Replicas that need the decision have searched for it ahead of replay.
             Ok(ObjectRecord::Decision(decision)) => {
-                let published: Vec<StreamId> = links.iter().map(|link| link.stream).collect();
+                let published = streams_of(links);
                 let unpublished = self.unpublished.get(&decision.of);
                 if unpublished.is_some_and(|(streams, _)| is_same_set(&published, streams)) {
                     self.unpublished.remove(&decision.of);
@@ -638,7 +638,7 @@ impl ReplayState {
         links: &[StreamLink],
         commit: &CommitRecord,
     ) -> Result<(), MissingInput> {
-        let mut streams: Vec<StreamId> = links.iter().map(|link| link.stream).collect();
+        let mut streams = streams_of(links);
         if !commit.is_within(&streams) {
             return Ok(());
         }

@@ -243,13 +243,7 @@ impl RetentionPolicy {
     ) -> Result<Vec<ObjectHistory>, PlayError> {
         let mut all: Vec<(String, ObjectId, Option<Position>)> = vec![];
         for (name, listed) in self.objects().all().await? {
-            let DirectoryEntry {
-                kind,
-                stream,
-                since,
-                ..
-            } = listed;
-            all.push((name, ObjectId { stream, kind }, Some(since)));
+            all.push((name, listed.id(), Some(listed.since)));
         }
         for kind in RUNTIME {
             let stream = StreamId::of_name(kind);

@@ -42,11 +42,7 @@ impl SurveyedObject {
         let id = entry.id();
         Self {
             name: name.to_owned(),
-            streams: [
-                id.stream,
-                snapshot::stream_of(&id),
-                snapshot::parts_stream_of(&id),
-            ],
+            streams: snapshot::streams_of_object(&id.kind, id.stream),
             id,
             since: entry.since,
             parent: entry.parent,

@@ -89,8 +89,7 @@ impl Object for RecordedMap {
     }
 
     fn reset(&mut self, position: Position, to: Self) {
-        let before = std::mem::take(&mut self.state);
-        self.state = before.clone();
+        let before = self.state.clone();
         self.state.reset(position, to.state);
         for (key, value) in before.changed_in(&self.state) {
             self.record(position, key, value);

@@ -28,17 +28,19 @@ pub struct StreamOwners {
 impl StreamOwners {
     /// Replaces the objects by those of `directory`.
     pub fn set_objects(&mut self, directory: &DirectoryState) {
-        let removed = directory.removed().map(|it| (it.name.as_str(), &it.entry));
-        let objects = removed.chain(directory.all()).map(|(name, entry)| {
-            let is_own = is_frontend_kind(&entry.kind) || name.starts_with(INTERNAL_PREFIX);
-            let granted = (!is_own).then(|| {
-                (
-                    name.to_owned(),
-                    streams_of_object(&entry.kind, entry.stream),
-                )
+        let objects = directory
+            .former()
+            .chain(directory.all())
+            .map(|(name, entry)| {
+                let is_own = is_frontend_kind(&entry.kind) || name.starts_with(INTERNAL_PREFIX);
+                let granted = (!is_own).then(|| {
+                    (
+                        name.to_owned(),
+                        streams_of_object(&entry.kind, entry.stream),
+                    )
+                });
+                (entry.stream.family(), granted)
             });
-            (entry.stream.family(), granted)
-        });
         self.objects = objects.collect();
     }
 
