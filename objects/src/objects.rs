@@ -14,6 +14,7 @@
 //! - REMOVED-1 An object that was opened by name stops once the directory does not list it. So it
 //!   never reads as empty, although the units forget its stream.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +24,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use milonga_client::{End, Log, Subscription, Unavailable};
-use milonga_host::sync::watch;
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Backpointers, Position, SpaceClass, Span, StreamId, StreamLink};
@@ -34,7 +34,6 @@ use crate::Object;
 use crate::codec::{ObjectId, TransactionDecision};
 use crate::error::{AtError, PlayError};
 use crate::full_disk::TableLimit;
-use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
 use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
 use crate::replay::followers::Followers;
@@ -80,8 +79,6 @@ struct LoadedObjects {
     registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
     round_ended: Notify,
-    /// Changes with any map that has leases.
-    leased_maps: watch::Sender<()>,
     /// Locked while records are applied.
     player: tokio::sync::Mutex<Player>,
     /// Has the streams of the player.
@@ -94,8 +91,8 @@ struct LoadedObjects {
     loading: Arc<tokio::sync::Mutex<()>>,
     /// Lock order: before `replay_state`.
     views: Mutex<ViewTable>,
-    /// Cached values that are stored in the log. Never locked together with others.
-    cache: Mutex<Cache>,
+    /// State that the built-in types share within a process. The runtime only holds it.
+    type_state: Box<dyn Any + Send + Sync>,
     /// Never locked together with others.
     losses: Mutex<KnownLosses>,
     table_limit: TableLimit,
@@ -186,6 +183,7 @@ impl Objects {
         on_change: fn(&Self, &BTreeSet<StreamId>),
         directory: ObjectId,
         created: DirectoryLookup,
+        type_state: Box<dyn Any + Send + Sync>,
     ) -> Self {
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
         let replay_state = Arc::new(Mutex::new(ReplayState::new(Some(log.session()))));
@@ -206,7 +204,6 @@ impl Objects {
             registry,
             replay_state,
             round_ended: Notify::new(),
-            leased_maps: watch::Sender::new(()),
             subscription: player.playback.subscribe(),
             followers: Arc::default(),
             player: tokio::sync::Mutex::new(player),
@@ -214,7 +211,7 @@ impl Objects {
             on_change,
             loading: Arc::default(),
             views: Mutex::default(),
-            cache: Mutex::default(),
+            type_state,
             losses: Mutex::default(),
             table_limit: TableLimit::default(),
             metrics: TransactionMetrics::new(),
@@ -242,13 +239,6 @@ impl Objects {
         }
     }
 
-    /// Limits the memory for cached values that are stored in the log, for all maps together
-    /// ([`crate::Map::keep_in_log`]). The default is 64 MiB. A transaction cannot read more of them
-    /// than that.
-    pub fn hold(&self, bytes: u64) {
-        self.cache().limit(bytes);
-    }
-
     pub(crate) fn registry(&self) -> &Arc<ObjectRegistry> {
         &self.shared.registry
     }
@@ -261,8 +251,8 @@ impl Objects {
         &self.shared.table_limit
     }
 
-    pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.shared.cache.lock()
+    pub(crate) fn type_state(&self) -> &dyn Any {
+        &*self.shared.type_state
     }
 
     /// Keeps `object`, which must have a view, loaded for the lifetime of the runtime.
@@ -328,11 +318,6 @@ impl Objects {
     pub fn age(&self) -> Option<Duration> {
         let confirmed = self.shared.rounds.lock().confirmed?;
         Some(self.log().host().clock.now().since(confirmed))
-    }
-
-    /// Wakes the tasks that expire the leases of maps.
-    pub(crate) fn leased_maps(&self) -> &watch::Sender<()> {
-        &self.shared.leased_maps
     }
 
     /// Checks whether the next transaction may begin with the local state. Its checks then decide

@@ -18,23 +18,20 @@
 //!
 //! Source: Tango (SOSP '13), "Transactions", "Read/Write Transactions" with decision records.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use milonga_client::{EntryKind, Log};
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, Span, Stamp, StreamId};
+use milonga_wire::{Position, Span, Stamp};
 
 use crate::codec::{
     AbortReason, EncodedChange, IdempotencyKey, ObjectId, ObjectRecord, TransactionDecision,
     TransactionOutcome,
 };
 use crate::error::{DecideError, PlayError, UpdateError};
-use crate::map::in_log;
-use crate::map::value::{ValueId, ValueRef};
 use crate::objects::Objects;
 use crate::replay::player::OwnRecords;
+use crate::transaction::extension::TransactionExtensions;
 use crate::transaction::read_write_set::{Isolation, Transaction, TransactionRecord, Writes};
 use crate::view::check_key_length;
 use crate::wide::parts;
@@ -325,7 +322,7 @@ impl TransactionBuilder {
         let began = host.clock.now();
         let mut pause = BACKOFF.0;
         for attempts in 1.. {
-            let mut values = FetchedValues::default();
+            let mut extensions = TransactionExtensions::default();
             // Checks protect its reads at its position, so it may begin with the local state.
             let skips_sync = self.isolation == Isolation::Serializable
                 && attempts == 1
@@ -336,18 +333,18 @@ impl TransactionBuilder {
             } else {
                 self.objects.sync().await?;
             }
-            let mut attempt = self.run_body(&mut body, &mut values).await;
+            let mut attempt = self.run_body(&mut body, &mut extensions).await;
             let is_checked = matches!(&attempt, Ok((_, Some(prepared))) if prepared.is_checked);
             if skips_sync && !is_checked {
                 self.objects.sync().await?;
-                attempt = self.run_body(&mut body, &mut values).await;
+                attempt = self.run_body(&mut body, &mut extensions).await;
             }
             // The body may have failed because an object missed trimmed records. Then reload that
             // from a snapshot.
             if matches!(attempt, Err(TransactError::Body(_)))
                 && self.objects.reload_stopped(None).await?
             {
-                attempt = self.run_body(&mut body, &mut values).await;
+                attempt = self.run_body(&mut body, &mut extensions).await;
             }
             let (value, attempt) = attempt?;
             let Some(attempt) = attempt else {
@@ -404,18 +401,17 @@ impl TransactionBuilder {
         unreachable!("the loop ends long before `u32::MAX` attempts")
     }
 
-    /// Runs the body until all values that it reads are fetched.
+    /// Runs the body until all inputs of its reads are fetched.
     async fn run_body<T, E>(
         &self,
         body: &mut impl FnMut(&mut Transaction<'_>) -> Result<T, E>,
-        values: &mut FetchedValues,
+        extensions: &mut TransactionExtensions,
     ) -> Result<(T, Option<PreparedTransaction>), TransactError<E>> {
         loop {
-            let attempt = self.run_body_once(body, values);
-            if values.wanted.is_empty() {
+            let attempt = self.run_body_once(body, extensions);
+            if !extensions.end_run(&self.objects).await? {
                 return attempt;
             }
-            values.fetch(&self.objects).await?;
         }
     }
 
@@ -423,15 +419,14 @@ impl TransactionBuilder {
     fn run_body_once<T, E>(
         &self,
         body: &mut impl FnMut(&mut Transaction<'_>) -> Result<T, E>,
-        values: &mut FetchedValues,
+        extensions: &mut TransactionExtensions,
     ) -> Result<(T, Option<PreparedTransaction>), TransactError<E>> {
         let state = self.objects.replay_state();
         let mut transaction = Transaction::new(&state, self.isolation);
-        transaction.values = std::mem::take(&mut values.fetched);
+        transaction.extensions = std::mem::take(extensions);
         let as_of = transaction.as_of();
         let value = body(&mut transaction);
-        values.fetched = std::mem::take(&mut transaction.values);
-        values.wanted = std::mem::take(&mut transaction.wanted);
+        *extensions = std::mem::take(&mut transaction.extensions);
         let value = value.map_err(TransactError::Body)?;
         let expected = transaction.expected();
         let is_checked = transaction.is_checked;
@@ -581,45 +576,6 @@ struct LostAttempt {
     position: Position,
     /// Number of attempts so far.
     attempts: u32,
-}
-
-/// Values stored in the log: those fetched for a transaction, and those still requested.
-#[derive(Default)]
-struct FetchedValues {
-    fetched: BTreeMap<ValueId, Bytes>,
-    wanted: Vec<(StreamId, ValueRef)>,
-    missing: Option<Position>,
-}
-
-impl FetchedValues {
-    async fn fetch(&mut self, objects: &Objects) -> Result<(), PlayError> {
-        let wanted = std::mem::take(&mut self.wanted);
-        let fetched = self.fetched.values().map(|value| value.len() as u64);
-        let more: BTreeMap<ValueId, u64> = wanted
-            .iter()
-            .map(|(stream, (_, stored))| ((*stream, stored.digest), u64::from(stored.bytes)))
-            .collect();
-        let asked = fetched.chain(more.into_values()).sum();
-        let limit = objects.cache().bytes_max();
-        if asked > limit {
-            return Err(PlayError::ValuesTooLarge { asked, limit });
-        }
-        for of_map in wanted.chunk_by(|one, other| one.0 == other.0) {
-            let values: Vec<ValueRef> = of_map.iter().map(|(_, value)| value.clone()).collect();
-            let stream = of_map[0].0;
-            let with_id = |(digest, value)| ((stream, digest), value);
-            match Box::pin(in_log::fetch(objects, stream, &values)).await {
-                Ok(values) => self.fetched.extend(values.into_iter().map(with_id)),
-                // The value was copied forward. Replay brings its new position.
-                Err(PlayError::ValueTrimmed(position)) if self.missing != Some(position) => {
-                    self.missing = Some(position);
-                    return objects.sync().await.map(drop);
-                }
-                Err(why) => return Err(why),
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Keeps the verdict of a transaction that is about to be appended.

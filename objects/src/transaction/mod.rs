@@ -7,6 +7,7 @@
 //! Source: Balakrishnan et al., *Tango* (SOSP '13), "Transactions".
 
 pub(crate) mod commit;
+pub(crate) mod extension;
 pub(crate) mod part;
 pub(crate) mod past_outcome;
 mod publish;

@@ -11,8 +11,8 @@ use crate::codec::{
     bytes_of,
 };
 use crate::error::{PlayError, UpdateError};
-use crate::map::value::{ValueId, ValueRef};
 use crate::replay::state::ReplayState;
+use crate::transaction::extension::TransactionExtensions;
 use crate::{Object, ObjectPart, PartVersion, View};
 
 /// The most objects that one transaction may write. It may read any number.
@@ -197,11 +197,7 @@ pub struct Transaction<'a> {
     /// Written parts, which some isolation levels check.
     touched: Vec<(u32, ObjectPart, PartVersion)>,
     writes: Writes,
-    /// Written keys of maps, for later reads in the same transaction.
-    pub(crate) own: BTreeMap<StreamId, BTreeMap<Bytes, Option<Bytes>>>,
-    /// Fetched values that are stored in the log, and those still to be fetched.
-    pub(crate) values: BTreeMap<ValueId, Bytes>,
-    pub(crate) wanted: Vec<(StreamId, ValueRef)>,
+    pub(crate) extensions: TransactionExtensions,
     /// False once something was read that no check protects.
     pub(crate) is_checked: bool,
 }
@@ -216,9 +212,7 @@ impl<'a> Transaction<'a> {
             expected: vec![],
             touched: vec![],
             writes: Writes::default(),
-            own: BTreeMap::new(),
-            values: BTreeMap::new(),
-            wanted: vec![],
+            extensions: TransactionExtensions::default(),
             is_checked: true,
         }
     }

@@ -6,6 +6,7 @@ use crate::cursors::CursorsState;
 use crate::directory::{DirectoryState, Folder};
 use crate::lock::LockState;
 use crate::map::MapState;
+use crate::map::shared::SharedMapState;
 use crate::queue::QueueState;
 use crate::register::RegisterState;
 use crate::replay::any_object::ObjectKind;
@@ -36,6 +37,7 @@ impl Objects {
             Self::spawn_lease_expiry,
             DirectoryState::id(),
             DirectoryState::created,
+            Box::<SharedMapState>::default(),
         )
     }
 }

@@ -6,10 +6,11 @@
 //! beside key and value, and 130 more for keys bound to a lease ([`lease`]). Maps larger than
 //! memory can leave values in the log ([`Map::keep_in_log`]).
 
-pub(crate) mod cache;
+mod cache;
 pub(crate) mod in_log;
 pub mod lease;
 mod leases;
+pub(super) mod shared;
 mod state;
 mod transaction;
 mod update;

@@ -32,7 +32,7 @@ const POSITIONS_BYTES: usize = 24;
 /// # Errors
 /// [`PlayError::ValueTrimmed`] if a value is missing: the map refers to another position by now, or
 /// the record was trimmed by force.
-pub(crate) async fn fetch(
+pub(super) async fn fetch(
     objects: &Objects,
     stream: StreamId,
     wanted: &[ValueRef],

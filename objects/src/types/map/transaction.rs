@@ -1,13 +1,18 @@
 //! Maps in transactions: conflicts are per key, and reads see the transaction's own writes.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use milonga_host::BoxFuture;
-use milonga_wire::Position;
+use milonga_wire::{Position, StreamId};
 
+use super::value::{ValueId, ValueRef};
 use super::{
     KEY_BYTES_MAX, Map, MapState, MapUpdate, MapValue, Page, StoredEntry, VersionedValue, checked,
+    in_log,
 };
-use crate::{Keys, ObjectPart, PartVersion, PlayError, Transaction, Writes};
+use crate::transaction::extension::TransactionExtension;
+use crate::{Keys, ObjectPart, Objects, PartVersion, PlayError, Transaction, Writes};
 
 impl Transaction<'_> {
     /// Returns the value of `key`, including this transaction's own writes.
@@ -24,7 +29,11 @@ impl Transaction<'_> {
     /// Returns this transaction's own write to `key`: `Some(None)` for a removal, `None` without a
     /// write. Does not count as a read.
     pub fn written(&self, map: &Map, key: &[u8]) -> Option<Option<&Bytes>> {
-        let own = self.own.get(&map.stream())?;
+        let own = self
+            .extensions
+            .find::<MapExtension>()?
+            .own
+            .get(&map.stream())?;
         own.get(key).map(Option::as_ref)
     }
 
@@ -62,8 +71,9 @@ impl Transaction<'_> {
         let value = match held.value {
             MapValue::Here(value) => value,
             MapValue::InLog(stored) => {
-                let Some(value) = self.values.get(&(map.stream(), stored.digest)) else {
-                    self.wanted
+                let maps = self.extensions.find_or_add::<MapExtension>();
+                let Some(value) = maps.fetched.get(&(map.stream(), stored.digest)) else {
+                    maps.wanted
                         .push((map.stream(), (Bytes::copy_from_slice(key), *stored)));
                     return Err(PlayError::InLog(stored.at));
                 };
@@ -152,7 +162,8 @@ impl Transaction<'_> {
     fn own_key(&mut self, map: &Map, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
         match checked(key) {
             Ok(key) => {
-                let own = self.own.entry(map.stream()).or_default();
+                let maps = self.extensions.find_or_add::<MapExtension>();
+                let own = maps.own.entry(map.stream()).or_default();
                 own.insert(key.clone(), value);
                 Some(key)
             }
@@ -161,6 +172,58 @@ impl Transaction<'_> {
                 None
             }
         }
+    }
+}
+
+/// State of all maps in one attempt of a transaction.
+#[derive(Default)]
+struct MapExtension {
+    /// Keys that this run of the body has written, for its later reads.
+    own: BTreeMap<StreamId, BTreeMap<Bytes, Option<Bytes>>>,
+    /// Values that were fetched from the log for earlier runs.
+    fetched: BTreeMap<ValueId, Bytes>,
+    /// Values in the log that this run lacks.
+    wanted: Vec<(StreamId, ValueRef)>,
+    /// The last position at which a value was found trimmed. A second miss there is final.
+    trimmed: Option<Position>,
+}
+
+impl TransactionExtension for MapExtension {
+    fn end_run(&mut self) -> bool {
+        self.own.clear();
+        !self.wanted.is_empty()
+    }
+
+    fn fetch<'a>(&'a mut self, objects: &'a Objects) -> BoxFuture<'a, Result<(), PlayError>> {
+        Box::pin(async move {
+            let wanted = std::mem::take(&mut self.wanted);
+            let fetched = self.fetched.values().map(|value| value.len() as u64);
+            let more: BTreeMap<ValueId, u64> = wanted
+                .iter()
+                .map(|(stream, (_, stored))| ((*stream, stored.digest), u64::from(stored.bytes)))
+                .collect();
+            let asked = fetched.chain(more.into_values()).sum();
+            let limit = objects.cache().bytes_max();
+            if asked > limit {
+                return Err(PlayError::ValuesTooLarge { asked, limit });
+            }
+
+            for of_map in wanted.chunk_by(|one, other| one.0 == other.0) {
+                let values: Vec<ValueRef> = of_map.iter().map(|(_, value)| value.clone()).collect();
+                let stream = of_map[0].0;
+                let with_id = |(digest, value)| ((stream, digest), value);
+                match in_log::fetch(objects, stream, &values).await {
+                    Ok(values) => self.fetched.extend(values.into_iter().map(with_id)),
+                    // The value was copied forward. Replay brings its new position.
+                    Err(PlayError::ValueTrimmed(position)) if self.trimmed != Some(position) => {
+                        self.trimmed = Some(position);
+                        return objects.sync().await.map(drop);
+                    }
+                    Err(why) => return Err(why),
+                }
+            }
+            Ok(())
+        })
     }
 }
 
