@@ -552,7 +552,8 @@ impl Objects {
         Ok(end)
     }
 
-    /// Replays up to an end that the subscription has returned. Returns false if that was done.
+    /// Replays up to an end that the subscription has returned. Returns false if replay was already
+    /// past it.
     pub(crate) async fn play_up_to(&self, end: &End) -> Result<bool, PlayError> {
         let shared = &self.shared;
         self.follow_losses(&shared.log.layout().await?.layout).await;

@@ -209,7 +209,7 @@ impl Inspect for CursorsState {
 }
 
 impl Inspect for DirectoryState {
-    /// There is only one.
+    /// A log has only one directory, so its size does not matter.
     const IS_SMALL: bool = true;
 
     fn describe(update: DirectoryUpdate) -> Vec<Effect> {

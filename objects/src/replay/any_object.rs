@@ -164,7 +164,7 @@ impl<O: Object> TypedObject<O> {
 
     fn restored(from: Position, mut image: ImageReader) -> Result<Self, ImageError> {
         let (changed, once) = read_header(&mut image)?;
-        let state = confined(|| Ok(O::restore(&mut image))).map_err(|why| ImageError {
+        let state = catch_panic(|| Ok(O::restore(&mut image))).map_err(|why| ImageError {
             why: why.to_string(),
         })??;
         Ok(Self {
@@ -180,7 +180,7 @@ impl<O: Object> TypedObject<O> {
     fn apply(&mut self, at: Position, update: &[u8]) -> Option<O::Outcome> {
         self.unsaved.updates += 1;
         self.unsaved.bytes += update.len() as u64;
-        let applied = confined(|| Ok(self.state.apply(at, decode(update)?)));
+        let applied = catch_panic(|| Ok(self.state.apply(at, decode(update)?)));
         match applied {
             Ok(outcome) => {
                 self.changed = Some(at);
@@ -195,7 +195,7 @@ impl<O: Object> TypedObject<O> {
 }
 
 /// Runs code of an object's type, and turns its panic into an error.
-fn confined<T>(code: impl FnOnce() -> Result<T, OperationError>) -> Result<T, OperationError> {
+fn catch_panic<T>(code: impl FnOnce() -> Result<T, OperationError>) -> Result<T, OperationError> {
     let result = catch_unwind(AssertUnwindSafe(code));
     result.map_err(|panic| OperationError::Panicked(panic_message(panic.as_ref())))?
 }
@@ -265,7 +265,7 @@ impl<O: Object> AnyObject for TypedObject<O> {
             }
         } else if let Some(outcome) = self.apply(at, update) {
             if let Some(once) = once {
-                let encoded = confined(|| Ok(bytes_of(&outcome)));
+                let encoded = catch_panic(|| Ok(bytes_of(&outcome)));
                 self.once.remember(at, once, encoded.ok());
             }
             UpdateOutcome::First(outcome)
@@ -282,7 +282,7 @@ impl<O: Object> AnyObject for TypedObject<O> {
     }
 
     fn reset(&mut self, at: Position, mut image: ImageReader) {
-        let reset = confined(|| {
+        let reset = catch_panic(|| {
             let restored = read_header(&mut image).and_then(|_| O::restore(&mut image));
             // Idempotency keys survive a roll-back: a retry must not take place again.
             self.state

@@ -251,8 +251,8 @@ impl Player {
         for batch in numbered.chunks(RECORDS_PER_LOCK) {
             let mut state = self.replay_state.lock();
             for ((position, record), number) in batch {
-                // Then its token was of that term, too: in a later one, others may have written
-                // below it.
+                // If the record is next in this term, its token was of this term, too. In a later
+                // one, other clients may have written below it.
                 if !self.playback.is_at(**position, term) {
                     return Ok(false);
                 }

@@ -310,7 +310,8 @@ impl ReplayState {
             Ok(ObjectRecord::End) => {
                 self.for_each_object(links, position, |object| object.stop(PlayError::Removed));
             }
-            // The former were read ahead of replay, too. A later update refers to a value.
+            // Other wide records were read ahead of replay. A copied value has no effect until an
+            // update refers to it.
             Ok(ObjectRecord::Wide(..) | ObjectRecord::Value(_)) => {}
             Ok(ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_)) => {
                 self.for_each_object(links, position, |object| {

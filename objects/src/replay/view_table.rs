@@ -104,7 +104,7 @@ impl ViewTable {
         which.map_or(!self.pending.is_empty(), |it| self.pending.contains_key(it))
     }
 
-    /// Has objects loaded again.
+    /// Marks objects to be loaded again.
     pub(crate) fn mark_pending(&mut self, objects: Vec<(ObjectId, ObjectKind)>) {
         self.pending.extend(objects);
     }

@@ -26,7 +26,7 @@ pub(crate) struct WideInputs {
     pub(crate) joined: Option<(Position, Option<Bytes>)>,
     /// The place for the hold at this position; `None` if its transaction was aborted.
     pub(crate) place: Option<(Position, Option<TransactionPlace>)>,
-    /// By the positions of the holds.
+    /// The holds whose transactions replay has not applied yet, by their own positions.
     pub(crate) holds: BTreeMap<Position, PassedHold>,
     /// The highest position that was read ahead, and that objects may depend on (O12).
     pub(crate) read_to: Option<Position>,

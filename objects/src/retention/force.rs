@@ -94,7 +94,7 @@ impl RetentionPolicy {
     /// [`PlayError`].
     pub fn find_incomplete(&self) -> BoxFuture<'_, Result<Vec<String>, PlayError>> {
         Box::pin(async move {
-            // First: a later trim follows on newer snapshots.
+            // The trim point is read first, since a later trim may rely on newer snapshots.
             let trimmed = self.log().trimmed().await?;
             let mut all = self.histories().await?;
             all.retain(|history| {

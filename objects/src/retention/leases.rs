@@ -29,7 +29,7 @@ use super::MEMORY;
 use super::lease_search::{LeaseSearch, bytes_of};
 use super::shared_sync::SharedSync;
 
-/// Interval between two rounds, and the same while no lock or queue has a lease.
+/// Interval between two rounds. The longer one applies while no lock or queue has a lease.
 const PAUSE: Duration = Duration::from_secs(1);
 const QUIET_PAUSE: Duration = Duration::from_secs(3);
 /// Rounds after which the sizes of the maps are checked again.

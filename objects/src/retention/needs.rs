@@ -325,8 +325,8 @@ impl RetentionPolicy {
         Ok(needs.into_iter().min_by_key(|need| need.from))
     }
 
-    /// R9: reads the snapshots to which a trim up to `to` deletes an alternative. Returns a part
-    /// of each that has junk in its place.
+    /// R9: reads the newest snapshot of each object whose older start point a trim up to `to`
+    /// deletes. Returns the first part of each that was replaced by junk.
     async fn find_lost_parts(
         &self,
         histories: &[ObjectHistory],

@@ -28,8 +28,9 @@ const SNAPSHOT_OVERHEAD_BYTES: u64 = 1 << 10;
 /// A snapshot is written for the sake of space if it frees this multiple of what it appends.
 const GAIN_FACTOR: u64 = 3;
 const IDLE_GAIN_FACTOR: u64 = 2;
-/// A few updates may have emptied a large object. It is loaded to find out at most once in this
-/// time, plus a second for each so many bytes of its snapshot unless a disk is full.
+/// A few updates may have emptied a large object, which only loading it shows. This is the shortest
+/// pause between two loads. Unless a disk is full, it grows by a second for each
+/// `LOADED_BYTES_PER_SECOND` of the snapshot.
 const LOAD_PAUSE: Duration = Duration::from_secs(15);
 const LOADED_BYTES_PER_SECOND: u64 = 512 << 10;
 
@@ -51,13 +52,13 @@ pub(super) struct SnapshotWriter {
 /// The last time that the state of an object was judged.
 #[derive(Clone, Copy)]
 pub(super) struct LastExamination {
-    /// Its updates at that time; `None` after a failure.
+    /// The span of the object's untrimmed records when it was examined; `None` after a failure.
     kept: Option<Span>,
     /// It stays loaded and has just changed, so it is judged once more when it is idle.
     is_busy: bool,
     /// Until this time, only many new updates make it worth loading.
     pause_end: Moment,
-    /// With fewer records in its stream, it has not reached its number of updates.
+    /// The number of records in the stream below which the snapshot interval cannot be reached.
     records_due: u64,
 }
 
@@ -70,9 +71,10 @@ struct SnapshotCandidate<'a> {
     /// Position and size of its newest snapshot.
     manifest: Option<Position>,
     saved_bytes: u64,
-    /// Upper bounds of the updates since that snapshot.
+    /// Upper bounds of the updates since the newest snapshot.
     unsaved: UpdateVolume,
-    /// That snapshot has freed all that it can. Otherwise another one would wait for the same.
+    /// True if the trim that the newest snapshot allows is done. Otherwise whatever holds that trim
+    /// back would also keep another snapshot from freeing space.
     is_trimmed: bool,
 }
 
@@ -208,7 +210,8 @@ impl SnapshotWriter {
         self.examined.insert(candidate.object.id.stream, last);
     }
 
-    /// Sends no request for an object that is small or unchanged, and loads none.
+    /// Returns the object if it may need a snapshot. Loads nothing, and sends no request for an
+    /// object that is small or unchanged.
     async fn find_candidate<'a>(
         &mut self,
         survey: &StreamSurvey,
@@ -346,7 +349,7 @@ impl SnapshotWriter {
         last.is_some_and(|last| last.kept == Some(candidate.kept))
     }
 
-    /// Judges a loaded object.
+    /// Decides whether a loaded object gets a snapshot now.
     async fn plan(
         &self,
         survey: &StreamSurvey,

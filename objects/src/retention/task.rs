@@ -30,7 +30,8 @@ const QUIET_BYTES: u64 = 16 << 10;
 const MARK_PAUSE_MS: u64 = 10_000;
 /// Records that a round itself may append. Growth by no more than these is not worth a mark.
 const OWN_RECORDS: u64 = 4;
-/// A trim of the whole log examines every object, so it waits one round for each so many.
+/// A trim of the whole log examines every object. So the pause between two such trims grows by one
+/// round for each multiple of this number of objects.
 const OBJECTS_PER_ROUND: usize = 16;
 /// Rounds for which a hole is left to its writer and to readers.
 const HOLE_ROUNDS: usize = 4;

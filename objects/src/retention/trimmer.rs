@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const LEASES_BYTES: u64 = 16 << 10;
 /// A deleted stream is forgotten once it has been empty this long (GC-10).
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
-/// While more than this number are waiting for that, the shorter time applies.
+/// While more deleted streams than this wait to be forgotten, `FORGET_MANY_AFTER` applies.
 const DELETED_MAX: usize = 1_000;
 const FORGET_MANY_AFTER: Duration = Duration::from_secs(600);
 
@@ -198,7 +198,7 @@ impl StreamTrimmer {
         streams.map(|it| survey.policy.trim_point(*it)).min()
     }
 
-    /// An object that fails does not keep the others from being trimmed.
+    /// Proposes the trims of all objects. One that fails does not hold the others back.
     async fn propose_for_objects(
         &mut self,
         survey: &StreamSurvey,
@@ -289,7 +289,8 @@ impl StreamTrimmer {
         ))
     }
 
-    /// GC-2. The process that has decided a trim point may have died before it told all units.
+    /// Sends the decided trim points that the units have not confirmed in this term (GC-2). The
+    /// process that decided one may have died before it told all units.
     async fn tell_units(&mut self) -> Result<(), RetentionError> {
         let term = self
             .log()
@@ -362,7 +363,7 @@ impl StreamTrimmer {
     }
 
     /// Deleted streams and removed objects that have long been empty, and that no cursor precedes.
-    /// Each is returned once for each such time.
+    /// A stream that is returned begins its wait again, so a failed attempt is repeated later.
     fn find_forgettable(&mut self, survey: &StreamSurvey) -> Vec<StreamId> {
         let now = self.now();
         let objects = survey.objects.iter();

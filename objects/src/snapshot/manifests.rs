@@ -35,7 +35,7 @@ pub(crate) struct SnapshotTrims {
     /// Position of that snapshot's manifest.
     pub(crate) manifest: Position,
     pub(crate) updates: StreamTrim,
-    /// Unlike the other two, it must not be lowered (SNAP-2).
+    /// The trim of the manifests. It must not be lowered to an arbitrary position (SNAP-2).
     pub(crate) manifests: StreamTrim,
     pub(crate) parts: StreamTrim,
 }

@@ -148,7 +148,7 @@ pub(crate) async fn publish(
 fn search_starts(earlier: &ManifestList, bytes: u64, reuse_from: Position) -> Vec<Position> {
     let lowest = earlier.floor().parts.max(reuse_from);
     match earlier.newest() {
-        // Most of it would be garbage.
+        // The object has shrunk, so reused parts would keep mostly garbage from being trimmed.
         Some((at, previous)) if previous.bytes > 2 * bytes => vec![lowest.max(at)],
         Some((at, _)) if at > lowest => vec![lowest, at],
         Some(_) | None => vec![lowest],

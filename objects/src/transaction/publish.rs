@@ -116,7 +116,8 @@ impl Objects {
             let mut silence = WriterSilence::default();
             for of in open {
                 match self.close(stream, of, &mut silence).await {
-                    // The writer of another snapshot has been here.
+                    // Another snapshot has allowed a trim, so its writer has closed this
+                    // transaction.
                     Ok(()) | Err(SnapshotError::Play(PlayError::Trimmed(_))) => {}
                     Err(error) => return Err(error),
                 }

@@ -353,7 +353,7 @@ impl Cursors {
         Box::pin(async move { self.delete_in_batches(&updates).await.map(drop) })
     }
 
-    /// R15.
+    /// Refuses a new cursor if the table of cursors has reached its limit (R15).
     async fn check_room(&self, name: &str) -> Result<(), UpdateError> {
         let bytes_after = |state: &CursorsState| {
             if is_managed_cursor(name) || state.cursors.contains_key(name) {

@@ -24,7 +24,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const INTERNAL_PREFIX: &str = "milonga/";
 /// Age of the copies at which [`View::removed`] syncs them itself.
 const REMOVAL_AGE_MAX: Duration = Duration::from_secs(3);
-/// Its shortest pause between two syncs.
+/// Shortest pause between two syncs of [`View::removed`].
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 /// Parts are created on first use, when a refusal would stop their parent. So their owners limit
 /// them earlier, and the directory only at this multiple of its limit.
@@ -408,7 +408,7 @@ impl Objects {
             return Err(OpenError::EmptyName);
         }
 
-        // Snapshots need a lock of the cluster's own.
+        // Internal objects are exempt from the limit, since snapshots need one as their lock.
         let directory = self.directory();
         if !name.starts_with(INTERNAL_PREFIX) {
             let factor = parent.map_or(1, |_| PARTS_FACTOR);

@@ -178,13 +178,13 @@ impl Lookahead {
 /// Measures the silence of a writer. It outlasts callers that give up, or short deadlines would
 /// keep a replica waiting forever.
 ///
-/// Records that were in the log halfway through a vain wait share it: each further vain wait for
-/// one of them is half as long. So any number of them take two timeouts. Their time is not zero at
-/// once, since a writer may itself have waited for the silent one.
+/// After a wait has timed out, the timeout halves with each further one for a record that was
+/// already in the log halfway through the first. So any number of dead writers cost two timeouts in
+/// all. It does not drop to zero, since a live writer may have waited for a dead one.
 #[derive(Default)]
 pub(crate) struct WriterSilence {
     wait: Option<SuccessorWait>,
-    /// The `end` of the last vain wait, and the divisor of the next timeout below it.
+    /// The `end` of the last wait that timed out, and the divisor of the next timeout below it.
     overdue: Option<(End, u32)>,
 }
 
@@ -193,7 +193,7 @@ struct SuccessorWait {
     last: Position,
     since: Moment,
     divisor: u32,
-    /// The records below it share this wait.
+    /// The end of the log halfway through the wait. Records below it get shorter timeouts.
     end: Option<End>,
 }
 

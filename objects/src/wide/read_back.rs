@@ -36,7 +36,7 @@ pub(crate) async fn whole_record(
     }
 }
 
-/// WIDE-1.
+/// Reads a large update or a wide transaction from the records at and above `entry` (WIDE-1).
 async fn read_above(
     log: &Log,
     stream: StreamId,

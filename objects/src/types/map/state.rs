@@ -13,7 +13,7 @@ use super::value::{MapValue, MovedValue, StoredEntry, StoredValue, ValueRef, Ver
 use crate::state_machine::estimate_image;
 use crate::{ImageError, ImageReader, ImageWriter, Keys, Object, ObjectPart, PartVersion};
 
-/// Keys with a lease announce processes. Those with values up to this size go on when disks fill.
+/// Leased keys register live processes, so puts of values up to this size go on when disks fill.
 const ESSENTIAL_BYTES_MAX: usize = 16 << 10;
 
 /// Part of a map, ordered by key.

@@ -84,7 +84,8 @@ impl Transaction<'_> {
     }
 
     /// Returns the first `limit` of `keys` from before this transaction. A key that is added to the
-    /// range meanwhile is a conflict.
+    /// range meanwhile is a conflict. If [`Page::more`] is true, the keys after the page are not
+    /// checked, and may all have been deleted by the time of the commit.
     ///
     /// # Errors
     /// [`PlayError`] if the map cannot be replayed.
@@ -115,7 +116,7 @@ impl Transaction<'_> {
     pub fn put(&mut self, map: &Map, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let key = key.into();
         let value = value.into();
-        if let Some(key) = self.own_key(map, key, Some(value.clone())) {
+        if let Some(key) = self.note_write(map, key, Some(value.clone())) {
             self.update(map, &MapUpdate::Put { key, value });
         }
     }
@@ -132,7 +133,7 @@ impl Transaction<'_> {
     ) {
         let key = key.into();
         let value = value.into();
-        if let Some(key) = self.own_key(map, key, Some(value.clone())) {
+        if let Some(key) = self.note_write(map, key, Some(value.clone())) {
             self.expect(map, ObjectPart::Lease(lease), PartVersion::one(Some(lease)));
             let update = MapUpdate::PutLeased {
                 key,
@@ -146,7 +147,7 @@ impl Transaction<'_> {
 
     /// Removes `key` if the transaction commits.
     pub fn delete(&mut self, map: &Map, key: impl Into<Bytes>) {
-        if let Some(key) = self.own_key(map, key.into(), None) {
+        if let Some(key) = self.note_write(map, key.into(), None) {
             self.update(map, &MapUpdate::Delete(key));
         }
     }
@@ -159,7 +160,7 @@ impl Transaction<'_> {
         self.update(map, &MapUpdate::Remark(what));
     }
 
-    fn own_key(&mut self, map: &Map, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
+    fn note_write(&mut self, map: &Map, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
         match checked(key) {
             Ok(key) => {
                 let maps = self.extensions.find_or_add::<MapExtension>();
