@@ -195,6 +195,7 @@ impl Objects {
         });
         let mut player = Player::new(log, &registry, Some(log.session()));
         player.replay_state = Arc::clone(&replay_state);
+
         let shared = LoadedObjects {
             log: log.clone(),
             essential: log.with_space(log.space().max(SpaceClass::Essential)),
@@ -344,6 +345,7 @@ impl Objects {
             rounds.wanted = rounds.began + 1;
             (rounds.wanted, task)
         };
+
         loop {
             let ended = self.shared.round_ended.notified();
             if let Some(result) = self.shared.rounds.lock().result_since(mine) {
@@ -425,6 +427,7 @@ impl Objects {
             self.shared.rounds.lock().shared_batch = Some((span, applied.clone()));
             applied.drop_guard()
         });
+
         run_unpaused(Box::pin(async move {
             let _applying = applying;
             objects.apply_own_now(&own).await
@@ -443,11 +446,13 @@ impl Objects {
     async fn apply_own_now(&self, own: &OwnRecords) -> Result<(), PlayError> {
         let shared = &self.shared;
         self.follow_losses(&shared.log.layout().await?.layout).await;
+
         let mut player = shared.player.lock().await;
         let decided = shared.log.layout().await?;
         player.refresh_streams();
         let is_applied = player.apply_own(own, decided.layout.term).await;
         drop(player);
+
         self.announce_changes();
         if is_applied? {
             self.publish_missing_decisions();
@@ -461,12 +466,14 @@ impl Objects {
         let changed = state.take_changed();
         let overtaken = state.take_overtaken();
         drop(state);
+
         if !overtaken.is_empty() {
             self.reload_overtaken(overtaken);
         }
         if changed.is_empty() {
             return;
         }
+
         let views = self.shared.views.lock();
         if changed.contains(&self.shared.directory.stream) {
             self.stop_removed(&views);
@@ -502,6 +509,7 @@ impl Objects {
         if state.any_playable(&self.shared.directory).is_err() {
             return;
         }
+
         for (object, is_removed) in views.named() {
             if (self.shared.created)(&state, object.stream).is_none() {
                 is_removed.store(true, Ordering::Relaxed);
@@ -525,6 +533,7 @@ impl Objects {
         if !self.log().caller().may_write_all() {
             return self.replay_state().forget_unloaded_outcomes();
         }
+
         let missing = self.replay_state().unpublished(None, Position(u64::MAX));
         if missing.is_empty() {
             return;
@@ -532,6 +541,7 @@ impl Objects {
         if std::mem::replace(&mut self.shared.rounds.lock().is_publishing, true) {
             return;
         }
+
         let open = missing.into_iter().map(|(_, decision)| decision.of);
         let publishing = publish_later(self.downgrade(), self.log().host().clone(), open.collect());
         self.log().host().tasks.spawn(publishing);
@@ -560,6 +570,7 @@ impl Objects {
         // Under the lock, these waits would delay own updates that are written already.
         self.wait_for_large_updates().await;
         shared.subscription.wait_for_own_writes(end).await;
+
         let mut player = shared.player.lock().await;
         if player.is_past(end) {
             return Ok(false);
@@ -610,6 +621,7 @@ impl Objects {
             let Some(batch) = shared.views.lock().next_load(which) else {
                 break;
             };
+
             let (done, loaded) = oneshot::channel();
             let load = self.clone().load_while_open(batch);
             // The load outlasts callers that time out, or a large object would never be loaded.
@@ -645,9 +657,11 @@ impl Objects {
         let before = shared.log.layout().await?;
         let lost = &before.layout.lost;
         self.losses().lost.get_or_insert_with(|| lost.clone());
+
         let mut loader = Player::new(&shared.log, &shared.registry, Some(shared.log.session()));
         loader.add_newest(opened).await?;
         loader.play_to_end().await?;
+
         // Bring both players to the same position. Only records appended meanwhile are left for the
         // new objects.
         let mut player = shared.player.lock().await;
@@ -659,10 +673,12 @@ impl Objects {
         self.replay_state().played = end.counter;
         loader.playback.begin_with(&shared.subscription, &end);
         while loader.play_batch().await? {}
+
         if shared.log.layout().await?.layout.lost != *lost {
             // The objects stay pending, and are loaded again (O12).
             return Ok(());
         }
+
         let mut views = shared.views.lock();
         player.merge(loader);
         for object in opened.keys() {
@@ -715,6 +731,7 @@ impl Objects {
             let behind = state.next_position(typed);
             typed.copy_with(convert(typed.state.clone()), behind.min(position))
         };
+
         let mut player = Player::new(&self.shared.log, &self.shared.registry, None);
         player.add(stream, Box::new(copy));
         Some(player)
@@ -748,11 +765,13 @@ impl Objects {
         } else {
             position.next()
         };
+
         let mut player = self.restore_below::<O>(stream, limit).await?;
         if keep_outcome && let Some(typed) = player.replay_state.lock().typed_mut::<O>(stream) {
             typed.outcomes.add_waiter(position);
         }
         player.play_to(position.next(), end.term).await?;
+
         let mut state = player.replay_state.lock();
         let typed = state.take::<O>(stream).unwrap_or_default();
         match typed.stopped() {

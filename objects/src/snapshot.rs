@@ -104,6 +104,7 @@ pub(crate) async fn newest(
     let mut listed = list_recent(log, &object).await?;
     let mut tried = BTreeSet::new();
     let mut unreadable = None;
+
     loop {
         unreadable = unreadable.or(listed.gap());
         let is_complete = listed.from == Position::FIRST;
@@ -118,6 +119,7 @@ pub(crate) async fn newest(
         if usable.is_empty() && is_complete {
             break;
         }
+
         for (position, manifest) in usable {
             match read_pinned(log, manifest).await {
                 Ok(Some(image)) => {
@@ -133,9 +135,11 @@ pub(crate) async fn newest(
                 Err(error) => return Err(error),
             }
         }
+
         // A snapshot written meanwhile may have released the ones found here (R2).
         listed = list(log, &object).await?;
     }
+
     check_fallback(log, stream, created, unreadable).await?;
     Ok(None)
 }
@@ -227,6 +231,7 @@ async fn list_from(
     let span = Span::new(from.min(end.counter), end.counter);
     let last = end.streams.first().map(|link| &link.backpointers);
     let mut reader = log.stream_reader(stream_of(object), span, last);
+
     let mut all = BTreeMap::new();
     let mut unreadable = None;
     let mut is_withheld = false;
@@ -250,6 +255,7 @@ async fn list_from(
             }
         }
     }
+
     let listed = ManifestList {
         from,
         all,
@@ -362,6 +368,7 @@ async fn visit_parts(
     if manifest.chunks.iter().collect::<BTreeSet<_>>().len() < manifest.chunks.len() {
         return Ok(false);
     }
+
     let stream = parts_stream_of(&manifest.object);
     let mut crc = crc32fast::Hasher::new();
     crc.update(&manifest.inline);
@@ -370,12 +377,14 @@ async fn visit_parts(
         if let Some(pinned) = &mut pinned {
             pinned.renew_if_due().await;
         }
+
         let mut sorted = group.to_vec();
         sorted.sort_unstable();
         let reads: Vec<_> = sorted
             .chunks(READ_AT_ONCE)
             .map(|positions| log.read_each(positions))
             .collect();
+
         let mut parts = BTreeMap::new();
         for entries in join_all(reads).await {
             for entry in entries? {
@@ -384,6 +393,7 @@ async fn visit_parts(
                 }
             }
         }
+
         for position in group {
             let Some(part) = parts.remove(position).flatten() else {
                 return Ok(false);
@@ -392,6 +402,7 @@ async fn visit_parts(
             visit(part);
         }
     }
+
     let is_whole = crc.finalize() == manifest.crc;
     if !is_whole {
         let SnapshotManifest { object, as_of, .. } = manifest;

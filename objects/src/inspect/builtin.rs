@@ -59,6 +59,7 @@ impl Inspect for MapState {
         let value_of = |key: &Bytes| Some(self.get(key)?.here()?.value);
         let mut effects = Self::describe(update.clone());
         effects[0].previous = update.written().and_then(|(key, _)| value_of(key));
+
         if let MapUpdate::Revoke(lease) | MapUpdate::Expire { lease, .. } = update
             && let Some(lease) = self.lease(lease)
         {
@@ -69,6 +70,7 @@ impl Inspect for MapState {
             }));
             effects.extend(Effect::rest_of(lease.keys.len()));
         }
+
         let is_expiry = matches!(update, MapUpdate::Expire { .. });
         match self.apply(position, update) {
             MapOutcome::Conflict(_) => Observation::rejected(CONDITION_FAILED),
@@ -107,6 +109,7 @@ impl Inspect for LockState {
         let before = self.holder().map(|it| it.fence);
         let outcome = self.apply(position, update);
         let has_passed = self.holder().map(|it| it.fence) != before;
+
         match outcome {
             LockOutcome::NotHeld(_) if !has_passed => {
                 return Observation::rejected(CONDITION_FAILED);
@@ -116,6 +119,7 @@ impl Inspect for LockState {
             }
             LockOutcome::NotHeld(_) | LockOutcome::Held(_) => {}
         }
+
         let next = self.holder().filter(|_| has_passed && !acquires);
         effects.extend(next.map(|it| Effect::whole("acquire").with_value(it.owner.clone())));
         Observation::of(effects)

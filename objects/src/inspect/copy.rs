@@ -75,11 +75,13 @@ impl ObjectCopy {
             let (log, kind) = (objects.log(), inspector.kind);
             let restored = snapshot::newest(log, entry.stream, kind, entry.since, limit).await?;
             let from = restored.as_ref().map_or(Position::FIRST, |it| it.start());
+
             let mut player = Player::new(log, objects.registry(), None);
             player.add(
                 entry.stream,
                 restored.unwrap_or_else(|| (kind.fresh)(entry.since)),
             );
+
             let copy = Self {
                 player,
                 object: kind.named(entry.stream),

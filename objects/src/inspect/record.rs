@@ -119,6 +119,7 @@ impl RecordContent {
             }
             _ => (None, None),
         };
+
         let write = |stream: &StreamId| {
             Some(RecordedWrite {
                 stream: *stream,
@@ -171,15 +172,18 @@ impl RecordContent {
         {
             return Ok(None);
         }
+
         let vote = find_vote(log, id, &first, bytes_left).await?;
         if !vote.is_at(hold.position) {
             return Ok(None);
         }
+
         let begin = parts::read_within(log, id.home, &first, bytes_left).await?;
         let Some(commit) = begin.and_then(|it| CommitRecord::parse(WideRecord::parse(&it)?.1))
         else {
             return Ok(None);
         };
+
         let mut held = BTreeSet::new();
         for group in groups::split(&commit) {
             let streams = group.written_streams();
@@ -189,6 +193,7 @@ impl RecordContent {
                 held.extend(streams);
             }
         }
+
         let mut content = Self::of_commit(hold.position, &commit);
         content.writes.retain(|it| held.contains(&it.stream));
         content.outcome = Some(vote.verdict);
@@ -239,6 +244,7 @@ async fn has_hold(
             return Ok(true);
         }
     }
+
     match bytes_left {
         0 => Err(PlayError::unfinished(id.begin, "a hold is missing")),
         _ => Ok(false),

@@ -272,6 +272,7 @@ impl<O: Object> AnyObject for TypedObject<O> {
         } else {
             return;
         };
+
         if mine {
             self.outcomes.add(at, outcome);
         }

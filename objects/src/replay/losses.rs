@@ -39,6 +39,7 @@ impl Objects {
             state.reloaded.take_if(|reloaded| reloaded.is_cancelled());
             state.reloaded.clone()
         };
+
         if let Some(reloaded) = reloaded {
             Box::pin(reloaded.cancelled()).await;
         }
@@ -51,6 +52,7 @@ impl Objects {
                 return;
             };
             let end = lost.iter().map(|span| span.end).max().unwrap_or(first);
+
             let loaded = self.replay_state().loaded_below(end);
             let mut kept = vec![];
             for (object, changed) in loaded {
@@ -64,6 +66,7 @@ impl Objects {
                     kept.push((object, kind, applied));
                 }
             }
+
             drop(reloaded);
             for (object, kind, applied) in kept {
                 self.reload_or_save(&object, kind, applied).await;
@@ -96,6 +99,7 @@ impl Objects {
                 Some(PlayError::Trimmed(_)) => {}
                 Some(error) => return Err(error),
             }
+
             // Unless a new snapshot and its trim have overtaken the trial (R2).
             if snapshot::manifests(log, object)
                 .await?
@@ -125,6 +129,7 @@ impl Objects {
                 }
                 Err(_) => return,
             };
+
             let is_running = self.replay_state().any_playable(object).is_ok();
             let Some(error) = saved.err().filter(|_| is_running) else {
                 return;

@@ -233,6 +233,7 @@ impl Player {
         {
             self.play_before(own.first(), before).await?;
         }
+
         let links: Vec<StreamLink> = own
             .streams
             .iter()
@@ -264,6 +265,7 @@ impl Player {
                 self.playback.pass(**position);
             }
         }
+
         self.playback.release_consumed();
         Ok(true)
     }
@@ -452,12 +454,14 @@ impl Player {
             Ok(share) => share,
             Err(why) => return self.stop_or_fail(&[stream], Position(u64::MAX), why),
         };
+
         let writes = CommitRecord::parse(&share.writes);
         if writes.is_none() && !share.writes.is_empty() {
             let why = "this program cannot read its writes".to_owned();
             let position = share.position;
             return self.stop_or_fail(&[stream], position, PlayError::Undecided { position, why });
         }
+
         let mut state = self.replay_state.lock();
         state.wide.note_read(share.position);
         if let Some(passed) = state.wide.holds.get_mut(&hold.position) {
@@ -508,6 +512,7 @@ impl Player {
             position: of,
             why: "waiting for its writer".to_owned(),
         };
+
         let mut pause = BACKOFF.0;
         loop {
             let end = self.log.end_of(&[stream]).await?;
@@ -519,6 +524,7 @@ impl Player {
             if !is_complete {
                 return Err(overdue());
             }
+
             let now = host.clock.now();
             let until = match self.scan.stuck {
                 Some((stuck, until)) if stuck == of => until,
@@ -528,6 +534,7 @@ impl Player {
                 }
             };
             self.scan.stuck = Some((of, until));
+
             if now >= until {
                 return match self.replay_decision(of, commit, end.term).await? {
                     ReplayedDecision::Decided(verdict) => {
@@ -550,6 +557,7 @@ impl Player {
                     }
                 };
             }
+
             if now.since(begun) >= deadline {
                 return Err(overdue());
             }
@@ -576,10 +584,12 @@ impl Player {
                     .add_decision(streams.to_vec(), decision);
                 return Ok(());
             }
+
             if clock.now() < until {
                 clock.sleep(WRITER_TIMEOUT).await;
                 continue;
             }
+
             tracing::warn!(%of, "aborting a transaction whose checked objects were freed");
             let verdict = TransactionOutcome::Aborted(AbortReason::Late);
             append_decision(&self.log, streams, TransactionDecision { of, verdict })
@@ -605,6 +615,7 @@ impl Player {
         } else {
             of.next()
         };
+
         let last = end.streams.first().map(|link| &link.backpointers);
         let span = Span::new(from.min(end.counter), end.counter);
         let mut reader = self.playback.log().stream_reader(stream, span, last);
@@ -613,6 +624,7 @@ impl Player {
         self.scan.stream = Some(stream);
         self.scan.term = end.term;
         self.scan.scanned_to = span.start;
+
         while let Some(entries) = reader.next().await? {
             let is_stuck = entries.iter().any(|entry| entry.kind == EntryKind::Unknown);
             let last = entries.last().map(|last| last.position.next());
@@ -667,11 +679,13 @@ impl Player {
                 Err(why) => return Ok(ReplayedDecision::Impossible(why)),
             }
         }
+
         replay.play_to(of, term).await?;
         let state = replay.replay_state.lock();
         if let Some(verdict) = state.decide(of, commit) {
             return Ok(ReplayedDecision::Decided(verdict));
         }
+
         let mut stopped = commit
             .decided_by()
             .into_iter()

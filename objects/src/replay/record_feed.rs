@@ -224,6 +224,7 @@ impl Playback {
         let Some((reading, end, term)) = &mut self.reading else {
             return Ok(false);
         };
+
         let end = *end;
         let term = *term;
         match reading.next(self.log.host()).await {

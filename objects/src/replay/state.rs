@@ -137,6 +137,7 @@ impl ReplayState {
                 }
             }
         }
+
         self.unpublished.extend(other.unpublished);
         self.open.extend(other.open);
         self.wide.merge(other.wide);
@@ -240,6 +241,7 @@ impl ReplayState {
             "O3: {position} comes behind {:?}",
             self.applied
         );
+
         let mine = self.session.is_none_or(|session| session == stamp.session);
         self.apply_wide_below(position, None)?;
         match ObjectRecord::parse(payload) {
@@ -251,6 +253,7 @@ impl ReplayState {
             }
             record => self.apply_record(position, mine, links, payload, record)?,
         }
+
         self.wide.joined = None;
         self.note_changed(position, links);
         self.applied = Some(position);
@@ -342,6 +345,7 @@ impl ReplayState {
         if let Some((header, _)) = WideRecord::parse(part) {
             return Ok(Some(crate::codec::wide(header, b"")));
         }
+
         let joined = self.wide.joined.clone().filter(|(of, _)| *of == position);
         let (_, whole) = joined.ok_or(MissingInput::Parts(stream))?;
         if whole.is_none() {
@@ -361,6 +365,7 @@ impl ReplayState {
         let Some(stream) = self.affected_stream(position, links) else {
             return Ok(());
         };
+
         let streams = streams_of(links);
         let hold = GroupHold {
             id,
@@ -370,6 +375,7 @@ impl ReplayState {
         let Some((_, place)) = self.wide.place.filter(|(of, _)| *of == position) else {
             return Err(MissingInput::Place(stream, hold));
         };
+
         if let Some(place) = place {
             let links = links.to_vec();
             let passed = PassedHold {
@@ -397,6 +403,7 @@ impl ReplayState {
                 // The writer may have given up.
                 let _ = writer.send(verdict);
             }
+
             let is_due = |passed: &PassedHold| passed.place.position == position;
             // O8: no group changes before all have their inputs.
             for passed in self.wide.holds.values().filter(|it| is_due(it)) {
@@ -406,6 +413,7 @@ impl ReplayState {
                     return Err(MissingInput::Share(stream, passed.hold.clone()));
                 }
             }
+
             for (at, passed) in std::mem::take(&mut self.wide.holds) {
                 if !is_due(&passed) {
                     self.wide.holds.insert(at, passed);
@@ -643,6 +651,7 @@ impl ReplayState {
         if !commit.is_within(&streams) {
             return Ok(());
         }
+
         let published = self.decision(position, &streams).cloned();
         let verdict = match self.decide(position, commit) {
             Some(verdict) => {
@@ -673,6 +682,7 @@ impl ReplayState {
                 }
             },
         };
+
         if verdict == TransactionOutcome::Committed {
             self.check_images(position, commit)?;
             self.apply_writes(position, commit);
@@ -696,6 +706,7 @@ impl ReplayState {
         if commit.objects.len() > 1 && commit.objects.iter().any(in_doubt) {
             return None;
         }
+
         let loaded = |number: u32| {
             let object = self.object(commit.object(number))?;
             must_apply(object, position).then_some(object)
@@ -706,6 +717,7 @@ impl ReplayState {
                 return Some(TransactionOutcome::Aborted(AbortReason::Repeated(first)));
             }
         }
+
         let mut conflict = None;
         for check in &commit.checks {
             let found = loaded(check.object)?.version_of(&check.part);
@@ -759,6 +771,7 @@ impl ReplayState {
                 }
                 EncodedChange::Update(_) => None,
             };
+
             let objects = self.objects.get_mut(&named_object.stream);
             for object in objects.into_iter().flatten() {
                 if !must_apply(&**object, position) {
@@ -776,6 +789,7 @@ impl ReplayState {
                         object.stop(PlayError::Operation { position, why });
                     }
                 }
+
                 // All objects of the stream remember the key, or they would differ on repeated
                 // updates.
                 if number == 0

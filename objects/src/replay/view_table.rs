@@ -129,6 +129,7 @@ impl ViewTable {
         if !self.is_pending(which) {
             return None;
         }
+
         self.awaited.retain(|it| self.pending.contains_key(it));
         // Callers may wait for hundreds of objects. Loading them in turn would take seconds.
         let others = self
@@ -141,6 +142,7 @@ impl ViewTable {
             .chain(asked)
             .map(|(it, kind)| (it.clone(), *kind))
             .collect();
+
         // Objects of one stream may start at different positions. One would then wait for decisions
         // on records that the other's snapshot covers. So they are loaded one after the other.
         let mut streams = BTreeSet::new();

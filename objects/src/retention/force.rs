@@ -41,16 +41,19 @@ impl RetentionPolicy {
         Box::pin(async move {
             // Removes no name if the trim would be refused.
             self.log().check_trim(to).await?;
+
             let mut lost = self.reset_lost_runtime().await?;
             let mut lose = self.needs().await?;
             lose.retain(|need| need.from < to);
             self.save_runtime(&mut lose).await?;
+
             let named = self.find_lost(to).await?;
             // R10.
             if let Err(error) = self.remove_names(&named).await {
                 tracing::info!(%error, "lost objects are removed after the trim");
             }
             lost.extend(named);
+
             let finish = async { Ok((self.log().trim(to).await?, self.remove_lost().await?)) };
             let (trimmed, more) = finish.await.inspect_err(|_: &RetentionError| {
                 // Another call would not find them.
@@ -59,6 +62,7 @@ impl RetentionPolicy {
                 }
             })?;
             self.save_unused(trimmed).await;
+
             lost.extend(more);
             lost.sort_unstable();
             lost.dedup();
@@ -149,6 +153,7 @@ impl RetentionPolicy {
                 let manifests = snapshot::manifests(log, view.object()).await?;
                 Ok::<_, PlayError>(manifests.into_keys().next_back())
             };
+
             // Read first: updates that follow another client's reset lie above it, in any term.
             let as_of = log.watermark().await.map_err(PlayError::from)?;
             let before = newest_manifest().await?;
@@ -158,6 +163,7 @@ impl RetentionPolicy {
                 Err(PlayError::Trimmed(_)) if newest_manifest().await? == before => {}
                 Err(error) => return Err(error.into()),
             }
+
             let object = view.object().clone();
             let empty = (kind.fresh)(Position::FIRST).snapshot();
             let written = snapshot::write(log, object, as_of, false, empty, None).await;

@@ -97,6 +97,7 @@ impl LeaseWatch {
     /// position.
     pub async fn observe_leases(&mut self) -> Result<(), PlayError> {
         self.open_new().await?;
+
         // Objects without leases, removed ones, and those that a forced trim has lost.
         let mut free = BTreeSet::new();
         let mut round = SharedSync::default();
@@ -113,6 +114,7 @@ impl LeaseWatch {
                 Err(error) => tracing::debug!(%error, "could not check a lock"),
             }
         }
+
         for (stream, (queue, observed)) in &mut self.queues {
             match round.read(queue, |state| state.claims().count()).await {
                 Ok(0) | Err(PlayError::Trimmed(_) | PlayError::Removed) => {
@@ -126,11 +128,13 @@ impl LeaseWatch {
                 Err(error) => tracing::debug!(%error, "could not check a queue"),
             }
         }
+
         self.rounds += 1;
         let checks_sizes = self.rounds.is_multiple_of(SIZE_CHECK_ROUNDS);
         if checks_sizes {
             self.too_large.clear();
         }
+
         let mut all = 0;
         for (stream, map) in &self.maps {
             match round.read(map, MapState::has_leases).await {
@@ -154,6 +158,7 @@ impl LeaseWatch {
                 Err(error) => tracing::debug!(%error, "could not check a map"),
             }
         }
+
         self.locks.retain(|stream, _| !free.contains(stream));
         self.maps.retain(|stream, _| !free.contains(stream));
         self.queues.retain(|stream, _| !free.contains(stream));
@@ -165,6 +170,7 @@ impl LeaseWatch {
         let end = self.objects.log().end_of(&[leases_stream()]).await?;
         let (mut leased, has_missed) = self.read_new_leases(&end).await?;
         leased.retain(|stream| !self.is_watched(*stream));
+
         if has_missed || !leased.is_empty() {
             let all = self.objects.all().await?;
             for (name, listed) in all.iter().filter(|(_, it)| leased.contains(&it.stream)) {
@@ -175,6 +181,7 @@ impl LeaseWatch {
             }
         }
         self.read_to = Some((end.term, end.counter));
+
         while let Some(Ok(listed)) = self.search.as_mut().map(|it| it.found.try_recv()) {
             self.watch(&listed);
         }
@@ -190,6 +197,7 @@ impl LeaseWatch {
         let back = if is_same_term { 0 } else { LOOK_BACK };
         let from = read_to.map_or(end.counter, |to| to.min(end.counter));
         let from = Position(from.0.saturating_sub(back));
+
         let last = end.streams.first().map(|link| &link.backpointers);
         let mut leased = BTreeSet::new();
         let mut is_any_trimmed = false;
@@ -198,6 +206,7 @@ impl LeaseWatch {
             Some(Backpointers::Known(last)) => last.iter().any(|position| *position >= from),
             Some(Backpointers::Unknown) | None => true,
         };
+
         if is_new {
             let mut reader = log.stream_reader(shared, Span::new(from, end.counter), last);
             while let Some(entries) = reader.next().await? {
@@ -214,6 +223,7 @@ impl LeaseWatch {
             }
         }
         leased.remove(&shared);
+
         let has_missed = match read_to {
             None => true,
             // Looking back, it meets trimmed records that it has read.
@@ -238,6 +248,7 @@ impl LeaseWatch {
             }
             _ => true,
         };
+
         if fits {
             self.watch(listed);
         } else {

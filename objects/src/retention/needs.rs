@@ -146,6 +146,7 @@ impl RetentionPolicy {
         if policy.retained_streams().next().is_some() {
             held.extend(self.needs_of_retention().await?);
         }
+
         let histories = self.histories().await?;
         let by_stream: BTreeMap<_, _> = histories.iter().map(|it| (it.object.stream, it)).collect();
         let mut needs = vec![];
@@ -157,6 +158,7 @@ impl RetentionPolicy {
             }
             needs.push(need);
         }
+
         for history in &histories {
             needs.push(RequiredRange {
                 what: RangeOwner::Object(history.name.clone()),
@@ -166,6 +168,7 @@ impl RetentionPolicy {
                     .filter(|_| history.from < history.without_roll_back),
             });
         }
+
         needs.sort_by_cached_key(|need| (need.from, need.what.clone()));
         Ok((needs, histories))
     }
@@ -245,6 +248,7 @@ impl RetentionPolicy {
         for (name, listed) in self.objects().all().await? {
             all.push((name, listed.id(), Some(listed.since)));
         }
+
         for kind in RUNTIME {
             let stream = StreamId::of_name(kind);
             // Such a client cannot trim, so it only shows the result.
@@ -254,6 +258,7 @@ impl RetentionPolicy {
             let kind = kind.to_owned();
             all.push((kind.clone(), ObjectId { stream, kind }, None));
         }
+
         let mut objects = vec![];
         for batch in all.chunks(CONCURRENCY) {
             let histories = batch.iter().map(|(name, object, since)| {
@@ -275,6 +280,7 @@ impl RetentionPolicy {
             if to > end {
                 return Err(TrimError::BeyondEnd { asked: to, end }.into());
             }
+
             let (limit, held_by) = loop {
                 let known = self.objects().losses().snapshot_parts.clone();
                 let (needs, histories) = self.needs_and_histories().await?;
@@ -287,9 +293,11 @@ impl RetentionPolicy {
                 }
                 self.objects().losses().snapshot_parts.extend(lost);
             };
+
             let unended = self.end_removed_below(limit).await?;
             let limit = unended.as_ref().map_or(limit, |need| need.from);
             let held_by = unended.or(held_by);
+
             let trimmed = self.log().trim(limit).await?;
             self.save_unused(trimmed).await;
             Ok(TrimResult { trimmed, held_by })
@@ -308,6 +316,7 @@ impl RetentionPolicy {
         if self.log().is_mirror() || !self.objects().directory().read(has_any).await? {
             return Ok(None);
         }
+
         let survey = self.survey().await?;
         let removed: Vec<_> = survey.removed_below(to).collect();
         let mut needs = vec![];
@@ -361,6 +370,7 @@ impl RetentionPolicy {
             if trimmed == Position::FIRST || end.streams.iter().all(is_unused) {
                 return Ok(());
             }
+
             for (name, link) in RUNTIME.into_iter().zip(&end.streams) {
                 let kind = self.runtime_kind(name);
                 let object = kind.named(link.stream);
@@ -400,6 +410,7 @@ async fn read_history(
         let (mut manifests, unreadable) = snapshot::manifests_and_gap(log, object).await?;
         let newest = manifests.last_key_value().map(|(position, _)| *position);
         let manifests = manifests.split_off(&to);
+
         // If nothing else is left, later updates stay for a process that has the object loaded
         // (O12).
         let intact = without_lost(objects, &manifests).await?;
@@ -410,6 +421,7 @@ async fn read_history(
                 return Ok(Some(found));
             }
         }
+
         if before == Some(newest) {
             // R9.
             return unreadable.map_or(Ok(None), Err);
@@ -454,6 +466,7 @@ async fn history_of(
         .map(|(_, it)| *it)
         .max_by_key(|it| it.as_of)
         .cloned();
+
     let start = match since {
         Some(since) => Some(since),
         None if usable.is_empty() => first_position(log, object.stream).await?,
@@ -462,6 +475,7 @@ async fn history_of(
     // The remaining records may begin behind a snapshot. Then that is the start.
     let is_start = |start: &Position| usable.iter().all(|(_, it)| *start < it.as_of);
     let start = start.filter(is_start).map(|start| (start, start));
+
     let start_points = usable.iter().map(|(_, it)| (it.as_of, it.needs()));
     let mut start_points: Vec<StartPoint> = start
         .into_iter()
@@ -485,6 +499,7 @@ async fn history_of(
         })
         .collect();
     start_points.sort_unstable();
+
     let roll_back_until = past.iter().map(|(at, _)| at.plus(ROLL_BACK_WINDOW)).max();
     Ok(start_points.last().copied().map(|last| ObjectHistory {
         name: name.to_owned(),
@@ -507,16 +522,19 @@ async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<boo
     {
         return Ok(true);
     }
+
     let as_of = history.as_of();
     if !is_deleted(&log.read(as_of).await?) {
         return Ok(false);
     }
+
     // The deleted records may belong to other streams.
     let mut reader = read_stream(log, history.object.stream, as_of).await?;
     let entries = reader.next().await?.unwrap_or_default();
     if !entries.first().is_some_and(is_deleted) {
         return Ok(false);
     }
+
     // R9. Before an unreadable record, the reader reports a trim that it cannot rule out.
     for entry in entries {
         snapshot::readable(entry)?;

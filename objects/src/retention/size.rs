@@ -23,6 +23,7 @@ pub(super) async fn estimate_bytes(log: &Log, span: Span) -> Result<u64, Unavail
     };
     let mut records = 0;
     let mut bytes = 0;
+
     while records < span.len().min(SAMPLES_MAX * SAMPLE_RECORDS) && bytes < SAMPLED_BYTES_ENOUGH {
         let sample: Vec<Position> = (0..parts).map(pick).collect();
         let entries = log.read_each(&sample).await?;

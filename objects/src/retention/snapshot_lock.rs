@@ -42,6 +42,7 @@ impl SnapshotLock {
         {
             return Ok(());
         }
+
         self.end_turn().await;
         let lock = match self.lock.take().filter(|lock| !lock.is_removed()) {
             Some(lock) => lock,

@@ -136,15 +136,18 @@ impl SnapshotWriter {
                 last.pause_end = last.pause_end.min(latest);
             }
         }
+
         let exists = |it: &SurveyedObject| it.removed.is_none();
         self.examined
             .retain(|stream, _| survey.objects.get(stream).is_some_and(exists));
+
         let mut candidates = vec![];
         for object in survey.objects.values().filter(|it| exists(it)) {
             candidates.extend(self.find_candidate(survey, object).await?);
         }
         let size = |it: &SnapshotCandidate<'_>| it.saved_bytes + it.unsaved.bytes;
         candidates.sort_by_key(size);
+
         for batch in batches(&candidates, |it| size(it) <= SMALL_BYTES) {
             let plans = if full.is_some() {
                 Box::pin(self.write_in_reserve(survey, batch)).await?
@@ -159,6 +162,7 @@ impl SnapshotWriter {
                 self.note(candidate, plan.ok().flatten());
             }
         }
+
         self.lock.end_turn().await;
         Ok(!candidates.is_empty())
     }
@@ -200,6 +204,7 @@ impl SnapshotWriter {
             Some(SnapshotPlan::Write { bytes, .. }) => (bytes, 0),
             None => (0, 0),
         };
+
         let pause = LOAD_PAUSE + Duration::from_secs(bytes / LOADED_BYTES_PER_SECOND);
         let last = LastExamination {
             is_busy: false,
@@ -223,6 +228,7 @@ impl SnapshotWriter {
         else {
             return Ok(None);
         };
+
         let usage = &survey.usage[&stream];
         let all = UpdateVolume {
             updates: usage.records,
@@ -241,6 +247,7 @@ impl SnapshotWriter {
         {
             return Ok(None);
         }
+
         let listed = snapshot::list_recent(self.log(), &object.id).await?;
         let (manifest, newest) = listed.newest().unzip();
         let as_of = newest.map_or(kept.start, |it| it.as_of);
@@ -257,6 +264,7 @@ impl SnapshotWriter {
             },
             is_trimmed: newest.is_none_or(|it| kept.start >= it.lowest_update()),
         };
+
         let has_references = newest.is_some_and(|it| it.refers_to.is_some());
         let is_too_large = candidate.saved_bytes > self.memory;
         if is_too_large && !is_paused {
@@ -265,6 +273,7 @@ impl SnapshotWriter {
                 "snapshots are too large for this retention task; run one with a higher limit"
             );
         }
+
         let is_loaded = self.objects.replay_state().any_playable(&object.id).is_ok();
         let plan = if is_too_large || as_of >= kept.end && !has_references {
             SnapshotPlan::Wait { updates: 0 }
@@ -282,6 +291,7 @@ impl SnapshotWriter {
         if matches!(plan, SnapshotPlan::Write { .. }) {
             return Ok(Some(candidate));
         }
+
         // The object was not loaded, so no new pause begins.
         let pause_end = last.map_or(self.log().host().clock.now(), |it| it.pause_end);
         let is_same = |it: &LastExamination| it.kept.is_some_and(|then| then.start == kept.start);
@@ -313,6 +323,7 @@ impl SnapshotWriter {
             mut unsaved,
             ..
         } = *candidate;
+
         let stream = object.id.stream;
         let mut new_bytes = unsaved.bytes;
         if let Some(last) = self.examined.get(&stream)
@@ -323,6 +334,7 @@ impl SnapshotWriter {
             }
             new_bytes = self.bytes_between(stream, then.end, kept.end).await?;
         }
+
         let loaded_bytes = saved_bytes + unsaved.bytes;
         let pays = new_bytes >= object.worth_bytes().max(loaded_bytes / 2);
         let every = survey.policy.every().for_size(saved_bytes);
@@ -364,6 +376,7 @@ impl SnapshotWriter {
         } = *candidate;
         let stream = object.id.stream;
         let is_full = self.reserve_bytes.is_some();
+
         let (bytes, refers_to) = {
             let state = self.objects.replay_state();
             let loaded = state.any_playable(&object.id)?;
@@ -374,6 +387,7 @@ impl SnapshotWriter {
             let bytes = loaded.snapshot_bytes().or_else(measure);
             (bytes.unwrap_or(saved_bytes), loaded.refers_to())
         };
+
         let write = |bytes, copies_values| {
             Ok(SnapshotPlan::Write {
                 bytes,
@@ -389,6 +403,7 @@ impl SnapshotWriter {
             let least = appended.saturating_add(object.worth_bytes());
             freed >= least.max(appended.saturating_mul(factor))
         };
+
         if candidate.is_trimmed {
             let needed = refers_to.unwrap_or(kept.end);
             let freed = self.bytes_between(stream, kept.start, needed).await?;
@@ -403,6 +418,7 @@ impl SnapshotWriter {
                 return write(bytes, false);
             }
         }
+
         let every = survey.policy.every().for_size(saved_bytes);
         if every.is_reached_by(unsaved) && !is_full {
             return write(bytes, false);
@@ -467,6 +483,7 @@ impl SnapshotWriter {
         if listed.newest().map(|(position, _)| position) != candidate.manifest {
             return Ok(Some(SnapshotPlan::Wait { updates: 0 }));
         }
+
         let view = self.view_of(candidate);
         let plan = self.load_and_plan(survey, candidate, &view).await?;
         let Some(SnapshotPlan::Write {
@@ -476,6 +493,7 @@ impl SnapshotWriter {
         else {
             return Ok(plan);
         };
+
         let mut log = self.log();
         if let Some(reserve) = &self.reserve_bytes {
             let take = |left| room_after(left, candidate, bytes);
@@ -487,6 +505,7 @@ impl SnapshotWriter {
             }
             log = self.objects.log_for(SpaceClass::Reserve);
         }
+
         if copies_values && let Some(map) = self.map_of(id) {
             in_log::move_values(&map, log, candidate.kept.end).await?;
         }
@@ -507,6 +526,7 @@ impl SnapshotWriter {
             let is_own = self.kind_of(&it.name, &it.object).is_some();
             is_own && it.blocks_trim(to, end) && it.snapshot_bytes() <= self.memory
         });
+
         let size = |it: &ObjectHistory| it.snapshot_bytes() + survey.bytes(&[it.object.stream]);
         histories.sort_by_key(size);
         for batch in batches(&histories, |it| size(it) <= SMALL_BYTES) {
@@ -519,6 +539,7 @@ impl SnapshotWriter {
                 }
             }
         }
+
         self.lock.end_turn().await;
         Ok(())
     }
@@ -532,6 +553,7 @@ impl SnapshotWriter {
         let Some(kind) = self.objects.kind(&id.kind) else {
             return Ok(());
         };
+
         let view = UntypedView::new(&self.objects, id.stream, kind);
         view.sync().await?;
         let (bytes, refers_to) = {
@@ -542,10 +564,12 @@ impl SnapshotWriter {
                 loaded.refers_to(),
             )
         };
+
         // It could not fit into the reserve, which a forced trim needs.
         if bytes > MEMORY && self.log().has_full_unit().await {
             return Ok(());
         }
+
         if let Some(map) = self.map_of(id) {
             in_log::move_values(&map, self.log(), to).await?;
         } else if history.newest.is_some() && refers_to.is_some_and(|it| it <= history.from) {

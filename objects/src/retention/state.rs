@@ -273,6 +273,7 @@ impl RetentionState {
         if !is_newer {
             return;
         }
+
         // The time reaches marks from the future without a step, so those were wrong.
         let last = self
             .marks
@@ -284,6 +285,7 @@ impl RetentionState {
         {
             (self.marks).retain(|it| !is_ahead(it, last_ms) || is_ahead(it, mark.wall_ms));
         }
+
         self.marks.push(mark);
         if self.marks.len() > MARKS_MAX {
             for precision in [512, 256, 128, 64, 32] {

@@ -181,6 +181,7 @@ impl RetentionPolicy {
                 }
                 usable.checked_trims(self.log(), &survey).await?;
             }
+
             let trim = StreamTrim { stream, to };
             self.apply_trim(&survey, trim, limit, RetentionUpdate::Trim(vec![trim]))
                 .await
@@ -205,6 +206,7 @@ impl RetentionPolicy {
                     object.since.max(survey.policy.trim_point(stream)),
                 ));
             }
+
             let to = survey
                 .kept(stream)
                 .map_or(Position::FIRST, |kept| kept.end.min(end));
@@ -229,6 +231,7 @@ impl RetentionPolicy {
     ) -> Result<Position, StreamTrimError> {
         let stream = trim.stream;
         check_holds(survey, stream, limit)?;
+
         let lineage = survey.lineage(stream);
         if !self
             .decide(
@@ -243,6 +246,7 @@ impl RetentionPolicy {
         {
             return Err(StreamTrimError::Overtaken);
         }
+
         // AUTH-42: any writer may have decided the higher point.
         let to = if stream.is_secret() {
             trim.to
@@ -278,6 +282,7 @@ impl RetentionPolicy {
         });
         let mut held: Vec<_> = held.collect();
         held.sort_by_key(|(usage, _)| Reverse(usage.bytes));
+
         let mut found = BTreeMap::new();
         for (usage, hold) in held.into_iter().take(MEASURED_MAX) {
             let RangeOwner::Cursor(name) = &hold.what else {
@@ -289,6 +294,7 @@ impl RetentionPolicy {
             if bytes <= usage.bytes / BLOCKED_FRACTION {
                 continue;
             }
+
             let new = BlockingCursor {
                 name: name.clone(),
                 position: hold.from,
@@ -300,6 +306,7 @@ impl RetentionPolicy {
             cursor.bytes += bytes;
             *records += bytes / (usage.bytes / usage.records.max(1)).max(1);
         }
+
         found.retain(|_, (it, records)| it.bytes >= BLOCKED_BYTES || *records >= BLOCKED_RECORDS);
         Ok(found.into_values().map(|(cursor, _)| cursor).collect())
     }
@@ -321,6 +328,7 @@ impl RetentionPolicy {
             let usable = UsableSnapshots::below(log, &object.id, to).await?;
             to = usable.lowest_update().unwrap_or_default();
         }
+
         if to <= from {
             return Ok(0);
         }
@@ -368,6 +376,7 @@ fn summarise(
             .keys()
             .filter(|it| names.contains_key(it)),
     );
+
     let mut all = BTreeMap::new();
     for stream in &streams {
         let mut summary = empty_summary(survey, *stream);
@@ -375,6 +384,7 @@ fn summarise(
         summary.trimmed = summary.trimmed.max(log_trimmed);
         all.insert(*stream, summary);
     }
+
     for stream in streams {
         let own = survey.streams_of(stream);
         let lineage = survey.lineage(stream);
@@ -386,6 +396,7 @@ fn summarise(
             .max();
         let mut holds = survey.holds.of(&lineage, COMMON_HOLDS_LISTED).concat();
         holds.retain(|hold| Some(hold.from) < end);
+
         let is_removed = all[&stream].removed;
         for (depth, ancestor) in lineage.iter().enumerate() {
             let Some(summary) = all.get_mut(ancestor) else {
@@ -398,6 +409,7 @@ fn summarise(
             summary.held_by.extend_from_slice(&holds);
         }
     }
+
     let deleted: BTreeMap<_, _> = survey.policy.deleted().collect();
     let mut all: Vec<_> = all.into_values().collect();
     all.retain(|it| {
@@ -409,6 +421,7 @@ fn summarise(
         let is_resumed = SavedAppend::is_resume_stream(it.stream);
         it.records > 0 || !(it.removed || is_runtime || is_deleted || is_resumed)
     });
+
     for summary in &mut all {
         summary
             .held_by

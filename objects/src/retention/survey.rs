@@ -77,6 +77,7 @@ impl RetentionPolicy {
         let policy = round.read(self, Clone::clone).await?;
         let holds = |cursors: &_| StreamHolds::new(cursors, &policy);
         let holds = round.read(&cursors, holds).await?;
+
         let usage = log.stream_usage().await?.into_iter();
         // Trimmed records cannot be restored, so no single clock decides.
         let now_ms = if policy.wants_marks() {
@@ -84,6 +85,7 @@ impl RetentionPolicy {
         } else {
             None
         };
+
         Ok(StreamSurvey {
             watermark,
             now_ms,
@@ -111,6 +113,7 @@ fn objects_of(directory: &DirectoryState) -> BTreeMap<StreamId, SurveyedObject> 
     let removed = directory
         .removed()
         .map(|it| SurveyedObject::new(&it.name, &it.entry, Some(it.at)));
+
     let all = removed.chain(named).chain(runtime);
     all.map(|it| (it.id.stream, it)).collect()
 }
@@ -197,6 +200,7 @@ impl StreamSurvey {
         let Some(kept) = self.kept(stream).filter(|_| self.bytes(&[stream]) > enough) else {
             return Ok(Position::FIRST);
         };
+
         let mut searched = kept;
         while searched.len() > 1 {
             let middle = searched.start.plus(searched.len() / 2);
@@ -221,6 +225,7 @@ impl StreamSurvey {
                 .age_ms
                 .is_some()
         };
+
         // R7: a mark is itself a record of the runtime.
         let mut objects = self
             .objects

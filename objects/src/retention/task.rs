@@ -128,6 +128,7 @@ impl RetentionTask {
                     until_dropped.run_until_cancelled(leases.run()).await;
                 });
             }
+
             loop {
                 let pause = self.interval.pause() + PAUSE_PER_STREAM * self.streams;
                 host.clock.sleep(host.random.jittered(pause)).await;
@@ -160,6 +161,7 @@ impl RetentionTask {
             let end = self.log().end().await.map_err(PlayError::from)?.counter;
             let full = FullDisk::find(self.log()).await?;
             let is_full = full.is_some();
+
             // Failed appends must not stop the trims.
             let mut noted = self.expire_pins().await;
             let mut survey = self.policy.survey().await?;
@@ -167,11 +169,13 @@ impl RetentionTask {
             if self.snapshots.kinds.is_empty() {
                 noted = noted.and(self.write_mark(&survey, end).await);
             }
+
             let written = if self.is_diverged() {
                 Ok(false)
             } else {
                 Box::pin(self.snapshots.write_due(&survey, full)).await
             };
+
             let mut result = None;
             if self.snapshots.kinds.is_empty() && self.log().caller().may(Role::Control) {
                 self.fill_holes(Span::new(survey.watermark.min(end), end), is_full)
@@ -181,6 +185,7 @@ impl RetentionTask {
                 }
                 result = Box::pin(self.trim_all(&survey, is_full)).await?;
             }
+
             noted.and(written).and(Ok(result))
         })
     }
@@ -214,6 +219,7 @@ impl RetentionTask {
         if !is_full && overdue <= open.start {
             return;
         }
+
         let log = self.log();
         let filled = async { log.check_trim(log.end().await?.counter).await };
         if let Err(error) = filled.await {
@@ -228,11 +234,13 @@ impl RetentionTask {
         is_full: bool,
     ) -> Result<Option<TrimResult>, RetentionError> {
         let is_complete = self.trimmer.trim(survey, is_full).await?;
+
         let round = self.rounds;
         self.rounds += 1;
         if round.is_multiple_of(REPORT_ROUNDS) {
             self.report_blockers(survey).await?;
         }
+
         // Read again, since an admin may have corrected the policy.
         let released = self
             .policy
@@ -244,9 +252,11 @@ impl RetentionTask {
         if to == Position::FIRST || !is_complete {
             return Ok(None);
         }
+
         if to > self.trimmed && round.is_multiple_of(1 + survey.objects.len() / OBJECTS_PER_ROUND) {
             self.trimmed = self.policy.trim(to).await?.trimmed;
         }
+
         let to = survey.released(self.log(), StreamId::NONE).await?;
         let held_by = survey
             .holds
@@ -309,6 +319,7 @@ impl RetentionTask {
             }
             return Ok(());
         };
+
         let newest = survey.policy.newest_mark();
         let has_limit = survey.policy.retention().has_limit();
         let is_due = newest.is_none_or(|newest| {
@@ -319,11 +330,13 @@ impl RetentionTask {
         if !is_due {
             return Ok(());
         }
+
         let (from, mut bytes) = newest.map_or((Position::FIRST, 0), |it| (it.end, it.bytes));
         if has_limit {
             let added = estimate_bytes(self.log(), Span::new(from.min(end), end)).await;
             bytes = bytes.saturating_add(added.map_err(PlayError::from)?);
         }
+
         let mark = TimedEnd {
             wall_ms,
             end,

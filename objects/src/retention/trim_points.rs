@@ -121,11 +121,13 @@ impl UsableSnapshots {
         let Some(allowed) = self.list.trims(Position(u64::MAX)) else {
             return Ok(vec![]);
         };
+
         // A reader that has all updates then lies above the trim point, however long it is idle.
         let mut updates = allowed.updates;
         if let Some(kept) = survey.kept(updates.stream) {
             updates.to = updates.to.min(kept.end);
         }
+
         let mut trims = vec![updates, allowed.manifests, allowed.parts];
         trims.retain(|trim| {
             survey
@@ -149,6 +151,7 @@ impl UsableSnapshots {
         let Some(allowed) = usable.list.trims(Position(u64::MAX)) else {
             return Ok(vec![]);
         };
+
         let lower = |StreamTrim { stream, to }| {
             let mut to = decided.iter().find(|it| it.stream == stream)?.to.min(to);
             if stream == allowed.manifests.stream {

@@ -97,11 +97,13 @@ impl StreamTrimmer {
         Box::pin(self.drop_forged_points(survey)).await?;
         // Before new decisions, since a full disk may have no room for them.
         self.tell_units().await?;
+
         let followed = self.watermark_before_grace(survey.watermark);
         let followed = if is_full { survey.watermark } else { followed };
         let mut proposals = self.propose_for_native(survey, followed).await?;
         proposals.extend(self.propose_for_objects(survey, followed).await?);
         let is_complete = self.policy.decide(survey, &proposals).await?;
+
         self.tell_units().await?;
         self.forget_deleted(survey).await?;
         Ok(is_complete)
@@ -114,12 +116,14 @@ impl StreamTrimmer {
         if points.values().all(|to| *to <= survey.watermark) {
             return Ok(());
         }
+
         let end = self.log().end().await.map_err(PlayError::from)?.counter;
         let forged: Vec<_> = points
             .iter()
             .map(|(&stream, &to)| StreamTrim { stream, to })
             .filter(|trim| trim.to > end)
             .collect();
+
         for trims in forged.chunks(DELETED_MAX) {
             tracing::warn!(
                 count = trims.len(),
@@ -155,6 +159,7 @@ impl StreamTrimmer {
             let Some(kept) = survey.kept(stream) else {
                 continue;
             };
+
             let mut to = survey.holds.limit(&[stream], kept.end);
             if stream == leases_stream() {
                 if survey.bytes(&[stream]) < LEASES_BYTES {
@@ -167,6 +172,7 @@ impl StreamTrimmer {
                 let with_input = self.input_trim_point(survey, stream).await;
                 to = to.min(released.max(with_input.unwrap_or_default()));
             }
+
             if to > kept.start {
                 proposals.push(TrimProposal {
                     lineage: vec![stream],
@@ -206,6 +212,7 @@ impl StreamTrimmer {
     ) -> Result<Vec<TrimProposal>, PlayError> {
         self.examined
             .retain(|stream, _| survey.objects.contains_key(stream));
+
         let mut due = vec![];
         for (stream, object) in &survey.objects {
             let mut limit = survey.holds.limit(&survey.lineage(*stream), followed);
@@ -217,6 +224,7 @@ impl StreamTrimmer {
                 );
             }
         }
+
         let mut proposals = vec![];
         for batch in due.chunks(CONCURRENCY) {
             let all = batch
@@ -277,6 +285,7 @@ impl StreamTrimmer {
             let usable = UsableSnapshots::below(log, &object.id, limit).await?;
             return Ok((usable.checked_trims(log, survey).await?, usable.next));
         }
+
         self.policy.end_removed(survey, object).await?;
         let used = object
             .streams
@@ -302,6 +311,7 @@ impl StreamTrimmer {
         if std::mem::replace(&mut self.term, term) != term {
             self.confirmed.clear();
         }
+
         let mut decided = self.policy.read_local(|it| it.trim_points().clone())?;
         let news = decided
             .iter()
@@ -309,6 +319,7 @@ impl StreamTrimmer {
         let (secret, mut news): (Vec<_>, Vec<_>) = news
             .map(|(&stream, &to)| StreamTrim { stream, to })
             .partition(|trim| trim.stream.is_secret());
+
         if !secret.is_empty() {
             match Box::pin(UsableSnapshots::limit_for_users(self.log(), &secret)).await {
                 Ok(allowed) => news.extend(allowed),
@@ -318,6 +329,7 @@ impl StreamTrimmer {
                 }
             }
         }
+
         if !news.is_empty() {
             self.log().trim_streams(&news).await?;
         }
@@ -336,6 +348,7 @@ impl StreamTrimmer {
             });
             trims.filter(|trim| trim.to > Position::FIRST)
         };
+
         for due in due.chunks(DELETED_MAX) {
             let mut trims: Vec<_> = due.iter().flat_map(trims_of).collect();
             let forgotten = BTreeSet::from_iter(self.log().forget_streams(&trims).await?);
@@ -343,6 +356,7 @@ impl StreamTrimmer {
             if !trims.is_empty() {
                 self.policy.update(&RetentionUpdate::Forget(trims)).await?;
             }
+
             let mut objects = due.to_vec();
             objects.retain(|it| {
                 survey.objects.contains_key(it)
@@ -354,6 +368,7 @@ impl StreamTrimmer {
             {
                 self.policy.retain_stream(*stream, None).await?;
             }
+
             if !objects.is_empty() {
                 let directory = self.policy.objects().directory();
                 directory.update(&DirectoryUpdate::Forget(objects)).await?;
@@ -368,6 +383,7 @@ impl StreamTrimmer {
         let now = self.now();
         let objects = survey.objects.iter();
         let removed = objects.filter_map(|(stream, object)| Some((*stream, object.removed?)));
+
         let before = std::mem::take(&mut self.empty_since);
         for (stream, at) in removed.chain(survey.policy.deleted()) {
             let is_empty = survey
@@ -379,6 +395,7 @@ impl StreamTrimmer {
                     .insert(stream, before.get(&stream).copied().unwrap_or(now));
             }
         }
+
         let time = if self.empty_since.len() > DELETED_MAX {
             FORGET_MANY_AFTER
         } else {

@@ -128,6 +128,7 @@ impl ManifestList {
             is_certain(*position) && it.as_of <= keep_from
         };
         let (position, start) = self.valid().filter(is_usable).last()?;
+
         let mut updates = start.lowest_update();
         let mut parts = ManifestFloor::of((position, start)).parts;
         let mut first_needed = position;
@@ -139,6 +140,7 @@ impl ManifestList {
                 first_needed = first_needed.min(*at);
             }
         }
+
         let valid = self.valid().map(|(position, _)| position);
         let manifests = valid.take_while(|it| *it <= first_needed).last();
         let object = &start.object;

@@ -71,6 +71,7 @@ impl<'a> PartCutter<'a> {
             self.window.extend_from_slice(now);
             self.open = later;
         }
+
         let usual = self.usual_bytes;
         let mut cuts = FastCDC::new(&self.window, usual / 4, usual, PART_BYTES_MAX as u32);
         let part = &self.window[..cuts.next()?.length];

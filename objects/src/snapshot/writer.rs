@@ -65,6 +65,7 @@ pub(crate) async fn prepare(
     let mut crc = crc32fast::Hasher::new();
     let mut inline = Bytes::new();
     let mut chunks = vec![];
+
     // Only its parts keep a trim of the whole log from passing the snapshot of a roll-back (R3).
     if bytes <= INLINE_BYTES_MAX && !image.is_past {
         inline = buffers.concat().into();
@@ -76,6 +77,7 @@ pub(crate) async fn prepare(
         let found = found.map_err(UpdateError::NotAppended)?;
         chunks = write_missing(log, stream, ImageReader::new(buffers), &parts, found).await?;
     }
+
     let mut manifest = SnapshotManifest {
         object: image.object,
         as_of: image.as_of,
@@ -133,6 +135,7 @@ pub(crate) async fn publish(
             Ok(position) => return Ok(Snapshot::of(position, &manifest)),
             Err(error) => error.into(),
         };
+
         let room = part_bytes_max(&error).filter(|_| !manifest.inline.is_empty());
         let mut appender = PartAppender::new(log, parts_stream_of(&manifest.object));
         appender.room = room.ok_or(error)?;
@@ -193,6 +196,7 @@ async fn write_missing(
     let mut appender = PartAppender::new(log, stream);
     let mut positions = vec![];
     let mut batch: Vec<(usize, Bytes)> = vec![];
+
     for (index, part) in parts.iter().enumerate() {
         let bytes = content.take(part.bytes).ok().flatten();
         if !found.contains_key(&index) {
@@ -205,6 +209,7 @@ async fn write_missing(
         }
         yield_now().await;
     }
+
     positions.extend(found);
     positions.sort_by_key(|(index, _)| *index);
     Ok(positions.into_iter().map(|(_, part)| part).collect())
@@ -239,6 +244,7 @@ impl<'a> PartAppender<'a> {
         if let Some(pause) = self.pause {
             clock.sleep(pause).await;
         }
+
         loop {
             let mut indexes = vec![];
             let mut records = vec![];
@@ -248,6 +254,7 @@ impl<'a> PartAppender<'a> {
                     records.push(codec::chunk(bytes)?);
                 }
             }
+
             let begun = clock.now();
             let appended = self.log.append_in_order(&records, &[self.stream]).await;
             self.pause = Some(clock.now().since(begun));

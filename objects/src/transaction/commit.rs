@@ -210,9 +210,11 @@ impl Objects {
             }
             return Ok(decided);
         }
+
         let waiter = VerdictWaiter::new(self);
         let (position, mut verdict) = self.append_and_apply(log, encoded, &waiter).await?;
         let undecided = |why| DecideError::Undecided { position, why };
+
         if verdict.is_none() {
             self.sync().await.map_err(undecided)?;
             verdict = waiter.take(position);
@@ -226,6 +228,7 @@ impl Objects {
             let why = "the written objects could not be replayed".to_owned();
             undecided(PlayError::Undecided { position, why })
         })?;
+
         if encoded.needs_decision {
             let decision = TransactionDecision {
                 of: position,
@@ -257,6 +260,7 @@ impl Objects {
                 .await?;
             return Ok((position, waiter.take(position)));
         }
+
         let records = std::slice::from_ref(&encoded.record);
         let appended = log
             .append_batch(records, streams)
@@ -266,6 +270,7 @@ impl Objects {
         if let Some(verdict) = waiter.take(position) {
             return Ok((position, Some(verdict)));
         }
+
         let applied = self
             .apply_own(OwnRecords::new(appended, streams, records.to_vec()))
             .await;
@@ -321,6 +326,7 @@ impl TransactionBuilder {
         let metrics = self.objects.metrics();
         let began = host.clock.now();
         let mut pause = BACKOFF.0;
+
         for attempts in 1.. {
             let mut extensions = TransactionExtensions::default();
             // Checks protect its reads at its position, so it may begin with the local state.
@@ -333,12 +339,14 @@ impl TransactionBuilder {
             } else {
                 self.objects.sync().await?;
             }
+
             let mut attempt = self.run_body(&mut body, &mut extensions).await;
             let is_checked = matches!(&attempt, Ok((_, Some(prepared))) if prepared.is_checked);
             if skips_sync && !is_checked {
                 self.objects.sync().await?;
                 attempt = self.run_body(&mut body, &mut extensions).await;
             }
+
             // The body may have failed because an object missed trimmed records. Then reload that
             // from a snapshot.
             if matches!(attempt, Err(TransactError::Body(_)))
@@ -346,6 +354,7 @@ impl TransactionBuilder {
             {
                 attempt = self.run_body(&mut body, &mut extensions).await;
             }
+
             let (value, attempt) = attempt?;
             let Some(attempt) = attempt else {
                 return Ok(CommitResult {
@@ -355,6 +364,7 @@ impl TransactionBuilder {
                     repeats: None,
                 });
             };
+
             let committed = self
                 .objects
                 .commit_and_publish(&attempt.encoded, self.publishes_in_background);
@@ -390,6 +400,7 @@ impl TransactionBuilder {
                     continue;
                 }
             };
+
             metrics.committed.increment(1);
             return Ok(CommitResult {
                 value,
@@ -427,6 +438,7 @@ impl TransactionBuilder {
         let as_of = transaction.as_of();
         let value = body(&mut transaction);
         *extensions = std::mem::take(&mut transaction.extensions);
+
         let value = value.map_err(TransactError::Body)?;
         let expected = transaction.expected();
         let is_checked = transaction.is_checked;
@@ -434,6 +446,7 @@ impl TransactionBuilder {
             return Ok((value, None));
         };
         drop(state);
+
         if let Some(once) = &self.once {
             check_key_length(once)?;
         }
@@ -464,6 +477,7 @@ impl TransactionBuilder {
             metrics.retried.increment(1);
             return Ok(());
         }
+
         metrics.aborted.increment(1);
         // Expected parts were not read, so the conflicting write may be much older.
         let start = if is_final {
@@ -483,6 +497,7 @@ impl TransactionBuilder {
             position,
             attempts,
         } = lost;
+
         let between = Span::new(start, position);
         let newer = found.newest.filter(|newest| *newest >= between.start);
         let written = match newer {
@@ -491,6 +506,7 @@ impl TransactionBuilder {
             Some(position) => stamp_at(self.objects.log(), position).await,
             None => self.last_write(&object, &part, between).await,
         };
+
         ConflictReport {
             object,
             part,
@@ -514,6 +530,7 @@ impl TransactionBuilder {
             .read_stream(object.stream, span, None)
             .await
             .ok()?;
+
         let state = self.objects.replay_state();
         let loaded = state.object(object)?;
         let mut entries = entries.iter().rev();

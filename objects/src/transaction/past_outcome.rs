@@ -29,12 +29,14 @@ impl Objects {
             let Some(record) = StreamRecord::of(&entry) else {
                 return Ok(None);
             };
+
             for stream in &record.streams {
                 match self.outcome_in(*stream, &record, end.term).await {
                     Err(PlayError::Trimmed(_)) => {}
                     found => return found,
                 }
             }
+
             if record.streams.is_empty() {
                 return Ok(None);
             }
@@ -67,11 +69,13 @@ impl Objects {
                 .is_at(position)
                 .then_some(share.outcome.verdict));
         }
+
         let whole = parts::read(log, stream, record).await?;
         let commit = whole.and_then(|whole| CommitRecord::parse(&whole));
         let Some(commit) = commit.filter(|it| it.is_within(&record.streams)) else {
             return Ok(None);
         };
+
         let player = Player::new(log, self.registry(), None);
         match player.replay_decision(position, &commit, term).await? {
             ReplayedDecision::Decided(outcome) => Ok(Some(outcome)),

@@ -101,6 +101,7 @@ impl Objects {
             let known = state.unpublished(Some(stream), as_of);
             (known, state.open_transactions(stream, as_of))
         };
+
         for (streams, decision) in known {
             append_decision(self.log(), &streams, decision).await?;
         }
@@ -139,6 +140,7 @@ impl Objects {
         let Some(record) = ahead.next().await?.filter(|it| it.position == of) else {
             return Ok(());
         };
+
         if WideRecord::peek(&record.payload) == Some(WideRecord::Begin) {
             let id = WideId {
                 begin: of,
@@ -146,6 +148,7 @@ impl Objects {
             };
             return Ok(self.close_wide(id, ahead, silence).await?);
         }
+
         let (whole, _) = parts::resolve(log, stream, &record, silence).await?;
         let commit = whole.and_then(|whole| CommitRecord::parse(&whole));
         let Some(commit) =
@@ -153,6 +156,7 @@ impl Objects {
         else {
             return Ok(());
         };
+
         let mut silence = WriterSilence::default();
         while find_decision(log, stream, of, &record.streams)
             .await?
@@ -161,6 +165,7 @@ impl Objects {
             if silence.pause(log, of, WRITER_TIMEOUT).await {
                 continue;
             }
+
             let term = log.end().await.map_err(PlayError::from)?.term;
             let player = Player::new(log, self.registry(), None);
             return match player.replay_decision(of, &commit, term).await? {
@@ -219,6 +224,7 @@ fn track_open(open: &mut BTreeMap<Position, Vec<StreamId>>, record: StreamRecord
         // Unlike an update, a transaction cannot be parsed from its first part.
         Err(_) => first_part.is_some(),
     };
+
     if may_begin {
         open.insert(record.position, record.streams);
     }

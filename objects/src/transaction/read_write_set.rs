@@ -137,6 +137,7 @@ impl Writes {
         if let Some(refused) = self.refused {
             return Err(refused);
         }
+
         let commit = CommitRecord {
             objects: self.objects,
             checks,
@@ -149,6 +150,7 @@ impl Writes {
         if asked > limit {
             return Err(UpdateError::TooMany { asked, limit });
         }
+
         // GC-11: the objects that were read must know of it before their history goes.
         let read = commit.decided_by().into_iter().map(|object| object.stream);
         let streams: BTreeSet<StreamId> = written.iter().copied().chain(read).collect();
@@ -251,6 +253,7 @@ impl<'a> Transaction<'a> {
         let typed = replay_state.playable::<O>(object.named())?;
         let seen = self.version_of(object.named(), &part);
         let number = self.writes.number(object.named());
+
         match part {
             ObjectPart::Key(key) => drop(self.keys.insert((number, key), seen)),
             part @ (ObjectPart::Whole | ObjectPart::Keys(_) | ObjectPart::Lease(_)) => {
@@ -330,6 +333,7 @@ impl<'a> Transaction<'a> {
         if self.writes.is_empty() && self.writes.refused.is_none() {
             return None;
         }
+
         let mut keys = self.keys;
         let is_read = |number: u32, part: &ObjectPart| match part {
             ObjectPart::Key(key) => {
@@ -350,6 +354,7 @@ impl<'a> Transaction<'a> {
                     || self.others.iter().any(|other| other.object == number)
             }
         };
+
         let protected: Vec<(u32, ObjectPart, PartVersion)> = match self.isolation {
             Isolation::Serializable => vec![],
             Isolation::Snapshot => self.touched,
@@ -359,6 +364,7 @@ impl<'a> Transaction<'a> {
                 .filter(|(number, part, _)| is_read(*number, part))
                 .collect(),
         };
+
         let mut checks = match self.isolation {
             Isolation::Serializable => self.others,
             Isolation::Snapshot | Isolation::WriteWrite => {
@@ -377,6 +383,7 @@ impl<'a> Transaction<'a> {
                 }
             }
         }
+
         let keys = keys.into_iter().map(|((object, key), seen)| VersionCheck {
             object,
             part: ObjectPart::Key(key),

@@ -156,6 +156,7 @@ impl Object for CursorsState {
         if !expect.holds(found.as_ref()) {
             return CursorOutcome::Conflict(found);
         }
+
         let before = self.streams.remove(name);
         let (name, stream, position) = match update {
             CursorUpdate::Move { name, to, .. } => (name, before, to),
@@ -167,6 +168,7 @@ impl Object for CursorsState {
                 return CursorOutcome::Done;
             }
         };
+
         if stream != before || found.is_none_or(|found| position < found.position) {
             self.widened = Some(version);
         }

@@ -175,6 +175,7 @@ impl DirectoryState {
         if parent.is_some_and(|parent| !self.created.contains_key(&parent)) {
             return None;
         }
+
         // An object that reuses a freed name gets a stream of its own.
         let stream = StreamId::of_name(&format!("{kind}/{name}/{since}"));
         let listed = DirectoryEntry {
@@ -183,6 +184,7 @@ impl DirectoryState {
             since,
             parent,
         };
+
         // One transaction may remove a name, and open it again.
         self.removed.remove(&stream);
         self.insert(name, listed.clone());
@@ -210,6 +212,7 @@ impl DirectoryState {
                 self.children.remove(&parent);
             }
         }
+
         let mut left = vec![name];
         while let Some(name) = left.pop() {
             if let Some(entry) = self.names.remove(&name) {

@@ -56,6 +56,7 @@ impl LeaseRenewal {
             shared: Arc::clone(&shared),
             _until_dropped: dropped.clone().drop_guard(),
         };
+
         let renewing = async move {
             loop {
                 shared.clock.sleep(ttl / 3).await;
@@ -112,6 +113,7 @@ impl LeaseClock {
             Err(DecideError::Update(UpdateError::Removed)) => false,
             renewed => renewed?,
         };
+
         let mut until = self.until.lock();
         *until = match *until {
             Some(until) if is_held => Some(until.max(began.plus(self.ttl))),

@@ -136,6 +136,7 @@ impl LockState {
             renewed: position,
             lease_ms,
         };
+
         match &mut self.holder {
             None => {
                 self.holder = Some(asked);
@@ -318,12 +319,14 @@ impl Lock {
         let mut observed = ObservedLeases::default();
         // The request itself is the first change.
         let mut changes = self.changes();
+
         let mut began = self.now();
         let (_, outcome) = self.update_leased(&request).await?;
         self.check_named()?;
         if let LockOutcome::Held(fence) = outcome {
             return Ok(LockGuard::new(self, fence, lease, began));
         }
+
         loop {
             let check = observed.next_check().unwrap_or(lease / 4);
             changes.wait_within(Some(check)).await?;
@@ -334,6 +337,7 @@ impl Lock {
             };
             let (holder, waits) = self.read(found).await?;
             self.check_named()?;
+
             match holder {
                 Some(holder) if holder.owner == owner => {
                     // An owner that was waiting already keeps its first lease (J3).

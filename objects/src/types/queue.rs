@@ -330,6 +330,7 @@ impl Queue {
         if self.read(QueueState::is_empty).await? {
             return Ok(None);
         }
+
         let owner = owner.into();
         let lease_ms = millis(lease);
         let began = self.log().host().clock.now();
@@ -338,6 +339,7 @@ impl Queue {
         let Some(element) = taken else {
             return Ok(None);
         };
+
         let tries = |state: &QueueState| state.claim(position).map(|claim| claim.tries);
         let tries = self.read(tries).await?.unwrap_or(1);
         let renewed = self.clone();
@@ -413,6 +415,7 @@ impl Queue {
         let began = clock.now();
         let mut changes = self.changes();
         let mut observed = ObservedLeases::default();
+
         loop {
             if let Some(taken) = take().await? {
                 return Ok(taken);
@@ -420,6 +423,7 @@ impl Queue {
             if let Err(error) = self.expire_unrenewed(&mut observed).await {
                 tracing::debug!(%error, "could not check claims");
             }
+
             let left = timeout.map(|it| it.saturating_sub(clock.now().since(began)));
             let time = left.into_iter().chain(observed.next_check()).min();
             // The next attempt reports an error that lasts.

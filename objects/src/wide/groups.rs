@@ -63,6 +63,7 @@ pub(crate) fn split(commit: &CommitRecord) -> Vec<CommitRecord> {
     let mut groups = vec![CommitRecord::default(); streams.len().div_ceil(STREAMS_PER_ENTRY_MAX)];
     let mut numbers = BTreeMap::new();
     let mut once = commit.once.clone();
+
     for write in &commit.writes {
         let named = commit.object(write.object);
         let rank = streams.partition_point(|stream| *stream < named.stream);
@@ -107,6 +108,7 @@ async fn read_or_vote(
     if WideRecord::peek(&first.payload) != Some(WideRecord::Begin) {
         return Ok(None);
     }
+
     let writer = first.session;
     // Holds are written after all parts.
     let begin = if hold.is_some() {
@@ -123,6 +125,7 @@ async fn read_or_vote(
     if hold.is_some_and(|hold| !split(&commit).iter().any(|group| hold.is_of(group))) {
         return Ok(None);
     }
+
     loop {
         while let Some(record) = home.next().await? {
             if let Some((WideRecord::Vote(first), _)) = WideRecord::parse(&record.payload)
@@ -202,6 +205,7 @@ async fn has_hold(
         WideRecord::peek(&record.payload) == Some(WideRecord::Hold(id))
             && is_same_set(&record.streams, group)
     };
+
     let mut unreadable = None;
     for stream in searched {
         let mut reader = read_stream(log, *stream, id.begin.next()).await?;

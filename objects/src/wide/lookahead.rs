@@ -102,6 +102,7 @@ impl Lookahead {
                 }
                 return Ok(None);
             };
+
             let confirmed = self.pass.as_ref().map(|(end, _)| end.term);
             match entry.kind {
                 // A later term may also have written to positions that were just passed (O5).
@@ -151,6 +152,7 @@ impl Lookahead {
             self.ready = entries.into();
             return Ok(true);
         }
+
         self.reader = None;
         let (end, start) = match self.pass.take() {
             Some(pass) => pass,
@@ -159,6 +161,7 @@ impl Lookahead {
         if start >= end.counter {
             return Ok(false);
         }
+
         let last = end.streams.first().map(|link| &link.backpointers);
         let are_few_left = matches!(last, Some(Backpointers::Known(named))
             if named.get(BACKPOINTERS - 1).is_none_or(|oldest| *oldest < start));
@@ -208,6 +211,7 @@ impl WriterSilence {
                 other.insert(Box::pin(SuccessorWait::begin(log, last, self.overdue.as_ref())).await)
             }
         };
+
         let waited = host.clock.now().since(wait.since);
         if waited >= timeout / wait.divisor {
             if let Some(end) = wait.end.take() {
@@ -215,6 +219,7 @@ impl WriterSilence {
             }
             return false;
         }
+
         if wait.end.is_none() && waited >= timeout / 2 {
             wait.end = Box::pin(log.end()).await.ok();
         }

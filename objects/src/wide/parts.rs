@@ -63,6 +63,7 @@ pub(crate) fn append_large<'a>(
                 }
                 Err(error) => error,
             };
+
             if !appends.is_empty() || !matches!(error, AppendError::NotAppended { .. }) {
                 // Spares the replicas their wait.
                 let _ = abandon(log, id, streams).await;
@@ -75,6 +76,7 @@ pub(crate) fn append_large<'a>(
                 | AppendError::NotAppended { why } => UpdateError::NotAppended(why),
             });
         }
+
         let positions = appends.iter().flat_map(|(appended, _)| &appended.positions);
         let positions: Vec<Position> = positions.copied().collect();
         match is_complete(log, id, &positions, streams).await {
@@ -109,6 +111,7 @@ async fn is_complete(
     if !positions.is_sorted() {
         return Ok(false);
     }
+
     for pair in positions.windows(2).filter(|it| it[0].next() < it[1]) {
         let mut gap =
             Lookahead::new(log, streams[0], pair[0].next()).expecting(pair[1].since(pair[0]));
@@ -238,6 +241,7 @@ pub(crate) async fn resolve(
     let Some(mut list) = PartList::begin(record) else {
         return Ok((Some(record.payload.clone()), position));
     };
+
     let mut ahead = list.lookahead(log, stream);
     loop {
         read_parts(&mut list, &mut ahead).await?;

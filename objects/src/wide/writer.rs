@@ -35,6 +35,7 @@ impl Objects {
                 .replay_state()
                 .wide
                 .note_read(*last.unwrap_or(&position));
+
             // Replay then need not read the parts back.
             appends[0].1[0] = encoding;
             for (appended, records) in appends {
@@ -63,6 +64,7 @@ impl Objects {
                 .await
                 .map_err(before_vote)?;
             let id = WideId { begin, home };
+
             let vote = match objects.prepare_vote(&log, id, commit).await {
                 Ok(vote) => vote,
                 Err(error) => {
@@ -71,10 +73,12 @@ impl Objects {
                     return Err(error);
                 }
             };
+
             let decided = groups::decide(&log, id, vote, None).await;
             let (commit, first) = decided
                 .map_err(UpdateError::unresolved)?
                 .ok_or_else(|| UpdateError::unresolved("its records were trimmed meanwhile"))?;
+
             if let Err(error) = groups::write_shares(&log, id, groups::split(&commit), &first).await
             {
                 tracing::debug!(%error, "replicas will finish a transaction");
@@ -98,6 +102,7 @@ impl Objects {
             return Err(parts::too_slow());
         };
         let place = TransactionPlace { position, term };
+
         let verdict = if commit.is_late(position) {
             TransactionOutcome::Aborted(AbortReason::Late)
         } else if commit.decided_by().is_empty() {
@@ -116,6 +121,7 @@ impl Objects {
                 None => self.check_separately(place, &commit).await?,
             }
         };
+
         Ok(WideOutcome {
             begin: id.begin,
             place: Some(place),

@@ -48,6 +48,7 @@ pub(super) async fn fetch(
             }
         }
     }
+
     for batch in batches(missing) {
         let values = read_values(objects.log(), stream, &batch).await?;
         let mut cache = objects.cache();
@@ -145,6 +146,7 @@ pub(crate) async fn read_values(
     let positions: BTreeSet<Position> = wanted.iter().map(|(_, stored)| stored.at).collect();
     let positions: Vec<Position> = positions.into_iter().collect();
     let mut values = vec![None; wanted.len()];
+
     for entry in log.read_each(&positions).await? {
         let Some(record) = whole_record(log, stream, &entry).await? else {
             continue;
@@ -155,6 +157,7 @@ pub(crate) async fn read_values(
             }
         }
     }
+
     let all = wanted.iter().zip(values);
     all.map(|((_, stored), value)| value.ok_or(PlayError::ValueTrimmed(stored.at)))
         .collect()
@@ -270,12 +273,14 @@ pub(crate) async fn move_values(map: &Map, log: &Log, to: Position) -> Result<()
             return Ok(());
         };
         after = Some(last.clone());
+
         let to = match copy(log, stream, &batch).await {
             Err(SnapshotError::Play(PlayError::ValueTrimmed(_))) => {
                 copy_each(log, stream, &batch).await?
             }
             copied => copied?.into_iter().map(Some).collect(),
         };
+
         let values = moved(batch, to);
         let record = map.record(&MapUpdate::Moved(values))?;
         let appended = log.append_to(record, &[stream]).await;
@@ -408,6 +413,7 @@ pub(crate) async fn copy_for_roll_back(
             break;
         };
         after = Some(last.clone());
+
         let to = match copy(objects.log(), stream, &batch).await {
             Err(SnapshotError::Play(PlayError::ValueTrimmed(_))) => {
                 let copies = match &copies {
@@ -420,15 +426,18 @@ pub(crate) async fn copy_for_roll_back(
             }
             copied => copied?.into_iter().map(Some).collect(),
         };
+
         if let Some(typed) = player.replay_state.lock().typed_mut::<MapState>(stream) {
             typed.state.apply_moves(moved(batch, to));
         }
     }
+
     let missing: Vec<ValueRef> = {
         let state = player.replay_state.lock();
         let typed = state.typed::<MapState>(stream);
         typed.map_or(vec![], |typed| typed.state.lost_values().collect())
     };
+
     // A lost value does not prevent the roll-back, unless the present map has another value that it
     // would replace.
     let present: Map = objects.host(stream);

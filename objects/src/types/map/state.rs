@@ -333,9 +333,11 @@ impl Object for MapState {
                 renewed: found.renewed,
             });
         }
+
         if let Some(from_bytes) = self.in_log_from {
             to.write(&SnapshotItem::KeepInLog { from_bytes });
         }
+
         for (key, StoredEntry { value, version }) in &self.entries {
             let (key, version, lease) = (key.clone(), *version, self.leases.of(key));
             match value {
@@ -395,6 +397,7 @@ impl Object for MapState {
         let mut items = vec![];
         let mut leases = Leases::default();
         let mut in_log_from = None;
+
         while let Some(item) = from.read()? {
             let (key, value, version, lease) = match item {
                 SnapshotItem::Lease {
@@ -427,6 +430,7 @@ impl Object for MapState {
                     lease,
                 } => (key, MapValue::InLog(Box::new(stored)), version, lease),
             };
+
             if lease.is_some_and(|lease| leases.get(lease).is_none()) {
                 return Err(ImageError {
                     why: "a key is bound to a lease that is not listed".to_owned(),
@@ -435,6 +439,7 @@ impl Object for MapState {
             leases.bind(&key, lease);
             items.push((key, StoredEntry { value, version }));
         }
+
         // The items are in order, which makes building the tree fast.
         let entries = items.into_iter().collect();
         Ok(Self {
@@ -491,6 +496,7 @@ impl Object for MapState {
             let lease = bound.of(key);
             lease.is_none_or(|lease| self.leases.get(lease).is_some())
         });
+
         for (key, StoredEntry { value, version }) in &mut entries {
             let same = self.entries.get(key).filter(|own| own.value.is_same(value));
             *version = match same {
@@ -501,6 +507,7 @@ impl Object for MapState {
                 *value = own.value.clone();
             }
         }
+
         self.leases.unbind_all();
         for key in entries.keys() {
             self.leases.bind(key, bound.of(key));

@@ -99,6 +99,7 @@ impl Transaction<'_> {
         let page = state.scan(keys, limit);
         let part = ObjectPart::Keys(range_read(&page));
         let page = self.read_part(map, part, |_| page)?;
+
         // Requests all missing values before it returns the first error.
         let entries: Vec<_> = page
             .entries

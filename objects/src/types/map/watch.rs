@@ -60,6 +60,7 @@ impl Object for RecordedMap {
             .map(|(key, value)| (key.clone(), value.cloned()));
         let mut removed = vec![];
         let outcome = self.state.change(position, update, &mut removed);
+
         let has_changed = matches!(
             outcome,
             MapOutcome::Put | MapOutcome::Deleted { existed: true }
@@ -225,6 +226,7 @@ impl Watch {
                         .player
                         .insert(start_player(map, keys, from, self.values_from).await?),
                 };
+
                 let stream = map.stream();
                 let (next, stopped, own) = {
                     let state = player.replay_state.lock();
@@ -234,6 +236,7 @@ impl Watch {
                     let own = typed.map(|typed| (typed.changed, state.next_position(typed)));
                     (next, stopped, own)
                 };
+
                 if let Some((position, key, value)) = next {
                     let value = match value {
                         Some(MapValue::Here(value)) => Ok(Some(value)),
@@ -246,6 +249,7 @@ impl Watch {
                             found.map(|found| found.map(|found| found.value))
                         }
                     };
+
                     if matches!(value, Ok(_) | Err(PlayError::ValueTrimmed(_)))
                         && let Some(typed) =
                             player.replay_state.lock().typed_mut::<RecordedMap>(stream)
@@ -260,6 +264,7 @@ impl Watch {
                         value,
                     }));
                 }
+
                 if let Some(stopped) = stopped {
                     let is_removed = map.check_removed().await.unwrap_or(false);
                     return Err(if is_removed {
@@ -268,6 +273,7 @@ impl Watch {
                         stopped
                     });
                 }
+
                 if !player.playback.has_begun() {
                     if has_synced {
                         return Ok(None);
@@ -276,6 +282,7 @@ impl Watch {
                     // if a round brought nothing new.
                     has_synced = true;
                     let end = map.objects().sync_for(map.named()).await?;
+
                     // A stopped map does not reflect later updates.
                     let newest = {
                         let state = map.objects().replay_state();
@@ -285,6 +292,7 @@ impl Watch {
                         }
                         loaded.ok().map(|loaded| (loaded.changed, loaded.passed))
                     };
+
                     // Records that change nothing are read, too: once trimmed, they look like a
                     // gap.
                     if let Some(((own, next), (newest, passed))) = own.zip(newest)
@@ -319,10 +327,12 @@ async fn start_player(
         state,
         ..RecordedMap::default()
     };
+
     let mut player = match objects.copy_below(stream, from, recorded) {
         Some(player) => player,
         None => objects.restore_below::<RecordedMap>(stream, from).await?,
     };
+
     if let Some(typed) = player.replay_state.lock().typed_mut::<RecordedMap>(stream) {
         typed.state.wanted = wanted;
         if values_from < from {

@@ -256,12 +256,14 @@ impl AccessPolicy {
             end.is_none_or(|end| *start < *end)
         };
         require(granted.iter().all(has_names), UsersError::EmptyRange)?;
+
         let before = self.grant_bytes;
         let held = match grantee {
             Grantee::User(name) => &mut self.user(name)?.grants,
             Grantee::Role(name) => self.roles.get_mut(name).ok_or(UsersError::UnknownRole)?,
             Grantee::AllUsers => &mut self.common,
         };
+
         revoked.retain(|it| held.all().contains(it) && !granted.contains(it));
         require(
             !revoked.is_empty() || !granted.is_empty(),
@@ -270,6 +272,7 @@ impl AccessPolicy {
         granted.retain(|it| !held.all().contains(it));
         let after = before + bytes_of(&granted) - bytes_of(&revoked);
         require(after <= ALL_GRANTS_BYTES_MAX, UsersError::TooLarge)?;
+
         let held = Arc::make_mut(held).edit();
         for grant in &revoked {
             held.remove(grant);

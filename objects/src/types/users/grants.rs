@@ -225,6 +225,7 @@ impl GrantSet {
             .map(|it| (it.pattern.bounds(), it))
             .collect();
         sorted.sort_by_key(|((start, _), _)| *start);
+
         let mut merged: BTreeMap<_, NameIntervals> = BTreeMap::new();
         for ((start, end), grant) in sorted {
             let key = (grant.kind, grant.host.map(|it| it.to_canonical()));
@@ -233,6 +234,7 @@ impl GrantSet {
                 .or_default()
                 .push(start, end.as_deref());
         }
+
         let mut index: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for ((key, operation, effect), names) in merged {
             index.entry(key).or_default().push(MergedGrants {

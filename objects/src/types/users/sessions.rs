@@ -53,6 +53,7 @@ impl SessionTable {
         if let Some(&(_, oldest)) = full.and_then(BTreeSet::first) {
             self.remove(oldest);
         }
+
         let used = (session.used, token);
         self.by_use.insert(used);
         self.by_user

@@ -60,6 +60,7 @@ impl StreamOwners {
             .iter()
             .filter_map(|role| policy.roles().get(role));
         let grants = roles.chain([&user.grants]).flat_map(|it| it.all());
+
         let mut has_patterns = false;
         for grant in grants.filter(|it| it.kind == ResourceKind::Stream) {
             if let NamePattern::Name(name) = &grant.pattern {
@@ -94,6 +95,7 @@ impl StreamOwners {
         let Some(account) = policy.users().get(user).filter(|_| !stream.is_secret()) else {
             return false;
         };
+
         let operation = match access {
             StreamAccess::Read => Operation::Read,
             StreamAccess::Write => Operation::Write,

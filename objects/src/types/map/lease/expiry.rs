@@ -53,6 +53,7 @@ impl Objects {
                 .map(|(stream, _)| ObjectKind::of::<MapState>().named(stream))
                 .collect()
         };
+
         for map in leased {
             self.leased_maps().send_replace(());
             self.spawn_for(&map, || run_expiry(self, map.clone()));
@@ -99,18 +100,21 @@ impl LeaseExpiry {
         else {
             return false;
         };
+
         self.observed.observe(self.clock.now(), leases);
         let interval = self.observed.shortest_lifetime().unwrap_or_default() / CHECKS_PER_LEASE;
         let due = self.checked.plus(interval);
         let shortest = self.random.jittered(PAUSE);
         let longest = due.since(self.clock.now());
         pause_while_quiet(&self.clock, &mut self.changes, shortest, longest).await;
+
         let Some(objects) = self.objects.upgrade() else {
             return false;
         };
         if self.clock.now() < due {
             return true;
         }
+
         let synced = objects.sync_for(&self.map).await;
         self.checked = self.clock.now();
         if let Err(error) = synced {
@@ -118,6 +122,7 @@ impl LeaseExpiry {
             self.observed = ObservedLeases::default();
             return true;
         }
+
         let Some(leases) = objects.live_leases(&self.map) else {
             return false;
         };
