@@ -5,6 +5,7 @@
 //! [`Random`], so the same code runs on a simulated machine from a seed. This crate knows nothing
 //! of the protocol except frames, certificates and the rights of callers.
 
+pub mod cache;
 pub mod certificates;
 pub mod clock;
 pub mod disk;

@@ -6,7 +6,6 @@
 //! beside key and value, and 130 more for keys bound to a lease ([`lease`]). Maps larger than
 //! memory can leave values in the log ([`Map::keep_in_log`]).
 
-mod cache;
 pub(crate) mod in_log;
 pub mod lease;
 mod leases;

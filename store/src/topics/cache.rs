@@ -2,41 +2,25 @@
 //!
 //! An update never changes at its place, so nothing is ever invalidated.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use milonga_host::cache::ByteCache;
 use milonga_host::sync::Mutex;
 use milonga_wire::{Position, StreamId};
 
 use crate::topics::page::UpdatePlace;
 
-/// Approximate memory of an entry beside its content.
-const ENTRY_BYTES: u64 = 256;
-
 type CacheKey = (Position, u16, StreamId);
 
 /// Evicts the least recently used entries. Clones share it.
 #[derive(Clone)]
-pub struct SharedCache(Arc<Mutex<CacheEntries>>);
-
-#[derive(Default)]
-struct CacheEntries {
-    bytes_max: u64,
-    bytes: u64,
-    /// Each with the number of its last use.
-    contents: BTreeMap<CacheKey, (Bytes, u64)>,
-    by_use: BTreeMap<u64, CacheKey>,
-    uses: u64,
-}
+pub struct SharedCache(Arc<Mutex<ByteCache<CacheKey>>>);
 
 impl SharedCache {
     /// Creates an empty cache of at most `bytes_max`.
     pub fn new(bytes_max: u64) -> Self {
-        Self(Arc::new(Mutex::new(CacheEntries {
-            bytes_max,
-            ..CacheEntries::default()
-        })))
+        Self(Arc::new(Mutex::new(ByteCache::new(bytes_max))))
     }
 
     /// Returns the access for the partition with this stream.
@@ -59,39 +43,20 @@ impl PartitionCache {
     /// Returns the batch or page at `place`, and marks it as recently used.
     pub fn get(&self, place: UpdatePlace) -> Option<Bytes> {
         let key = (place.position, place.part, self.stream);
-        let entries = &mut *self.shared.0.lock();
-        let (content, used) = entries.contents.get_mut(&key)?;
-        entries.uses += 1;
-        entries
-            .by_use
-            .remove(&std::mem::replace(used, entries.uses));
-        entries.by_use.insert(entries.uses, key);
-        Some(content.clone())
+        self.shared.0.lock().get(&key)
     }
 
     /// Adds a batch or a page. It must not be a slice of a much larger buffer.
     pub fn insert(&self, place: UpdatePlace, content: Bytes) {
-        let cost = |content: &Bytes| content.len() as u64 + ENTRY_BYTES;
         let key = (place.position, place.part, self.stream);
-        let entries = &mut *self.shared.0.lock();
-        if cost(&content) > entries.bytes_max || entries.contents.contains_key(&key) {
-            return;
-        }
-        entries.uses += 1;
-        entries.bytes += cost(&content);
-        entries.by_use.insert(entries.uses, key);
-        entries.contents.insert(key, (content, entries.uses));
-        while entries.bytes > entries.bytes_max
-            && let Some((_, oldest)) = entries.by_use.pop_first()
-            && let Some((content, _)) = entries.contents.remove(&oldest)
-        {
-            entries.bytes -= cost(&content);
-        }
+        self.shared.0.lock().put(key, content);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use milonga_host::cache::ENTRY_BYTES;
+
     use super::*;
 
     /// One record of a change feed has a batch for each partition, all at the same place.

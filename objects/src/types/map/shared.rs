@@ -1,16 +1,28 @@
 //! State that all maps of a process share.
 
+use milonga_host::cache::ByteCache;
 use milonga_host::sync::{Mutex, MutexGuard, watch};
 
-use super::cache::Cache;
+use super::value::ValueId;
 use crate::Objects;
 
-#[derive(Default)]
+/// The default limit of the cache.
+const CACHE_BYTES: u64 = 64 << 20;
+
 pub(crate) struct SharedMapState {
     /// Cached values that are stored in the log. Never locked together with others.
-    cache: Mutex<Cache>,
+    cache: Mutex<ByteCache<ValueId>>,
     /// Changes with any map that has leases.
     leased_maps: watch::Sender<()>,
+}
+
+impl Default for SharedMapState {
+    fn default() -> Self {
+        Self {
+            cache: Mutex::new(ByteCache::new(CACHE_BYTES)),
+            leased_maps: watch::Sender::new(()),
+        }
+    }
 }
 
 impl Objects {
@@ -21,7 +33,7 @@ impl Objects {
         self.cache().limit(bytes);
     }
 
-    pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {
+    pub(super) fn cache(&self) -> MutexGuard<'_, ByteCache<ValueId>> {
         self.map_state().cache.lock()
     }
 
