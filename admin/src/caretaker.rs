@@ -19,12 +19,13 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use metrics::{describe_gauge, gauge};
-use milonga_client::control::{
-    CheckOutcome, ClusterWatchdog, pending_restore, place_servers, replace_slow_units,
-    set_other_histories_aside,
+use milonga_client::Log;
+use milonga_client::control::caretaking::{
+    CheckOutcome, ClusterWatchdog, replace_slow_units, set_other_histories_aside,
 };
+use milonga_client::control::membership::place_servers;
+use milonga_client::control::transfer::pending_restore;
 use milonga_client::verify::BackgroundComparison;
-use milonga_client::{Log, Options};
 use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};

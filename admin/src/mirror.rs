@@ -6,7 +6,9 @@ mod promotion;
 
 use std::time::Duration;
 
-use milonga_client::control::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer};
+use milonga_client::control::transfer::{
+    MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer,
+};
 use milonga_client::{Log, Position, Unavailable};
 use milonga_host::sync::Mutex;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_client::{Log, control};
+use milonga_client::Log;
+use milonga_client::control::caretaking;
 use milonga_host::join_all;
 use milonga_wire::{Layout, ServerEntry, ServerKind, ServerName};
 
@@ -12,13 +13,13 @@ pub type ServerMetrics = BTreeMap<ServerName, BTreeMap<String, u64>>;
 
 /// All servers in `layout`, with their kinds.
 pub fn servers_of(layout: &Layout) -> impl Iterator<Item = (&ServerEntry, ServerKind)> {
-    control::listed_servers(layout).filter(|(server, _)| !layout.is_placeholder(server))
+    caretaking::listed_servers(layout).filter(|(server, _)| !layout.is_placeholder(server))
 }
 
 /// Metrics of the servers in `layout`, without servers that do not answer.
 pub(crate) async fn metrics(log: &Log, layout: &Layout, within: Duration) -> ServerMetrics {
     let all = servers_of(layout).map(|(server, kind)| async move {
-        let metrics = control::metrics(log, server, kind, within).await;
+        let metrics = caretaking::metrics(log, server, kind, within).await;
         Some((server.name.clone(), metrics.ok()?))
     });
     join_all(all).await.into_iter().flatten().collect()

@@ -1,7 +1,7 @@
 //! Repairs on request: damaged records of log units are replaced from their replicas.
 
 use milonga_client::Log;
-use milonga_client::control::{self, RepairError};
+use milonga_client::control::RepairError;
 use milonga_wire::{Layout, ServerName, Span, Term};
 use serde::Serialize;
 
@@ -46,7 +46,7 @@ pub async fn repair_units(
     };
     for unit in units {
         // A unit that is down holds up only the units of its own chains.
-        let mut done = match control::repair(log, &unit).await {
+        let mut done = match log.control().repair(&unit).await {
             Ok(done) => done,
             Err(error @ RepairError::Unit(_)) => {
                 all.failed.get_or_insert(error);

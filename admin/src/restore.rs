@@ -4,7 +4,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use milonga_client::control::{self, Genesis, RestoreError, SavedLog};
+use milonga_client::control::Genesis;
+use milonga_client::control::transfer;
+use milonga_client::control::transfer::{RestoreError, SavedLog};
 use milonga_client::{AppendError, Log, Position};
 use milonga_objects::cursors::{CursorCondition, CursorUpdate};
 use milonga_objects::retention::{
@@ -129,7 +131,7 @@ impl PendingRestore {
         // A continuous backup may have grown since the restore was interrupted.
         if matches!(restored, Err(RestoreBackupError::Copy(RestoreError::Taken)))
             && let Ok(decided) = log.layout().await
-            && let Some(awaited) = control::pending_restore(&decided.layout)
+            && let Some(awaited) = transfer::pending_restore(&decided.layout)
             && self.saved.return_to(awaited.end)
         {
             observer.notify(RestoreNotice::EarlierEnd(awaited.end));
@@ -151,19 +153,19 @@ impl PendingRestore {
         if saved.cluster() == log.caller().cluster {
             return Err(RestoreBackupError::SameCluster);
         }
-        if control::is_restored(log, saved.identity(), end).await {
+        if transfer::is_restored(log, saved.identity(), end).await {
             return self.finish(log, None, observer).await;
         }
         if self.keeps_all && end > Position::FIRST {
             // This comes first, so that no caretaker reads the restored policy without it.
-            control::begin_restore(log, genesis, saved.identity(), end).await?;
+            transfer::begin_restore(log, genesis, saved.identity(), end).await?;
             let policy = RetentionPolicy::of(&Objects::new(log));
             let record = policy.record(&RetentionUpdate::KeepAll)?;
             log.append_batch(&[record], &[policy.stream()]).await?;
             block_trims(policy.objects()).await?;
         }
         let restored =
-            control::init_from_backup(log, genesis, saved, end, observer.progress).await?;
+            transfer::init_from_backup(log, genesis, saved, end, observer.progress).await?;
         self.finish(log, Some(restored), observer).await
     }
 

@@ -8,8 +8,11 @@ mod space;
 use std::fmt;
 use std::time::Duration;
 
-use milonga_client::control::{ClusterProbe, ProbedServer, UpgradeObstacles, probe_all};
-use milonga_client::{Log, Unavailable, control};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::{
+    ClusterProbe, ProbedServer, UpgradeObstacles, probe_all,
+};
+use milonga_client::{Log, Unavailable};
 use milonga_wire::{
     Address, Chain, FeatureLevel, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
 };
@@ -220,7 +223,7 @@ impl ClusterStatus {
             probe::metrics(log, layout, ANSWER_TIMEOUT),
             quick.end(),
             quick.watermark(),
-            control::find_sole_copies(&quick, ANSWER_TIMEOUT),
+            caretaking::find_sole_copies(&quick, ANSWER_TIMEOUT),
             find_history_issues(log, layout)
         );
 
@@ -332,7 +335,7 @@ impl ClusterStatus {
 
     /// The status after a read of the layout has run out of time, with its `last` error.
     async fn without_majority(log: &Log, last: String) -> Self {
-        if let Some(addresses) = control::moved_layout_servers(log).await {
+        if let Some(addresses) = caretaking::moved_layout_servers(log).await {
             return Self::moved(&addresses);
         }
 
@@ -413,7 +416,7 @@ impl RemovedUnit {
             .as_ref()
             .map(|description| description.state);
         let has_other_data =
-            probed.is_replaced() && !probed.answer().is_some_and(control::is_empty);
+            probed.is_replaced() && !probed.answer().is_some_and(caretaking::is_empty);
         let (text, fix) = match state {
             Err(why) => (
                 format!("does not answer: {why}"),

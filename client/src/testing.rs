@@ -3,10 +3,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::control::caretaking;
 use milonga_wire::{Address, DecidedLayout, Layout, Request, Role, UnitRequest};
 
 use crate::cluster::options::Options;
-use crate::control::{self, ChangeError, LayoutEdit};
+use crate::control::ChangeError;
+use crate::control::caretaking::LayoutEdit;
 use crate::log::Log;
 
 pub(crate) use miniature::{Fault, Gate, Slot, is_write, once};
@@ -71,7 +73,7 @@ impl Cluster {
 
 /// Makes the next term with the same servers.
 pub(crate) async fn rebuild(log: &Log, why: &str) -> Result<Arc<DecidedLayout>, ChangeError> {
-    control::change(log, &LayoutEdit::default(), why).await
+    caretaking::change(log, &LayoutEdit::default(), why).await
 }
 
 /// True for any read but that of a single head, by which a unit proves its history.

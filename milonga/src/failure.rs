@@ -10,10 +10,10 @@ use milonga_admin::backup::{BackupError, OfflineBackupError, OpenBackupError, St
 use milonga_admin::mirror::PromotionError;
 use milonga_admin::restore::RestoreBackupError;
 use milonga_admin::stopped_cluster::StoppedClusterError;
-use milonga_client::control::{
-    ChangeError, ChangeRequestError, InitError, MembershipError, MirrorError, PlanError,
-    ReappendError, RepairError, ResetError, RestoreError,
-};
+use milonga_client::control::caretaking::{ReappendError, ResetError};
+use milonga_client::control::membership::MembershipError;
+use milonga_client::control::transfer::{MirrorError, RestoreError};
+use milonga_client::control::{ChangeError, ChangeRequestError, InitError, PlanError, RepairError};
 use milonga_client::{AppendError, ServerFailure, TrimError, Unavailable};
 use milonga_frontend_server::entries::StartPositionError;
 use milonga_frontend_server::listener::ListenError;

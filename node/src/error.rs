@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use milonga_client::control::{MembershipError, NotReady};
+use milonga_client::control::caretaking::NotReady;
+use milonga_client::control::membership::MembershipError;
 use milonga_wire::limits::MACHINE_UNITS_MAX;
 
 /// An error of the program that runs the node. The node hands it back unchanged.

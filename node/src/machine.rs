@@ -20,7 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use milonga_client::control::{self, MembershipError, NotReady};
+use milonga_client::control::caretaking::NotReady;
+use milonga_client::control::membership;
+use milonga_client::control::membership::MembershipError;
 use milonga_client::{Log, SpaceClass, Unavailable};
 use milonga_host::{Clock, Host, Moment, Service, join_all};
 use milonga_layout::LayoutService;
@@ -189,11 +191,11 @@ impl Machine {
             && listed.address != *address
             && self.log.newest_layout().await.is_err()
         {
-            control::relocate_machine(&self.log, &own.layout, address).await?;
+            membership::relocate_machine(&self.log, &own.layout, address).await?;
         }
 
         self.servers.note_layout(self.log.newest_layout().await?);
-        control::enrol_machine(&self.log, address, files.is_new()).await?;
+        membership::enrol_machine(&self.log, address, files.is_new()).await?;
         Ok(self.log.newest_layout().await?)
     }
 
@@ -244,7 +246,7 @@ impl Machine {
     }
 
     async fn check_caught_up(&self) -> Result<(), Waiting> {
-        control::check_machine_ready(&self.log).await?;
+        membership::check_machine_ready(&self.log).await?;
         self.front_ends()
             .try_for_each(SupervisedFrontend::check_ready)
             .map_err(Waiting::FrontEnd)
@@ -280,7 +282,7 @@ impl Machine {
         }
 
         self.service.set_serving(false);
-        let handed = control::hand_over(&self.log.with_deadline(HAND_OVER_DEADLINE)).await;
+        let handed = membership::hand_over(&self.log.with_deadline(HAND_OVER_DEADLINE)).await;
         match &handed {
             Ok(()) => tracing::info!("the other machines go on without this one"),
             Err(error) => tracing::warn!(%error, "stopping without a hand-over"),

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use milonga_client::{Log, control};
+use milonga_client::Log;
+use milonga_client::control::caretaking;
 
 /// Time for a readiness check, which may ask other servers.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -14,7 +15,7 @@ pub const READY_TIMEOUT: Duration = Duration::from_secs(4);
 pub async fn check_front_end(log: &Log, own: Result<(), String>) -> Result<(), String> {
     log.check_current().map_err(|why| why.to_string())?;
     own?;
-    control::check_appendable(log)
+    caretaking::check_appendable(log)
         .await
         .map_err(|why| why.to_string())
 }

@@ -3,7 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use milonga_client::{Log, control};
+use milonga_client::Log;
+use milonga_client::control::caretaking;
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Peer, Service, join_all};
 use milonga_wire::{Address, HealthReport, LayoutRequest, Request, ServerKind, Term};
@@ -58,13 +59,13 @@ impl SingleServer {
             AnyServer::Layout(server) => return server.service.ready(),
             AnyServer::Sequencer(server) if server.service.ready().is_ok() => return Ok(()),
             AnyServer::Sequencer(_) => {
-                control::check_standby_ready(self.log(), &self.assembly.caller.name).await
+                caretaking::check_standby_ready(self.log(), &self.assembly.caller.name).await
             }
             AnyServer::LogUnit(unit) if !unit.service.is_ready() => {
                 return Err("its disk failed, or it is stopping; see its log".to_owned());
             }
             AnyServer::LogUnit(unit) => {
-                control::check_unit_ready(self.log(), &unit.service.describe()).await
+                caretaking::check_unit_ready(self.log(), &unit.service.describe()).await
             }
         };
         checked.map_err(|why| why.to_string())

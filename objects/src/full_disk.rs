@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::{ProbedServer, probe_all};
+use milonga_client::control::caretaking::{ProbedServer, probe_all};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::space::reserve_bytes;

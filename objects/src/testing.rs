@@ -2,7 +2,8 @@
 
 use std::ops::Deref;
 
-use milonga_client::control::{self, LayoutEdit};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::LayoutEdit;
 use milonga_client::{Log, Options};
 use milonga_wire::{Layout, Role};
 
@@ -46,7 +47,7 @@ impl Cluster {
     pub(crate) async fn next_term(&self) -> Layout {
         let control = self.client(Role::Control);
         let decided =
-            control::change(&control, &LayoutEdit::default(), "a test asked for it").await;
+            caretaking::change(&control, &LayoutEdit::default(), "a test asked for it").await;
         decided.unwrap().layout.clone()
     }
 }

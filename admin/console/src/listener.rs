@@ -4,7 +4,7 @@ use std::convert::identity;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_client::{Log, Options};
+use milonga_client::Log;
 use milonga_frontend_server::http;
 use milonga_frontend_server::listener::ClientListener;
 use milonga_host::BoxFuture;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_client::{Log, Options};
+use milonga_client::Log;
 use milonga_frontend_server::login::Rights;
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;

@@ -1,7 +1,7 @@
 //! Chunks: the entries of consecutive positions, in one object. Pure.
 
 use bytes::Bytes;
-use milonga_client::control::SavedEntries;
+use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Span, Term};
 use milonga_wire::limits::{BATCH_RECORDS_MAX, ENTRY_BYTES_MAX};
 use milonga_wire::{BatchSlice, EntryHead};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use milonga_client::control::{self, SavedEntries, SourceBatch, SourceReader, SourceTrims};
+use milonga_client::control::caretaking;
+use milonga_client::control::transfer::{SavedEntries, SourceBatch, SourceReader, SourceTrims};
 use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, TrimTable, agreed_time};
 use milonga_host::clock::millis;
 use milonga_wire::EntryHead;
@@ -176,7 +177,7 @@ impl<'a> RoundCopy<'a> {
         if head.end > head.from && !self.options.drop_trimmed {
             return Err(BackupError::TrimmedBeyond(Span::new(head.end, trimmed)));
         }
-        let streams = control::streams_below(self.log, trimmed).await;
+        let streams = caretaking::streams_below(self.log, trimmed).await;
         self.draft
             .index
             .start_at(trimmed, streams.map_err(BackupError::TrimmedStreams)?);
@@ -195,7 +196,7 @@ impl<'a> RoundCopy<'a> {
             .retain(|name| index.streams.contains_key(&StreamId::of_name(name)));
         index
             .names
-            .extend(control::stream_names(self.log).await.into_values());
+            .extend(self.log.stream_names().await.into_values());
 
         let keep_ms = self.options.keep.map_or(index.head.keep_ms, millis);
         index.head.keep_ms = keep_ms;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use milonga_client::control::SavedEntries;
+use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Position, Span};
 use milonga_host::Random;
 use milonga_wire::{ClusterId, Identity, PositionHolder};

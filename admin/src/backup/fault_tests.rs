@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use milonga_client::control::{RestoreError, SavedEntries, SavedLog};
+use milonga_client::control::transfer::{RestoreError, SavedEntries, SavedLog};
 use milonga_client::{Backpointers, Position, Span, StreamTrim};
 use miniature::{Cluster, Fault, Gate, once};
 use tokio::sync::Barrier;

@@ -1,7 +1,7 @@
 //! Frozen samples of the objects of a backup (docs/formats.md).
 
 use bytes::Bytes;
-use milonga_client::control::SavedEntries;
+use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Backpointers, Position, Span, StreamTrim, Term};
 use milonga_wire::{ClusterId, EntryHead, Identity, Session, Stamp, StreamLink};
 

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::control::SavedEntries;
+use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Backpointers, Position, Span, StreamId, Term, TrimTable};
 use milonga_host::{Clock, Random};
 use milonga_logunit::storage::SlotContent;

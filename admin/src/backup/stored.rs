@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
-use milonga_client::control::{RestoreError, SavedEntries, SavedLog};
+use milonga_client::control::transfer::{RestoreError, SavedEntries, SavedLog};
 use milonga_client::{Backpointers, Position, Span, StreamId, TrimTable};
 use milonga_wire::{ClusterId, Identity};
 

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use milonga_client::control::{self, Genesis};
+use milonga_client::control::Genesis;
+use milonga_client::control::transfer;
 use milonga_client::{
     EntryKind, Log, Options, Position, Role, Span, StreamId, StreamTrim, WriteMode,
 };
@@ -115,7 +116,7 @@ pub(super) async fn restore_onto(
         StoredBackup::open(&store.client(), RestoreTarget::Position(end), &|_, _| ()).await?;
     let genesis = blank_servers(cluster);
     let log = client(cluster);
-    control::init_from_backup(&log, &genesis, &backup, end, &|_, _| ())
+    transfer::init_from_backup(&log, &genesis, &backup, end, &|_, _| ())
         .await
         .unwrap();
     Ok(log)

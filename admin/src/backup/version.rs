@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use milonga_client::control::SavedEntries;
+use milonga_client::control::transfer::SavedEntries;
 use serde::de::DeserializeOwned;
 
 use super::chunk::ChunkRef;

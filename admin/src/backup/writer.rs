@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::SourceReader;
+use milonga_client::control::transfer::SourceReader;
 use milonga_host::{BoxFuture, Moment};
 
 use super::chunk::{CHUNK_BYTES, ChunkRef};

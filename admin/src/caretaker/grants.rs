@@ -1,7 +1,6 @@
 //! Answers the questions of log units and sequencers about the grants of native clients.
 
 use milonga_client::Log;
-use milonga_client::control::stream_names;
 use milonga_layout::{GrantsQuestion, ReportList};
 use milonga_objects::directory::DirectoryState;
 use milonga_objects::users::{StreamOwners, Users};
@@ -73,7 +72,7 @@ impl GrantsJudge {
                 && lacks_name(owners);
         }
         if needs_names {
-            owners.add_names(stream_names(&self.log).await);
+            owners.add_names(self.log.stream_names().await);
         }
 
         for GrantsQuestion {

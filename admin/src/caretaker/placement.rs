@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::caretaking;
 use milonga_host::Moment;
 use milonga_wire::{Layout, ServerEntry, ServerKind, Term, TokenRequests};
 
@@ -37,7 +38,7 @@ impl SequencerPlacement {
         let layout = &decided.layout;
         let sequencer = &layout.sequencer;
         let Ok(description) =
-            control::describe(log, sequencer, ServerKind::Sequencer, ANSWER_TIMEOUT).await
+            caretaking::describe(log, sequencer, ServerKind::Sequencer, ANSWER_TIMEOUT).await
         else {
             return;
         };
@@ -55,7 +56,7 @@ impl SequencerPlacement {
             to: to.name.to_string(),
         };
         let why = format!("most appends come from {region}");
-        match control::apply_request(log, &request, &why).await {
+        match log.control().apply(&request, &why).await {
             Ok(_) => {
                 tracing::info!(from = %sequencer.name, to = %to.name, region, "moved the sequencer");
             }

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use milonga_client::control::{self, MirrorError};
+use milonga_client::control::transfer;
+use milonga_client::control::transfer::MirrorError;
 use milonga_client::{Log, Position, Span, Term, Unavailable};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::{RetentionError, RetentionPolicy};
@@ -77,7 +78,7 @@ pub async fn promote(
     notice: &(dyn Fn(PromotionNotice) + Send + Sync),
 ) -> Result<Promotion, PromotionError> {
     let decided = if mirror.newest_layout().await?.layout.settings.is_mirror() {
-        Some(control::promote(mirror, source).await?)
+        Some(transfer::promote(mirror, source).await?)
     } else {
         None
     };

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use milonga_client::{Log, control};
+use milonga_client::Log;
+use milonga_client::control::{caretaking, membership};
 use milonga_host::join_all;
 use milonga_objects::retention::DIVERGED_CURSOR;
 use milonga_wire::{Divergence, Layout, MachineReply, MachineRequest, ServerName};
@@ -15,14 +16,14 @@ pub(super) async fn find_history_issues(log: &Log, layout: &Layout) -> Vec<Clust
     let findings = join_all(
         voters
             .iter()
-            .map(|voter| control::fetch_findings(log, layout, voter)),
+            .map(|voter| caretaking::fetch_findings(log, layout, voter)),
     );
     let folders = join_all(layout.machines.members().map(|machine| async move {
-        let reply = control::ask_machine(log, &machine.address, MachineRequest::FindSetAside);
+        let reply = membership::ask_machine(log, &machine.address, MachineRequest::FindSetAside);
         matches!(reply.await, Ok(MachineReply::HasSetAside(true)))
             .then(|| folder_set_aside(&machine.name))
     }));
-    let others = control::find_other_histories(log, layout);
+    let others = caretaking::find_other_histories(log, layout);
     let (findings, folders, others) = tokio::join!(biased; findings, folders, others);
 
     let stopped = voters
@@ -53,7 +54,7 @@ pub(super) async fn find_dissent_issues(log: &Log) -> Vec<ClusterIssue> {
     let text = "has another history than the cluster, as after a start from an old copy of its directory, and may still serve that to its own clients";
     let fix = "stop it, and use no join token from it; keep the directories of the others, and start a majority of them";
 
-    let dissenters = control::find_dissenters(log).await;
+    let dissenters = caretaking::find_dissenters(log).await;
     dissenters
         .iter()
         .map(|address| issue("other-history", address.as_str(), text, fix))

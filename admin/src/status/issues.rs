@@ -6,8 +6,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use milonga_client::control::{ClusterProbe, ProbedServer};
-use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
+use milonga_client::control::caretaking::{ClusterProbe, ProbedServer};
+use milonga_client::control::{caretaking, transfer};
+use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines};
 use milonga_wire::{
     Chain, ClusterMode, Layout, ServerEntry, ServerKind, ServerName, ServerState, Span, Spread,
     Stripes, Term,
@@ -54,7 +55,7 @@ pub(super) fn issue(
 /// Advises another chain if in every chain a disk is busy nearly all the time. No advice while
 /// copies keep disks busy.
 pub(super) fn chain_limit(layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIssue> {
-    if control::needs_healing(layout) {
+    if caretaking::needs_healing(layout) {
         return None;
     }
 
@@ -734,8 +735,8 @@ pub(super) fn shared_places(layout: &Layout) -> Vec<ClusterIssue> {
 /// Under-replicated or unreachable chains of closed segments.
 fn short_ranges(layout: &Layout) -> Vec<ClusterIssue> {
     let replicas = usize::from(layout.settings.replicas);
-    let can_heal = control::gaps(layout);
-    let pending_restore = control::pending_restore(layout);
+    let can_heal = caretaking::gaps(layout);
+    let pending_restore = transfer::pending_restore(layout);
     let mut issues = vec![];
     for segment in layout
         .segments
@@ -767,7 +768,7 @@ fn short_ranges(layout: &Layout) -> Vec<ClusterIssue> {
             } else if chain.units.len() < replicas {
                 let copies = chain.units.len();
                 let text = format!("has {copies} of {replicas} copies");
-                let here = |gap: &control::MissingCopy| {
+                let here = |gap: &caretaking::MissingCopy| {
                     (gap.segment, gap.chain) == (segment.start, number)
                 };
                 let fix = if can_heal.iter().any(here) {

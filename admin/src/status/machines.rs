@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::{self, probe_all};
+use milonga_client::control::caretaking::probe_all;
+use milonga_client::control::membership;
 use milonga_host::join_all;
 use milonga_wire::{Layout, MachineEntry, MachineState, ServerEntry, ServerKind, ServerName};
 use serde::Serialize;
@@ -53,7 +54,7 @@ impl MachineRow {
         let units: Vec<ServerEntry> = listed.filter(|it| is_own(it)).cloned().collect();
         let (described, probed) = tokio::join!(
             biased;
-            control::describe_machine(log, machine),
+            membership::describe_machine(log, machine),
             probe_all(log, &units, ServerKind::LogUnit, ANSWER_TIMEOUT)
         );
         let answers = || probed.iter().filter_map(|unit| unit.answer());

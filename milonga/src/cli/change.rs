@@ -447,7 +447,7 @@ impl ChangeOptions {
         request: &ChangeRequest,
     ) -> Outcome {
         if self.plan {
-            let preview = control::plan(log, request).await?;
+            let preview = log.control().preview(request).await?;
             crowded_chains(&preview.layout).iter().for_each(notice);
             if !preview.lost.is_empty() {
                 notice(format_args!("after a loss, {AFTER_LOSS}"));
@@ -554,7 +554,7 @@ fn with_end(end: Option<u64>, request: ChangeRequest) -> ChangeRequest {
 }
 
 async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> Outcome<Layout> {
-    let decided = control::apply_request(log, request, &options.why).await?;
+    let decided = log.control().apply(request, &options.why).await?;
     if matches!(request, ChangeRequest::Heal) {
         return match milonga_admin::status::missing_copies(&decided.layout).first() {
             None => Ok(decided.layout.clone()),
@@ -568,14 +568,14 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
     // this process is about to exit.
     let clock = &log.host().clock;
     let _ = clock
-        .within(log.options().deadline, control::restore(log))
+        .within(log.options().deadline, log.control().recover())
         .await;
 
     // A removed unit gets no replacement.
     if !options.wait || matches!(request, ChangeRequest::RemoveUnit { .. }) {
         return Ok(decided.layout.clone());
     }
-    control::heal_all(log, &options.why).await?;
+    log.control().heal(&options.why).await?;
     let layout = log.newest_layout().await?.layout.clone();
     if let Some(issue) = milonga_admin::status::missing_copies(&layout).first() {
         notice(format_args!("warning: still under-replicated: {issue}"));
@@ -585,7 +585,7 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
 
 /// Announces possible data loss before the change.
 async fn warn_of_loss(log: &Log, request: &ChangeRequest) -> Outcome {
-    let preview = control::plan(log, request).await?;
+    let preview = log.control().preview(request).await?;
     let lost = spans(&preview.lost);
     if lost.is_empty() && matches!(request, ChangeRequest::Beyond { .. }) {
         notice("no position below --end is lost; records above it are");
@@ -616,7 +616,7 @@ async fn with_progress(
     let poll = async {
         let mut most = 0;
         loop {
-            if let Ok(remaining) = control::positions_to_copy(log, request).await {
+            if let Ok(remaining) = log.control().positions_to_copy(request).await {
                 most = remaining.max(most);
                 bar.set_length(most);
                 bar.set_position(most - remaining);

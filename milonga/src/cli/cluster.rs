@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use milonga_admin::history;
-use milonga_client::control::{self, InitError, relocate};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::relocate;
+use milonga_client::control::{self, InitError};
 use milonga_objects::is_bound_to_position;
 use milonga_wire::Address;
 
@@ -183,7 +185,7 @@ impl InitArguments {
         let log = context.cluster.connect()?;
         let genesis = self.servers.into();
         if !self.wait {
-            let decided = control::init(&log, &genesis).await?;
+            let decided = log.control().init(&genesis).await?;
             return print_layout(context, &decided.layout, "initialised");
         }
 
@@ -195,7 +197,7 @@ impl InitArguments {
                 log.with_outdated_reads().end().await?;
                 return print_layout(context, &before.layout, "already initialised");
             }
-            match control::init(&log, &genesis).await {
+            match log.control().init(&genesis).await {
                 Ok(decided) => return print_layout(context, &decided.layout, "initialised"),
                 Err(InitError::Server(_) | InitError::Unfinished(_))
                     if clock.now().since(began) < log.options().deadline => {}
@@ -223,7 +225,7 @@ async fn reset_unit(
             left_out += u64::from(is_bound);
             !is_bound
         };
-        appended = control::reappend_records(&log, address, wanted).await?;
+        appended = caretaking::reappend_records(&log, address, wanted).await?;
     }
 
     if left_out > 0 {
@@ -234,7 +236,7 @@ async fn reset_unit(
         )));
     }
 
-    let reset = control::reset_removed_unit(&log, address, give_up).await;
+    let reset = caretaking::reset_removed_unit(&log, address, give_up).await;
     if reset.is_err() && appended > 0 {
         notice(format_args!(
             "{appended} appended again",
@@ -271,7 +273,7 @@ async fn reset_unit(
 async fn plan_reset(context: &CommandContext, address: &Address) -> Outcome {
     let log = connect_for_change(context)?;
     log.layout().await?;
-    let (name, sole_copies) = control::plan_reset(&log, address).await?;
+    let (name, sole_copies) = caretaking::plan_reset(&log, address).await?;
     let plan = printed! { name, sole_copies };
     context.output.one(&plan, || match &plan.sole_copies {
         Some(at) => format!(

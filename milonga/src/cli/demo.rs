@@ -144,7 +144,7 @@ async fn run_tour(context: &CommandContext, cluster: &dev::ClusterChild, path: &
     ));
 
     // A caretaker may have done so already.
-    control::heal_all(&log, "the demonstration").await?;
+    log.control().heal("the demonstration").await?;
     let healed = log.newest_layout().await?.layout.term;
     summary.terms.push(healed.0);
     notice(format_args!(
@@ -197,7 +197,7 @@ async fn switch_to_parallel(log: &Log, summary: &mut DemoSummary) -> Outcome {
         .writes
         .push(log.newest_layout().await?.layout.writes());
     let request = ChangeRequest::Writes(WriteMode::Parallel);
-    let decided = control::apply_request(log, &request, "the demonstration").await?;
+    let decided = log.control().apply(&request, "the demonstration").await?;
     let term = decided.layout.term;
     summary.writes.push(decided.layout.writes());
     summary.terms.push(term.0);

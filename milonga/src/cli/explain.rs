@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use milonga_admin::history::{self, format_millis, format_seconds};
 use milonga_admin::status::{ClusterStatus, segments};
+use milonga_client::control::caretaking;
 use milonga_client::{Entry, EntryKind, Log, control};
 use milonga_explorer::{Event, Explorer, RequestDecoder};
 use milonga_objects::{AbortReason, ObjectPart, TransactionOutcome, kind_of_record};
@@ -258,7 +259,7 @@ async fn describe_streams(log: &Log, entry: &Entry, streams: &[StreamId]) -> Str
 
     let mut decoder = RequestDecoder::new(log);
     decoder.prepare(std::slice::from_ref(entry)).await;
-    let names = control::stream_names(log).await;
+    let names = log.stream_names().await;
     let describe = |stream: &StreamId| {
         let own = names.get(stream).map(String::as_str);
         match decoder.object_name(*stream).or(own) {
@@ -337,7 +338,7 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
 
 async fn issued_to(log: &Log, position: Position) -> String {
     // Without an answer, the rest of the explanation stays useful.
-    let issued = control::token_holder(log, position).await;
+    let issued = caretaking::token_holder(log, position).await;
     let Ok(Some(TokenHolder {
         term,
         to,

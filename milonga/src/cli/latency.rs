@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use milonga_client::control::caretaking;
 use milonga_client::{Log, Unavailable, control};
 use milonga_host::join_all;
 use milonga_wire::{ServerEntry, ServerKind};
@@ -88,7 +89,7 @@ async fn measure(log: &Log, server: &ServerEntry, kind: ServerKind) -> ServerDis
     let mut shortest = None;
     for _ in 0..ROUNDS {
         let start = clock.now();
-        let description = control::describe(log, server, kind, ANSWER_TIMEOUT).await;
+        let description = caretaking::describe(log, server, kind, ANSWER_TIMEOUT).await;
         if description.is_err() {
             break;
         }

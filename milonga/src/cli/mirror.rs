@@ -7,7 +7,7 @@ use std::sync::Arc;
 use milonga_admin::history::format_seconds;
 use milonga_admin::mirror::{MirrorProcess, Promotion, PromotionError, PromotionNotice, promote};
 use milonga_client::Log;
-use milonga_client::control::MirrorCopier;
+use milonga_client::control::transfer::MirrorCopier;
 
 use super::connect::ClusterAccess;
 use super::context::CommandContext;

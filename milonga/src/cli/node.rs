@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use indicatif::BinaryBytes;
 use milonga_admin::status::{MachineRow, machine_rows};
-use milonga_client::control::{self, MembershipError, MembershipPreview};
+use milonga_client::control::membership::{MembershipError, MembershipPreview};
+use milonga_client::control::{self};
+use milonga_client::control::{caretaking, membership};
 use milonga_client::{Log, ServerFailure};
 use milonga_host::join_all;
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
@@ -98,8 +100,8 @@ impl NodeCommand {
             Self::Remove(change) => change.run(context, &log, MachineState::Removing).await,
             Self::Resume { machine } => {
                 let newest = log.newest_layout().await?;
-                let name = &control::find_machine(&newest.layout, &machine)?.name;
-                control::set_machine_state(&log, name, MachineState::Active).await?;
+                let name = &membership::find_machine(&newest.layout, &machine)?.name;
+                membership::set_machine_state(&log, name, MachineState::Active).await?;
                 let state = MachineState::Active;
                 context.output.one(&printed! { name, state }, || {
                     format!("{name} takes its share again")
@@ -115,7 +117,7 @@ async fn token(context: &CommandContext, log: &Log, valid_seconds: u32) -> Outco
     let mut failure = Failure::from(MembershipError::NoMachines);
     for machine in newest.layout.machines.members() {
         let request = MachineRequest::IssueToken { valid_seconds };
-        failure = match control::ask_machine(log, &machine.address, request).await {
+        failure = match membership::ask_machine(log, &machine.address, request).await {
             Ok(MachineReply::Token(token)) => {
                 let token = token.0;
                 return context
@@ -163,13 +165,13 @@ async fn list(context: &CommandContext, log: &Log) -> Outcome {
 impl MachineChange {
     async fn run(self, context: &CommandContext, log: &Log, state: MachineState) -> Outcome {
         let newest = log.newest_layout().await?;
-        let name = &control::find_machine(&newest.layout, &self.machine)?.name;
-        let preview = control::plan_machine_state(log, name, state).await?;
+        let name = &membership::find_machine(&newest.layout, &self.machine)?.name;
+        let preview = membership::plan_machine_state(log, name, state).await?;
         if self.plan {
             return print_plan(context, log, &newest.layout, name, &preview).await;
         }
 
-        control::set_machine_state(log, name, state).await?;
+        membership::set_machine_state(log, name, state).await?;
         if self.no_wait || preview.needs_machine {
             return context
                 .output
@@ -224,7 +226,7 @@ async fn await_empty(log: &Log, name: &ServerName, state: MachineState) -> Outco
         if clock.now().since(noticed) >= NOTICE_INTERVAL {
             noticed = clock.now();
             let servers = counted(left, "server");
-            let copies = counted(control::gaps(layout).len(), "range");
+            let copies = counted(caretaking::gaps(layout).len(), "range");
             notice(format_args!(
                 "{name} has {servers} left, and {copies} to be copied; see `milonga cluster status`"
             ));
@@ -298,7 +300,7 @@ async fn init(context: &CommandContext, log: &Log, writes: WriteMode) -> Outcome
     loop {
         let asked = addresses
             .iter()
-            .map(|it| control::ask_machine(log, it, MachineRequest::Describe));
+            .map(|it| membership::ask_machine(log, it, MachineRequest::Describe));
         let mut silent = None;
         for answer in join_all(asked).await {
             match answer {
@@ -314,7 +316,7 @@ async fn init(context: &CommandContext, log: &Log, writes: WriteMode) -> Outcome
 
         match (silent, addresses.first()) {
             (None, Some(first)) => {
-                let decided = control::found_cluster(log, first, writes).await?;
+                let decided = membership::found_cluster(log, first, writes).await?;
                 return print_layout(context, &decided.layout, "initialised");
             }
             (Some(failure), _) if clock.now().since(began) >= log.options().deadline => {

@@ -203,7 +203,10 @@ impl RetentionArguments {
             .await?;
         if found.is_none() {
             notice("the stream has no records yet; this does not apply to a later object or topic");
-            control::name_streams(policy.log(), self.stream.name().as_slice()).await;
+            policy
+                .log()
+                .name_streams(self.stream.name().as_slice())
+                .await;
         }
 
         let after = policy.streams().await?;

@@ -1,7 +1,8 @@
 //! `milonga cluster upgrade`: raises the feature level.
 
 use milonga_client::Log;
-use milonga_client::control::{ChangeRequest, UpgradeObstacles};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::caretaking::UpgradeObstacles;
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow, outdated};
 use milonga_objects::Objects;
 use milonga_wire::FeatureLevel;

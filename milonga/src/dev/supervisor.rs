@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use milonga_client::control::{ChangeRequest, ClusterProbe};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::caretaking::ClusterProbe;
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
@@ -203,7 +204,9 @@ impl DevSupervisor {
             && log.newest_layout().await?.layout.writes() != writes
         {
             let why = "the dev cluster was started with another write mode";
-            control::apply_request(log, &ChangeRequest::Writes(writes), why).await?;
+            log.control()
+                .apply(&ChangeRequest::Writes(writes), why)
+                .await?;
             self.switched_to = Some(writes);
         }
         Ok(())
@@ -225,14 +228,16 @@ impl DevSupervisor {
                 Some(restore) => {
                     drop(restore_with_topics(restore, log, &genesis, &|_, _| {}).await?);
                 }
-                None => drop(control::init(log, &genesis).await?),
+                None => drop(log.control().init(&genesis).await?),
             }
             self.backup = None;
             self.plan.initialised = true;
             self.plan.save(&self.dir)?;
         }
 
-        control::reconfigure(log, "the dev cluster was started", None).await?;
+        log.control()
+            .reconfigure("the dev cluster was started", None)
+            .await?;
         log.with_deadline(END_TIMEOUT)
             .with_outdated_reads()
             .end()

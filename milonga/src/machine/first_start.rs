@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_certs::CertificatePair;
-use milonga_client::control::ask_machine;
+use milonga_client::control::membership::ask_machine;
 use milonga_client::{Log, Options, ServerFailure};
 use milonga_host::quic::{BindError, Transport, TransportOptions};
 use milonga_host::tls::{CredentialTexts, CredentialsError};

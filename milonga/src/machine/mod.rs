@@ -18,6 +18,7 @@ pub(crate) mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_client::control::membership;
 use milonga_client::{Log, Options, control};
 use milonga_host::CredentialFiles;
 use milonga_host::sync::Mutex;
@@ -165,11 +166,11 @@ async fn begin_cluster(
         .layout_server()
         .and_then(|server| server.last_decided());
     if let Some(mut backup) = backup {
-        let genesis = control::prepare_first_machine(&log, address, writes).await?;
+        let genesis = membership::prepare_first_machine(&log, address, writes).await?;
         tracing::info!(%cluster, "restoring the backup into a new cluster");
         Box::pin(restore_with_topics(&mut backup, &log, &genesis, &|_, _| {})).await?;
     } else if decided.is_none() {
-        control::found_cluster(&log, address, writes).await?;
+        membership::found_cluster(&log, address, writes).await?;
         tracing::info!(%cluster, "began a new cluster");
     }
     Ok(())

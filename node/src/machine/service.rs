@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::admit_machine;
+use milonga_client::control::membership::admit_machine;
 use milonga_host::certificates::digest;
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Responder, Service};

@@ -142,7 +142,7 @@ impl Objects {
 
 #[cfg(test)]
 mod tests {
-    use milonga_client::control::{self, ChangeRequest};
+    use milonga_client::control::ChangeRequest;
     use milonga_wire::{Refusal, Role};
 
     use super::*;
@@ -159,9 +159,7 @@ mod tests {
         cluster.damage("u-00", position.0);
         let admin = cluster.client(Role::Admin);
         let request = ChangeRequest::DeclareLost(Span::one(position));
-        control::apply_request(&admin, &request, "test")
-            .await
-            .unwrap();
+        admin.control().apply(&request, "test").await.unwrap();
     }
 
     /// O12. Regression: running front ends and new ones served different keys.

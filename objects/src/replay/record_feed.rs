@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metrics::Gauge;
 use milonga_client::{
-    End, Entry, EntryKind, Log, MergedEntry, MergedReader, Options, StreamReader, StreamsBefore,
+    End, Entry, EntryKind, Log, MergedEntry, MergedReader, StreamReader, StreamsBefore,
     Subscription, Unavailable,
 };
 use milonga_host::Host;

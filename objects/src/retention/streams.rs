@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::{SavedAppend, control};
+use milonga_client::SavedAppend;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span, StreamId, StreamTrim};
 use serde::Serialize;
@@ -122,7 +122,7 @@ impl RetentionPolicy {
     pub fn streams(&self) -> BoxFuture<'_, Result<Vec<StreamSummary>, PlayError>> {
         Box::pin(async move {
             let survey = self.survey().await?;
-            let mut names = control::stream_names(self.log()).await;
+            let mut names = self.log().stream_names().await;
             names.insert(leases_stream(), LEASES_STREAM.to_owned());
             names.insert(StreamId::NONE, NO_STREAM_NAME.to_owned());
             for (stream, usage) in &survey.usage {

@@ -1,6 +1,8 @@
 //! Tests of retention, on a cluster in memory.
 
-use milonga_client::control::{self, ChangeRequest, MirrorCopier};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::transfer;
+use milonga_client::control::transfer::MirrorCopier;
 use milonga_client::{Log, Options};
 use milonga_wire::{Request, Role, Span, Term, UnitRequest};
 use miniature::Slot;
@@ -760,7 +762,7 @@ async fn a_task_that_ran_on_a_mirror_works_after_the_promotion() {
     let running = tokio::spawn(RetentionTask::new(&idle).run());
     log.host().clock.sleep(minute).await;
 
-    control::promote(&log, None).await.unwrap();
+    transfer::promote(&log, None).await.unwrap();
     let counter = open_counter(&cluster).await;
     counter.add(1).await.unwrap();
     snapshot_each_update(counter.objects()).await;
@@ -838,7 +840,7 @@ async fn updates_are_kept_until_a_readable_snapshot_replaces_them() {
     );
     for part in parts {
         let lost = ChangeRequest::DeclareLost(Span::one(part));
-        control::apply_request(&admin, &lost, "test").await.unwrap();
+        admin.control().apply(&lost, "test").await.unwrap();
     }
 
     assert_eq!(task.trim(to).await.unwrap().trimmed, to);

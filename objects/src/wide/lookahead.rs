@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::{End, Entry, EntryKind, Log, Options, StreamReader};
+use milonga_client::{End, Entry, EntryKind, Log, StreamReader};
 use milonga_host::Moment;
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, Session, Span, StreamId, StreamLink};

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, LayoutEdit};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::LayoutEdit;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Layout, Role, ServerEntry, WriteMode};
@@ -136,7 +137,7 @@ impl Operator {
             let Some((what, change)) = self.draw(&newest.layout) else {
                 continue;
             };
-            match control::change(&self.log, &change, what).await {
+            match caretaking::change(&self.log, &change, what).await {
                 Ok(_) => self.world.count(what),
                 Err(error) => note(&self.workload, what, &error),
             }
@@ -244,7 +245,7 @@ impl Operator {
             spares: vec![spare],
             ..LayoutEdit::default()
         };
-        match control::change(&self.log, &offer, "a new disk").await {
+        match caretaking::change(&self.log, &offer, "a new disk").await {
             Ok(_) => self.world.count("offered as a spare"),
             Err(error) => note(&self.workload, "offer", &error),
         }

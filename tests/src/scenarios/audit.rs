@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::{EntryKind, Options, control};
+use milonga_client::{EntryKind, Options};
 use milonga_wire::{Position, Role, StreamId};
 
 use super::cluster::{Cluster, log};
@@ -75,10 +75,10 @@ async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) 
         // A lying disk may have forgotten a trim, too. A restarted unit learns it again, in the
         // background, when a term lists it (H46).
         if role == Role::Control && cluster.has_lying_disks() {
-            if let Err(error) = control::reconfigure(&log, "audit", None).await {
+            if let Err(error) = log.control().reconfigure("audit", None).await {
                 world.violation(format!("{name} cannot recover the cluster: {error}"));
             }
-            if let Err(error) = control::restore(&log).await {
+            if let Err(error) = log.control().recover().await {
                 world.violation(format!("{name} cannot restore: {error}"));
             }
         }
@@ -103,7 +103,7 @@ async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) 
         // them. And without a background supervisor, the losses of a lying disk need an explicit
         // repair.
         if role == Role::Control {
-            if let Err(error) = control::reconfigure(&log, "audit", None).await {
+            if let Err(error) = log.control().reconfigure("audit", None).await {
                 world.violation(format!("{name} cannot recover the cluster: {error}"));
             }
             if repair(world, &log).await.is_some()

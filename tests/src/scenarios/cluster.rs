@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use milonga_client::control::{self, Genesis};
+use milonga_client::control::Genesis;
 use milonga_client::{Log, Options};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{BoxFuture, Host, Random, Service};
@@ -129,7 +129,7 @@ impl Cluster {
             &cluster.layout,
             Options::default(),
         );
-        let initialised = control::init(&log, &genesis).await;
+        let initialised = log.control().init(&genesis).await;
         initialised.map_err(|error| error.to_string())?;
         Ok(cluster)
     }

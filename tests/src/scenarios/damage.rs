@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::ChangeRequest;
 use milonga_client::verify::{VerifyOptions, verify};
 use milonga_host::Random;
 use milonga_wire::ServerName;
@@ -83,13 +83,12 @@ pub(super) async fn repair(world: &World, log: &Log) -> Option<String> {
     for damage in &found.damaged {
         world.count("damage found");
         let unit: ServerName = damage.unit.parse().expect("a server name");
-        last = Some(match control::repair(log, &unit).await {
+        last = Some(match log.control().repair(&unit).await {
             Ok(repaired) => {
                 for span in &repaired.lost {
                     world.count("declared lost");
                     let lost = ChangeRequest::DeclareLost(*span);
-                    if let Err(error) = control::apply_request(log, &lost, "no unit can tell").await
-                    {
+                    if let Err(error) = log.control().apply(&lost, "no unit can tell").await {
                         world.note(&format!("{span} is not declared lost: {error}"));
                     }
                 }
@@ -104,7 +103,7 @@ pub(super) async fn repair(world: &World, log: &Log) -> Option<String> {
                         unit: gone.clone(),
                         force: true,
                     };
-                    if let Err(error) = control::apply_request(log, &evict, why).await {
+                    if let Err(error) = log.control().apply(&evict, why).await {
                         world.note(&format!("{gone} is not evicted: {error}"));
                     }
                 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use milonga_client::{Log, Options, control};
+use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{DecidedLayout, LayoutRequest, Request, Role, Term};
 
@@ -159,7 +159,7 @@ async fn die_after_a_decision(
     let workload = workload.clone();
     let control_log = log.clone();
     world.host(node).tasks.spawn(async move {
-        if let Err(error) = control::reconfigure(&control_log, "first", None).await {
+        if let Err(error) = control_log.control().reconfigure("first", None).await {
             note(&workload, "first", &error);
         }
     });
@@ -259,7 +259,7 @@ async fn duel(
 /// Recovers the cluster until it is healthy, as a failing operation would.
 async fn make_well(workload: &Workload, log: &Log) {
     loop {
-        match control::reconfigure(log, "a server failed", None).await {
+        match log.control().reconfigure("a server failed", None).await {
             Ok(_) => {
                 // The term may be another client's, and its sequencer may have failed since.
                 if log.end().await.is_ok() {

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::control::{self, ChangeError, ChangeRequest, ChangeRequestError, PlanError};
+use milonga_client::control::caretaking;
+use milonga_client::control::{ChangeError, ChangeRequest, ChangeRequestError, PlanError};
 use milonga_client::verify::{VerifyOptions, verify};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, MemoryDisk, Random};
@@ -132,7 +133,7 @@ impl FaultyCluster {
             log(world, node, role, &cluster.layout, options)
         };
         let log = client("operator", Role::Admin, false);
-        let initialised = control::init(&log, &genesis).await;
+        let initialised = log.control().init(&genesis).await;
         initialised.map_err(|error| error.to_string())?;
         let caretaker = client("caretaker", Role::Control, true);
         world.watch({
@@ -226,7 +227,7 @@ impl FaultyCluster {
         let log = self.log.clone();
         let world = self.world.clone();
         let change = async move {
-            let done = control::apply_request(&log, &request, "maintenance").await;
+            let done = log.control().apply(&request, "maintenance").await;
             world.count(done.as_ref().map_or("change refused", |_| "change made"));
             world.note(&format!("{request:?}: {:?}", done.map(drop)));
         };
@@ -393,11 +394,11 @@ impl FaultyCluster {
 
     /// Checks that copies can be finished, and that the units of each chain agree (I8).
     async fn check_replicas(&self) {
-        let mut healed = control::heal(&self.log, "all is quiet").await;
+        let mut healed = caretaking::heal(&self.log, "all is quiet").await;
         // A term of the caretaker may interrupt a copy.
         for _ in 0..ROUNDS {
             if healed.is_err() {
-                healed = control::heal(&self.log, "all is quiet").await;
+                healed = caretaking::heal(&self.log, "all is quiet").await;
             }
         }
         if let Err(error @ (ChangeError::Copy(_) | ChangeError::Stuck(..))) = healed {
@@ -417,7 +418,10 @@ impl FaultyCluster {
 
     /// Gives up the units that do not answer, and the records that no unit can read.
     async fn follow_advice(&mut self) {
-        let is_blocked = control::reconfigure(&self.log, "units have failed", None)
+        let is_blocked = self
+            .log
+            .control()
+            .reconfigure("units have failed", None)
             .await
             .is_err();
         let mut answering = BTreeMap::new();
@@ -473,7 +477,11 @@ impl FaultyCluster {
     /// Asks for a change, and again with an end of the log if that is needed: maybe too low a one.
     async fn ask(&self, mut request: ChangeRequest) {
         loop {
-            let done = control::apply_request(&self.log, &request, "the status says so").await;
+            let done = self
+                .log
+                .control()
+                .apply(&request, "the status says so")
+                .await;
             let said = done.as_ref().map(drop).map_err(ToString::to_string);
             self.world.note(&format!("{request:?}: {said:?}"));
             let Err(ChangeRequestError::Change(ChangeError::Plan(PlanError::EndUnknown(known)))) =
@@ -495,15 +503,15 @@ impl FaultyCluster {
     async fn empty_unlisted_units(&self) {
         for unit in self.units() {
             let description = self.describe(*unit).await;
-            if description.is_none_or(|it| control::is_empty(&it)) {
+            if description.is_none_or(|it| caretaking::is_empty(&it)) {
                 continue;
             }
             let address = World::address_of(self.world.name(*unit).as_str());
-            let reset = control::reset_removed_unit(&self.log, &address, false).await;
+            let reset = caretaking::reset_removed_unit(&self.log, &address, false).await;
             self.world.note(&format!("reset of {address}: {reset:?}"));
-            if let Err(control::ResetError::HasSoleCopies(..)) = reset {
+            if let Err(caretaking::ResetError::HasSoleCopies(..)) = reset {
                 self.world.count("unit kept for its records");
-                let appended = control::reappend_records(&self.log, &address, |_, _| true).await;
+                let appended = caretaking::reappend_records(&self.log, &address, |_, _| true).await;
                 self.world.note(&format!("appended again: {appended:?}"));
             }
         }

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::caretaking;
 use milonga_client::{Log, Options};
 use milonga_host::join_all;
 use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerState};
@@ -40,7 +41,7 @@ pub async fn check_liveness(workload: &Workload, cluster: &Cluster) {
     if lacking > outside.len() {
         world.count("too few units are left");
         let request = ChangeRequest::MinReplicas(1);
-        if let Err(error) = control::apply_request(&caretaker, &request, "too few units").await {
+        if let Err(error) = caretaker.control().apply(&request, "too few units").await {
             return world.violation(format!("min-replicas cannot be lowered: {error}"));
         }
     }
@@ -163,7 +164,7 @@ async fn unused_unit(world: &World, log: &Log, layout: &Layout) -> Option<String
     let has_one_chain = layout.segments.iter().all(|it| it.chains.len() == 1);
     let is_free = |unit: &&ServerEntry| has_one_chain || layout.unit(unit.identity).is_none();
     let unit = outside.into_iter().find(is_free).filter(|_| lacking > 0)?;
-    let kept = control::find_sole_copies(log, APPENDS_WITHIN).await;
+    let kept = caretaking::find_sole_copies(log, APPENDS_WITHIN).await;
     if kept.iter().any(|(it, _)| it.name == unit.name) && has_no_witness(log, layout, unit).await {
         world.count("a unit is kept for lack of a witness");
         return None;
@@ -208,8 +209,8 @@ pub(super) async fn missing_replicas(world: &World, log: &Log, layout: &Layout) 
         alive.extend(found.ok().map(|found| found.identity));
     }
     // A failed spare may still be in the layout, but cannot be copied to.
-    let gaps = control::gaps(layout);
-    let is_there = |gap: &&control::MissingCopy| alive.contains(&gap.unit.identity);
+    let gaps = caretaking::gaps(layout);
+    let is_there = |gap: &&caretaking::MissingCopy| alive.contains(&gap.unit.identity);
     if let Some(gap) = gaps.iter().find(is_there) {
         return Some(format!("{} lacks {}", gap.unit.name, gap.stripes.span));
     }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, LayoutEdit};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::LayoutEdit;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{
@@ -379,7 +380,7 @@ impl UnitKiller {
                 spares: vec![spare],
                 ..LayoutEdit::default()
             };
-            match control::change(&log, &offer, "a new disk").await {
+            match caretaking::change(&log, &offer, "a new disk").await {
                 Ok(_) => world.count("offered as a spare"),
                 Err(error) => note(&workload, "offer", &error),
             }
@@ -446,7 +447,9 @@ pub(super) async fn heal_cluster(
     );
     let until = world.now_us() + HEALING_MAX.as_micros() as u64;
     loop {
-        let reconfigured = control::reconfigure(&log, "all is quiet", None)
+        let reconfigured = log
+            .control()
+            .reconfigure("all is quiet", None)
             .await
             .map(|_| ());
         let damage = if disks {
@@ -455,7 +458,7 @@ pub(super) async fn heal_cluster(
             None
         };
         let healed = match reconfigured {
-            Ok(()) => control::heal(&log, "all is quiet").await.map(|_| ()),
+            Ok(()) => caretaking::heal(&log, "all is quiet").await.map(|_| ()),
             failed => failed,
         };
         if let Err(error) = &healed {

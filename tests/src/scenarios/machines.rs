@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::membership;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Layout, MachineState, Role, ServerName, WriteMode};
@@ -157,10 +158,10 @@ impl Operator {
         let first = &self.machines[0];
         first.start().await;
         let writes = *pick(&self.random, &[WriteMode::Chain, WriteMode::Parallel]);
-        let founded = control::found_cluster(&self.log, &first.address(), writes).await;
+        let founded = membership::found_cluster(&self.log, &first.address(), writes).await;
         founded.map_err(|error| error.to_string())?;
         let request = ChangeRequest::RebuildAfter(GRACE_SECONDS);
-        let set = control::apply_request(&self.log, &request, "a short grace").await;
+        let set = self.log.control().apply(&request, "a short grace").await;
         set.map(drop).map_err(|error| error.to_string())
     }
 
@@ -199,7 +200,7 @@ impl Operator {
                 );
                 // An attempt that seems to fail may take effect later, so there is no giving up.
                 while let Err(error) =
-                    control::set_machine_state(&self.log, &machine.name, state).await
+                    membership::set_machine_state(&self.log, &machine.name, state).await
                 {
                     self.world
                         .note(&format!("{} is not {state}: {error}", machine.name));

@@ -6,7 +6,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, MirrorComparison, MirrorCopier, MirrorError};
+use milonga_client::control::transfer;
+use milonga_client::control::transfer::{MirrorComparison, MirrorCopier, MirrorError};
 use milonga_client::{Entry, Log, Options, Position, Span};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::Role;
@@ -167,7 +168,7 @@ impl Operator {
     /// Promotes the mirror, and returns the position at which it takes appends.
     async fn promote(&mut self, is_planned: bool, timeout: Duration) -> Option<Position> {
         let (source, mirror) = self.connect(timeout);
-        let promoted = control::promote(&mirror, is_planned.then_some(&source));
+        let promoted = transfer::promote(&mirror, is_planned.then_some(&source));
         match self.world.clock().within(timeout, promoted).await {
             Ok(Ok(decided)) => {
                 self.world.count("promoted");
@@ -275,7 +276,7 @@ impl Operator {
 async fn copy_on(source: &Log, mirror: &Log) -> MirrorError {
     let copied = async {
         let mut copier = MirrorCopier::begin(source, mirror, false).await?;
-        let mut trimmer = control::MirrorTrimmer::default();
+        let mut trimmer = transfer::MirrorTrimmer::default();
         loop {
             copier.copy().await?;
             trimmer.trim(source, mirror).await?;

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, ChangeRequest, LayoutEdit};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::LayoutEdit;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Role, TermCause};
@@ -91,7 +93,7 @@ async fn shrink(world: &World, log: &Log, random: &Random) {
         let drain = ChangeRequest::Drain {
             unit: unit.name.to_string(),
         };
-        if let Err(why) = control::apply_request(log, &drain, "fewer units").await {
+        if let Err(why) = log.control().apply(&drain, "fewer units").await {
             world.note(&format!("drain: {why}"));
             world.count("drain failed");
         }
@@ -101,7 +103,7 @@ async fn shrink(world: &World, log: &Log, random: &Random) {
             stripe_width: flip(random).then(|| *pick(random, &[1, 2, 16, 64])),
             ..LayoutEdit::default()
         };
-        if control::change(log, &edit, "fewer chains").await.is_ok() {
+        if caretaking::change(log, &edit, "fewer chains").await.is_ok() {
             world.count("chain removed");
         }
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::ChangeRequest;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Layout, Position, Request, Role, SequencerRequest, Term};
@@ -251,7 +251,7 @@ impl OutageRun {
             new: "u-4".to_owned(),
             force: false,
         };
-        if let Err(error) = control::apply_request(&self.operator, &replace, "an old disk").await {
+        if let Err(error) = self.operator.control().apply(&replace, "an old disk").await {
             return self
                 .world
                 .violation(format!("no unit was replaced: {error}"));

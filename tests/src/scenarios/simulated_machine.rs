@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use milonga_certs::CertificatePair;
-use milonga_client::control::{self, MembershipError};
+use milonga_client::control::membership;
+use milonga_client::control::membership::MembershipError;
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, MemoryDisk, Random, Service};
@@ -162,7 +163,7 @@ impl SimulatedMachine {
         node.check_ready().await?;
 
         let log = self.client(false);
-        control::check_machine_ready(&log)
+        membership::check_machine_ready(&log)
             .await
             .map_err(|why| why.to_string())
     }

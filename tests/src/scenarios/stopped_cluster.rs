@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_client::verify::{VerifyOptions, verify};
-use milonga_client::{Log, Options, control};
+use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Identity, Layout, Role};
 
@@ -132,7 +132,7 @@ async fn whole(world: &World, cluster: &Cluster, random: &Random) -> Option<Node
     let log: Log = log(world, node, Role::Control, &cluster.layout, options);
     // Entries that an earlier damaged disk lost must be recovered first, or two disks have lost
     // them.
-    control::restore(&log).await.ok()?;
+    log.control().recover().await.ok()?;
     let found = verify(&log, &VerifyOptions::default(), &|_, _| {})
         .await
         .ok()?;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_client::{Log, Options, control};
+use milonga_client::control::membership;
+use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Tasks};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun, PlatformError};
@@ -85,7 +86,8 @@ impl<F: SimulatedFrontend> ThreeMachines<F> {
 
         let writes = [WriteMode::Parallel, WriteMode::Chain][(world.seed() % 2) as usize];
         machines[0].start().await;
-        let founded = control::found_cluster(&machines[0].client(false), &peers[0], writes).await;
+        let founded =
+            membership::found_cluster(&machines[0].client(false), &peers[0], writes).await;
         founded.expect("there are no faults yet");
         for machine in &machines[1..] {
             machine.start().await;

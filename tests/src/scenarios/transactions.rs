@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use milonga_client::{Log, Options, control};
+use milonga_client::{Log, Options};
 use milonga_host::BoxFuture;
 use milonga_objects::{Keys, PlayError, SnapshotError};
 use milonga_wire::{Position, Role};
@@ -151,7 +151,7 @@ async fn audit(shared: &Shared, cluster: &Cluster) {
         ..Options::default()
     };
     let log = log(world, node, Role::Control, &cluster.layout, options);
-    if let Err(error) = control::reconfigure(&log, "audit", None).await {
+    if let Err(error) = log.control().reconfigure("audit", None).await {
         world.note(&format!("the auditor cannot recover the cluster: {error}"));
     }
     // An operation may have waited for that: maybe no other client was allowed to restore records.

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::{Log, Options, control};
+use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_objects::directory::Folder;
@@ -199,7 +199,7 @@ async fn add_clients(
 async fn audit(workload: &Workload, history: &Mutex<LedgerHistory>, variant: LedgerVariant) {
     let world = &workload.world;
     let log = admin(workload, "auditor");
-    if let Err(error) = control::reconfigure(&log, "audit", None).await {
+    if let Err(error) = log.control().reconfigure("audit", None).await {
         world.note(&format!("the auditor cannot recover the cluster: {error}"));
     }
     // An operation may have waited for that.

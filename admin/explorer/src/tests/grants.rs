@@ -41,7 +41,7 @@ async fn filled_world() -> World {
             .unwrap()
             .unwrap();
         written.push((name, Map::open(&world.objects, name).await.unwrap(), topic));
-        control::name_streams(&world.log, &[name.to_owned()]).await;
+        world.log.name_streams(&[name.to_owned()]).await;
         world
             .log
             .append_to(name, &[StreamId::of_name(name)])

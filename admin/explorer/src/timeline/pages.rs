@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_client::{Entry, control};
+use milonga_client::Entry;
 use milonga_frontend_server::entries::{is_secret, streams_of};
 use milonga_objects::PlayError;
 use milonga_objects::inspect::RecordContent;
@@ -190,7 +190,7 @@ impl Inquiry {
         if !decoder.is_of_objects(entry) {
             let needs_names = streams_of(entry).next().is_some() && !is_secret(entry);
             if needs_names && !std::mem::replace(&mut progress.has_stream_names, true) {
-                decoder.stream_names = control::stream_names(self.log()).await;
+                decoder.stream_names = self.log().stream_names().await;
             }
             return Ok(None);
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::control::name_streams;
 use milonga_client::{AppendError, EntryKind, Options};
 use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PolicyChange, ResourceKind, UsersState, UsersUpdate,
@@ -113,7 +112,7 @@ async fn a_user_needs_a_grant_for_each_stream_of_a_record() {
         .await;
     site.grant(Operation::Write, ResourceKind::Stream, "inbox")
         .await;
-    name_streams(&site.user, &["own/a".to_owned()]).await;
+    site.user.name_streams(&["own/a".to_owned()]).await;
 
     for (names, reads, writes) in [
         (&["own/a"][..], true, true),

@@ -54,16 +54,8 @@ const ROUND_MIN: Duration = Duration::from_millis(4);
 /// Maximum number of rival proposers to wait for.
 const RIVALS_MAX: u32 = 4;
 
-/// Checks a cluster after a failure and does what is missing: finishes an unfinished term, makes
-/// the next one if a server restarted or failed, brings layout servers up to date. Changes nothing
-/// in a healthy cluster. `suspect` is the server that caused the failure, if it was one.
-///
-/// A log unit or a sequencer is removed only if a majority of the layout servers confirms its
-/// failure (H29). If other servers restarted as well, it gets time to come back.
-///
-/// # Errors
-/// [`ChangeError`].
-pub fn reconfigure<'a>(
+/// The work of `Control::reconfigure`.
+pub(crate) fn reconfigure<'a>(
     log: &'a Log,
     why: &'a str,
     suspect: Option<&'a ServerName>,

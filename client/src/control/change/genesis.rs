@@ -77,12 +77,8 @@ pub enum InitError {
     Unfinished(#[from] ChangeError),
 }
 
-/// Decides the first layout. The servers must be blank, or have this very layout from an earlier
-/// attempt that was interrupted.
-///
-/// # Errors
-/// [`InitError`].
-pub fn init<'a>(
+/// The work of `Control::init`.
+pub(crate) fn init<'a>(
     log: &'a Log,
     genesis: &'a Genesis,
 ) -> BoxFuture<'a, Result<DecidedLayout, InitError>> {

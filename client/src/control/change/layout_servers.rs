@@ -41,7 +41,7 @@ pub(crate) async fn catch_up_listed(log: &Log, decided: &DecidedLayout) -> Resul
 ///
 /// # Errors
 /// [`ChangeError::NotHeld`] unless a majority of them holds the newest layout then.
-pub fn catch_up(log: &Log) -> BoxFuture<'_, Result<(), ChangeError>> {
+pub(crate) fn catch_up(log: &Log) -> BoxFuture<'_, Result<(), ChangeError>> {
     Box::pin(async move {
         let known = log.shared.layouts.read().await?;
         catch_up_listed(log, &known.decided).await

@@ -182,7 +182,7 @@ impl LayoutEdit {
 
 /// The answers of the servers to the seals of a term.
 #[derive(Clone, Debug, Default)]
-pub struct SealAnswers {
+pub(crate) struct SealAnswers {
     /// By unit.
     pub units: BTreeMap<Identity, SealReply>,
     /// The counter of the listed sequencer, if it was sealed and has one; those of other sequencers
@@ -279,7 +279,7 @@ pub enum PlanError {
 ///
 /// # Errors
 /// [`PlanError`]: nothing may be proposed.
-pub fn next(
+pub(crate) fn next(
     old: &Layout,
     change: &LayoutEdit,
     seals: &SealAnswers,

@@ -14,27 +14,50 @@ use crate::log::Log;
 /// Names only serve listings, so nothing waits longer for a layout server that does not answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Makes the names of streams known to [`stream_names`]. Returns when a majority of the
-/// layout servers has them, or after half a second: appends do not depend on names. False if none
-/// has confirmed them.
-pub fn name_streams<'a>(log: &'a Log, names: &'a [String]) -> BoxFuture<'a, bool> {
-    Box::pin(async move {
-        let Ok(decided) = log.layout().await else {
-            return false;
-        };
-        let servers = &decided.layout.layout_servers;
-        let sent: FuturesUnordered<_> = servers
-            .iter()
-            .map(|server| send_names(log, server, decided.layout.term, names))
-            .collect();
-        let confirmed = sent.filter(|is_confirmed| std::future::ready(*is_confirmed));
-        confirmed.take(servers.len() / 2 + 1).count().await > 0
-    })
+impl Log {
+    /// Makes the names of streams known to [`Log::stream_names`]. Returns when a majority of the
+    /// layout servers has them, or after half a second: appends do not depend on names. False if
+    /// none has confirmed them.
+    pub fn name_streams<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Ok(decided) = self.layout().await else {
+                return false;
+            };
+            let servers = &decided.layout.layout_servers;
+            let sent: FuturesUnordered<_> = servers
+                .iter()
+                .map(|server| send_names(self, server, decided.layout.term, names))
+                .collect();
+            let confirmed = sent.filter(|is_confirmed| std::future::ready(*is_confirmed));
+            confirmed.take(servers.len() / 2 + 1).count().await > 0
+        })
+    }
+
+    /// The known names of streams, as given to [`Log::name_streams`]. Some may be missing while
+    /// layout servers do not answer.
+    pub fn stream_names(&self) -> BoxFuture<'_, BTreeMap<StreamId, String>> {
+        Box::pin(async move {
+            let Ok(decided) = self.layout().await else {
+                return BTreeMap::new();
+            };
+            let pages = decided
+                .layout
+                .layout_servers
+                .iter()
+                .map(|server| read_names(self, server, decided.layout.term));
+            join_all(pages)
+                .await
+                .into_iter()
+                .flatten()
+                .map(|name| (StreamId::of_name(&name), name))
+                .collect()
+        })
+    }
 }
 
 /// Sends the known names to `servers`, which are about to become layout servers.
 pub(crate) async fn copy_names(log: &Log, servers: &[ServerEntry], term: Term) {
-    let names: Vec<String> = stream_names(log).await.into_values().collect();
+    let names: Vec<String> = log.stream_names().await.into_values().collect();
     join_all(
         servers
             .iter()
@@ -74,25 +97,4 @@ async fn read_names(log: &Log, server: &ServerEntry, term: Term) -> BTreeSet<Str
             return names;
         }
     }
-}
-
-/// The known names of streams, as given to [`name_streams`]. Some may be missing while
-/// layout servers do not answer.
-pub fn stream_names(log: &Log) -> BoxFuture<'_, BTreeMap<StreamId, String>> {
-    Box::pin(async move {
-        let Ok(decided) = log.layout().await else {
-            return BTreeMap::new();
-        };
-        let pages = decided
-            .layout
-            .layout_servers
-            .iter()
-            .map(|server| read_names(log, server, decided.layout.term));
-        join_all(pages)
-            .await
-            .into_iter()
-            .flatten()
-            .map(|name| (StreamId::of_name(&name), name))
-            .collect()
-    })
 }

@@ -19,8 +19,8 @@ use crate::control::change::stream_tails::{send_streams, streams_below};
 use crate::log::Log;
 
 /// The end of the closed segments below the trim point `trimmed`, if one of them has other chains
-/// than the open segment. [`heal`](crate::control::heal) drops them.
-pub fn trimmed_segments_end(layout: &Layout, trimmed: Position) -> Option<Position> {
+/// than the open segment. [`heal`](crate::control::caretaking::heal) drops them.
+pub(crate) fn trimmed_segments_end(layout: &Layout, trimmed: Position) -> Option<Position> {
     let open = layout.open_segment();
     let below = layout
         .segments

@@ -26,7 +26,6 @@ use crate::control::change::error::ChangeError;
 use crate::control::change::finish::trim_unit;
 use crate::control::change::genesis::{Genesis, InitError, init, init_with};
 use crate::control::change::plan::LayoutEdit;
-use crate::control::change::stream_names;
 use crate::control::change::stream_tails::{reaches_below, send_streams, tail_below};
 use crate::control::copy::saved::{RestoreStep, SavedEntries};
 use crate::log::Log;
@@ -241,7 +240,7 @@ pub fn init_from_backup<'a>(
             steps_in_flight: STEPS_IN_FLIGHT,
         };
         copy.run().await?;
-        stream_names::name_streams(log, &copy.backup.stream_names()).await;
+        log.name_streams(&copy.backup.stream_names()).await;
         for _ in 0..TERMS {
             let newest = log.newest_layout().await?;
             let layout = &newest.layout;

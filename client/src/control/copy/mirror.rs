@@ -46,7 +46,6 @@ use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::finish::trim_unit;
 use crate::control::change::plan::LayoutEdit;
-use crate::control::change::stream_names::{name_streams, stream_names};
 use crate::control::change::stream_tails::{send_streams, streams, tail_below};
 use crate::control::copy::backup::{copied_head, copied_record, group_by_chain};
 use crate::control::copy::source::{SourceBatch, SourceReader, SourceTrims, consistent_end};
@@ -654,8 +653,8 @@ impl MirrorTrimmer {
             }
             let source = &source.with_outdated_reads();
             let mirror = &mirror.with_outdated_reads();
-            let names: Vec<String> = stream_names(source).await.into_values().collect();
-            name_streams(mirror, &names).await;
+            let names: Vec<String> = source.stream_names().await.into_values().collect();
+            mirror.name_streams(&names).await;
             let own = highest_trims(mirror).await.map_err(MirrorError::Mirror)?;
             let orphans = find_orphans(source, mirror).await?;
             // Keep this order: the records below the end replace what was trimmed before.

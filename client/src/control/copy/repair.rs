@@ -72,14 +72,8 @@ impl From<Interruption> for RepairError {
     }
 }
 
-/// Repairs everything that the unit lost, in every range for which the newest layout lists it.
-///
-/// Does nothing, and makes no term, if the unit is undamaged. Any number of control clients may
-/// call this at once.
-///
-/// # Errors
-/// [`RepairError`].
-pub fn repair<'a>(
+/// The work of `Control::repair`.
+pub(crate) fn repair<'a>(
     log: &'a Log,
     unit: &'a ServerName,
 ) -> BoxFuture<'a, Result<RepairResult, RepairError>> {

@@ -75,7 +75,8 @@ pub enum ResetError {
 
 /// Empties the log unit at `address` and gives it a new identity. A blank one stays as it is. Only
 /// for units that were removed from the cluster. A unit with records that the log lacks is emptied
-/// only with `give_up`; [`reappend_records`](crate::control::reappend_records) appends them again.
+/// only with `give_up`; [`reappend_records`](crate::control::caretaking::reappend_records)
+/// appends them again.
 ///
 /// # Errors
 /// [`ResetError`].
@@ -279,7 +280,7 @@ mod tests {
     use milonga_wire::{Position, Refusal, Request, Span};
 
     use super::*;
-    use crate::control::{LayoutEdit, change};
+    use crate::control::caretaking::{LayoutEdit, change};
     use crate::testing::{Cluster, Fault, once};
 
     fn listed(cluster: &Cluster, name: &str) -> ServerEntry {

@@ -4,8 +4,14 @@ use std::time::Duration;
 
 use milonga_wire::{Address, Position, Role, ServerEntry, Span};
 
+use crate::control::change::drive::change;
 use crate::control::change::loss_tests::beyond;
+use crate::control::change::plan::LayoutEdit;
+use crate::control::copy::heal::gaps;
+use crate::control::copy::reset::reset_removed_unit;
+use crate::control::copy::sole_copies::{find_sole_copies, reappend_records};
 use crate::control::health::maintenance::{maintain, return_removed_now};
+use crate::control::request::apply::apply_request;
 use crate::control::request::tests::{
     address, dead, done, evict, fill_up, maintain_for_a_while, refused,
 };

@@ -9,11 +9,11 @@ use milonga_wire::{
 use super::rewind::rewind_and_list;
 use super::tombstone_tests::{SHORT, append, content, delete_and_forget, short_to};
 use crate::cluster::options::Options;
+use crate::control::caretaking::{find_sole_copies, heal};
 use crate::control::copy::heal::is_fully_replicated;
 use crate::control::health::maintenance::maintain;
 use crate::control::request::tests::maintain_for_a_while;
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
-use crate::control::{find_sole_copies, heal, reconfigure};
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, Slot, once};
 use crate::verify::{BackgroundComparison, VerifyOptions, verify};
@@ -27,7 +27,7 @@ const PROOF_READS: u64 = 2;
 /// Has [`UNIT`] removed, and returns its entry. It stays down.
 async fn remove(cluster: &Cluster, log: &Log) -> ServerEntry {
     dead(cluster, UNIT);
-    reconfigure(log, "a test", None).await.unwrap();
+    log.control().reconfigure("a test", None).await.unwrap();
     cluster.layout().removed[0].clone()
 }
 
@@ -387,7 +387,7 @@ async fn a_unit_with_other_records_stays_out_and_keeps_them() {
             plant(&cluster, 4, Term::GENESIS);
             let planted = cluster.slot(UNIT, 4);
 
-            reconfigure(&log, "a test", None).await.unwrap();
+            log.control().reconfigure("a test", None).await.unwrap();
             maintain_for_a_while(&log).await;
 
             assert_eq!(open(&cluster).len(), 2);
@@ -412,7 +412,7 @@ async fn a_record_beyond_the_end_of_its_term_shows_another_history() {
     start_again(&cluster);
     plant(&cluster, 5, ended);
 
-    reconfigure(&log, "a test", None).await.unwrap();
+    log.control().reconfigure("a test", None).await.unwrap();
 
     assert_eq!(open(&cluster).len(), 2);
     assert_eq!(records(&log).await, numbers(5));

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use milonga_wire::{Role, UnitRequest};
 
+use crate::control::change::drive::reconfigure;
 use crate::control::health::maintenance::maintain;
+use crate::control::request::apply::restore;
 use crate::control::request::tests::{address, done, evict, refused};
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
 use crate::control::*;

@@ -96,7 +96,7 @@ pub fn changes(log: &Log) -> Vec<ChangeTimings> {
 /// Restores full replication in the background, as far as units are available: spares replace
 /// removed units and get copies of closed segments, and removed units that answer again return.
 /// Only for control clients; one such task runs at a time.
-pub fn maintain(log: &Log) {
+pub(crate) fn maintain(log: &Log) {
     let known = log.shared.layouts.known();
     if known.is_some_and(|known| maintenance::needs_maintenance(&known.layout)) {
         replace_failed_units(log);
@@ -105,7 +105,7 @@ pub fn maintain(log: &Log) {
 
 /// [`maintain`], although the layout lists every unit: for callers that found a unit down
 /// which only closed segments need, or trimmed segments. Neither starts a term by itself.
-pub fn replace_failed_units(log: &Log) {
+pub(crate) fn replace_failed_units(log: &Log) {
     if !log.caller().may(Role::Control) || !log.shared.supervision.begin_maintenance() {
         return;
     }

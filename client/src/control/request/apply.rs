@@ -40,11 +40,8 @@ const CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// changes by other clients.
 const DRAIN_STEPS: u32 = 32;
 
-/// Previews the effect of `request`. Nothing is sealed, and nothing changes.
-///
-/// # Errors
-/// [`ChangeRequestError`]: the request would be refused.
-pub fn plan<'a>(
+/// The work of `Control::preview`.
+pub(crate) fn plan<'a>(
     log: &'a Log,
     request: &'a ChangeRequest,
 ) -> BoxFuture<'a, Result<ChangePreview, ChangeRequestError>> {
@@ -67,13 +64,8 @@ pub fn plan<'a>(
     })
 }
 
-/// Carries out `request`, and returns the layout that has it. A drain is done when the unit is
-/// removed, a heal when everything that could be copied is listed, any other request when its term
-/// serves.
-///
-/// # Errors
-/// [`ChangeRequestError`].
-pub fn apply_request<'a>(
+/// The work of `Control::apply`.
+pub(crate) fn apply_request<'a>(
     log: &'a Log,
     request: &'a ChangeRequest,
     why: &'a str,
@@ -213,12 +205,11 @@ async fn all_answer(log: &Log, layout: &Layout, change: &LayoutEdit) -> bool {
     servers.all(|server| descriptions.contains_key(&server.identity))
 }
 
-/// Heals until nothing is left to do: takes spares (or removed units that answer, if spares are too
-/// few), copies ranges, and lists the copies.
-///
-/// # Errors
-/// [`ChangeRequestError`]. Finished copies stay.
-pub fn heal_all<'a>(log: &'a Log, why: &'a str) -> BoxFuture<'a, Result<(), ChangeRequestError>> {
+/// The work of `Control::heal`.
+pub(crate) fn heal_all<'a>(
+    log: &'a Log,
+    why: &'a str,
+) -> BoxFuture<'a, Result<(), ChangeRequestError>> {
     Box::pin(async move {
         for _ in 0..DRAIN_STEPS {
             let term = log.newest_layout().await?.layout.term;
@@ -243,24 +234,16 @@ async fn has_ended(log: &Log, term: Term) -> bool {
     newest.is_ok_and(|newest| newest.layout.term > term)
 }
 
-/// Recovers, on every unit, what it lacks of the closed segments and another unit holds. A new term
-/// starts this in the background; a client that is about to exit waits for it here.
-///
-/// # Errors
-/// [`ChangeRequestError`] if the layout cannot be read.
-pub fn restore(log: &Log) -> BoxFuture<'_, Result<(), ChangeRequestError>> {
+/// The work of `Control::recover`.
+pub(crate) fn restore(log: &Log) -> BoxFuture<'_, Result<(), ChangeRequestError>> {
     Box::pin(async move {
         recover_closed(log, &log.newest_layout().await?.layout).await;
         Ok(())
     })
 }
 
-/// Counts the positions that are still to be copied for `request`, as the units that get the copies
-/// report.
-///
-/// # Errors
-/// [`ChangeRequestError`] if the layout cannot be read.
-pub fn positions_to_copy<'a>(
+/// The work of `Control::positions_to_copy`.
+pub(crate) fn positions_to_copy<'a>(
     log: &'a Log,
     request: &'a ChangeRequest,
 ) -> BoxFuture<'a, Result<u64, ChangeRequestError>> {

@@ -119,8 +119,8 @@ pub enum ChangeRequest {
     Upgrade,
     /// Gives up what these positions held and no unit that answers holds.
     DeclareLost(Span),
-    /// Sets new addresses of servers: [`relocate`](crate::control::relocate) finds out which ones,
-    /// and makes a client that reaches them there.
+    /// Sets new addresses of servers: [`relocate`](crate::control::caretaking::relocate) finds out
+    /// which ones, and makes a client that reaches them there.
     Relocate {
         /// Each server with its new address.
         servers: Vec<(ServerName, Address)>,

@@ -11,6 +11,7 @@ use milonga_wire::{
 };
 
 use crate::control::health::maintenance::maintain;
+use crate::control::request::apply::{apply_request, heal_all, plan};
 use crate::control::*;
 use crate::log::Log;
 use crate::read::entry::EntryKind;

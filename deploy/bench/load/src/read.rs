@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use milonga_client::{EntryKind, Log, Span, control};
+use milonga_client::control::caretaking;
+use milonga_client::{EntryKind, Log, Span};
 use milonga_wire::{Layout, ServerKind};
 
 use crate::args::{ReadArgs, ReadOrder};
@@ -83,7 +84,7 @@ async fn counters(log: &Log, layout: &Layout) -> BTreeMap<String, u64> {
     let mut reads = BTreeMap::new();
     for chain in &layout.open_segment().chains {
         for unit in layout.units_of(chain) {
-            let description = control::describe(log, unit, ServerKind::LogUnit, WITHIN).await;
+            let description = caretaking::describe(log, unit, ServerKind::LogUnit, WITHIN).await;
             reads.insert(unit.name.to_string(), description.map_or(0, |it| it.reads));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_client::control;
+use milonga_client::control::caretaking;
 use milonga_host::{Clock, join_all};
 use milonga_wire::Layout;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,7 +18,7 @@ const SPENT: &str = "process_cpu_seconds_total ";
 pub(crate) async fn servers_time(layout: &Layout) -> Option<Duration> {
     let clock = Clock::real();
     let servers =
-        control::listed_servers(layout).filter(|(server, _)| !layout.is_placeholder(server));
+        caretaking::listed_servers(layout).filter(|(server, _)| !layout.is_placeholder(server));
     let asked = servers.map(|(server, _)| {
         let spent = spent(server.address.as_str());
         async { clock.within(WITHIN, spent).await.ok().flatten() }

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, options};
 use futures_util::future::join_all;
 use milonga_client::SpaceClass;
-use milonga_client::control::{AppendObstacle, check_appendable};
+use milonga_client::control::caretaking::{AppendObstacle, check_appendable};
 use milonga_store::keys::error::EtcdError;
 use serde_json::json;
 

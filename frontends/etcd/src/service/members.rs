@@ -79,7 +79,7 @@ fn to_message(member: MemberInfo) -> Member {
 
 #[cfg(test)]
 mod tests {
-    use milonga_client::control::{MirrorCopier, promote};
+    use milonga_client::control::transfer::{MirrorCopier, promote};
     use milonga_client::{Log, Options};
     use milonga_wire::Role;
     use miniature::Cluster;

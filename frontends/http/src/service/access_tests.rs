@@ -9,7 +9,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Request, header};
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use milonga_client::{Log, Options, control};
+use milonga_client::{Log, Options};
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_frontend_server::request_memory::RequestMemory;
@@ -121,7 +121,7 @@ impl Fixture {
     async fn append(&self, text: &'static str, names: &[&str]) {
         let streams: Vec<_> = names.iter().map(|it| StreamId::of_name(it)).collect();
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
-        control::name_streams(&self.log, &names).await;
+        self.log.name_streams(&names).await;
         self.log.append_to(text, &streams).await.unwrap();
     }
 
@@ -409,7 +409,7 @@ async fn a_reader_keeps_a_cursor_without_registering_a_name() {
         json_of(fixture.ask("reader", line).await).await;
     }
 
-    let names = control::stream_names(&fixture.log).await;
+    let names = fixture.log.stream_names().await;
     assert!(!names.contains_key(&StreamId::of_name("a-new")));
     assert_eq!(
         fixture

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{RawQuery, State};
-use milonga_client::{Entry, EntryKind, Log, control};
+use milonga_client::{Entry, EntryKind, Log};
 use milonga_objects::users::Operation;
 use milonga_wire::{Position, Span, StreamId};
 use serde_json::json;
@@ -141,7 +141,7 @@ pub(super) async fn streams(State(api): State<LogApi>, mut access: ClientAccess)
     // Without the layout servers, the list would be empty.
     api.log.newest_layout().await?;
     api.log.check_current()?;
-    let mut names = control::stream_names(&api.log).await;
+    let mut names = api.log.stream_names().await;
     access.retain_visible(&mut names).await?;
     let streams = names
         .iter()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_client::{Entry, Log, Unavailable, control};
+use milonga_client::{Entry, Log, Unavailable};
 use milonga_frontend_server::entries::{PrintedEntry, lacks_name};
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
@@ -66,7 +66,7 @@ impl StreamNames {
             let began = clock.now();
             // Without the layout servers, the list would be empty.
             self.log.newest_layout().await?;
-            self.insert(control::stream_names(&self.log).await);
+            self.insert(self.log.stream_names().await);
             *refreshed = Some(began);
         }
         Ok(())
@@ -89,7 +89,7 @@ impl StreamNames {
         };
 
         let names: Vec<String> = new.values().cloned().collect();
-        if !new.is_empty() && control::name_streams(&self.log, &names).await {
+        if !new.is_empty() && self.log.name_streams(&names).await {
             self.insert(new);
         }
     }
@@ -103,7 +103,7 @@ impl StreamNames {
             is_old && entries.iter().any(|entry| lacks_name(entry, &known.names))
         };
         if is_due {
-            self.insert(control::stream_names(&self.log).await);
+            self.insert(self.log.stream_names().await);
             self.known.lock().read = Some(now);
         }
 

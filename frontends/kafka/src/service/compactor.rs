@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::control::{ProbedServer, probe_all};
+use milonga_client::control::caretaking::{ProbedServer, probe_all};
 use milonga_client::{EntryKind, Log};
 use milonga_host::sync::Mutex;
 use milonga_objects::{Object, PlayError};

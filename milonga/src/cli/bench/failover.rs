@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::control::{self, ChangeTimings};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::ChangeTimings;
+use milonga_client::control::{self};
 use milonga_client::{AppendError, Log, Position, Span};
 use milonga_host::{Clock, Moment, Random, join_all};
 use milonga_wire::WriteMode;
@@ -231,7 +233,7 @@ async fn round(
     drop(cluster);
 
     let total = done.iter().map(|done| done.longest).max();
-    let phases = logs.iter().flat_map(control::changes);
+    let phases = logs.iter().flat_map(caretaking::changes);
     let first = phases
         .filter(|phases| phases.began.since(moment) > Duration::ZERO)
         .min_by_key(|phases| phases.began.since(moment));

@@ -115,7 +115,7 @@ impl AppendArguments {
             .iter()
             .filter_map(StreamArgument::name)
             .collect();
-        let (outcome, _) = tokio::join!(append.append_all(), control::name_streams(&log, &names));
+        let (outcome, _) = tokio::join!(append.append_all(), log.name_streams(&names));
 
         let summary = append.finish();
         match outcome {

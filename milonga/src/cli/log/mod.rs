@@ -9,7 +9,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use indicatif::BinaryBytes;
 use milonga_client::control;
-use milonga_client::control::{ClusterProbe, ProbedServer};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::{ClusterProbe, ProbedServer};
 use milonga_frontend_server::entries::{INTERNAL_STREAMS, kind_name};
 use milonga_objects::Objects;
 use milonga_wire::{Backpointers, Position, StreamId};
@@ -169,14 +170,14 @@ async fn print_streams(context: &CommandContext, asked: Vec<String>) -> Outcome 
     log.layout().await?;
     log.check_current()?;
 
-    let mut names = control::stream_names(&log).await;
+    let mut names = log.stream_names().await;
     for (name, listed) in Objects::new(&log).all().await? {
         names.insert(listed.stream, format!("{} {name}", listed.kind));
     }
     let known = asked.into_iter().chain(INTERNAL_STREAMS.map(str::to_owned));
     names.extend(known.map(|name| (StreamId::of_name(&name), name)));
 
-    let mut streams: Vec<PrintedStream> = control::streams(&log)
+    let mut streams: Vec<PrintedStream> = caretaking::streams(&log)
         .await?
         .into_iter()
         .map(|(stream, last)| PrintedStream {

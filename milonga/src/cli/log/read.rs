@@ -411,7 +411,7 @@ impl ExclusiveCursor {
         if found.is_some() && stream != kept {
             let (owner, flag) = match kept {
                 Some(kept) => {
-                    let name = control::stream_names(log).await.remove(&kept);
+                    let name = log.stream_names().await.remove(&kept);
                     let name =
                         name.map_or_else(|| kept.to_string(), |it| one_line(&it).into_owned());
                     (format!("the stream {name}"), "with")
@@ -579,7 +579,7 @@ impl EntryPrinter {
     /// Reads the names of streams, if they are printed.
     async fn read_names(&mut self, log: &Log) {
         if matches!(self.form, EntryFormat::Json) {
-            self.names = control::stream_names(log).await;
+            self.names = log.stream_names().await;
         }
     }
 

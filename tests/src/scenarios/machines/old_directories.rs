@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use milonga_client::control::{self, LayoutEdit};
+use milonga_client::control::caretaking;
+use milonga_client::control::caretaking::LayoutEdit;
 use milonga_host::BoxFuture;
 
 use super::Operator;
@@ -124,7 +125,7 @@ impl Operator {
             self.world.count("record of another history");
 
             if makes_terms && flip(&self.random) {
-                let _ = control::change(&log, &LayoutEdit::default(), "alone").await;
+                let _ = caretaking::change(&log, &LayoutEdit::default(), "alone").await;
             }
             if self.random.below(20) == 0 {
                 let _ = log.trim(position).await;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
-use milonga_client::control::{ChangeRequest, MirrorCopier, apply_request, promote};
+use milonga_client::control::ChangeRequest;
+use milonga_client::control::transfer::{MirrorCopier, promote};
 use milonga_client::{Log, Options};
 use milonga_frontend_server::login::{CertifiedName, LoginOptions};
 use milonga_frontend_server::roles::RefusedClient;
@@ -406,7 +407,7 @@ async fn consumers_skip_batches_that_were_declared_lost() {
         cluster.damage("u-00", lost.0);
         let request = ChangeRequest::DeclareLost(Span::one(*lost));
         let admin = connect_as(&cluster, Role::Admin);
-        apply_request(&admin, &request, "test").await.unwrap();
+        admin.control().apply(&request, "test").await.unwrap();
     }
 
     let front = front_end(&cluster, 1).await;
