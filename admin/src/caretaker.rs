@@ -97,10 +97,7 @@ impl Caretaker {
         }
 
         // Terms are started by the periodic check, not by errors while holes are filled.
-        let log = log.with_options(Options {
-            reconfigure: false,
-            ..log.options().clone()
-        });
+        let log = log.with_options(log.options().clone().with_reconfigure(false));
         Ok(Self {
             watchdog: ClusterWatchdog::new(&log),
             last_read: log.host().clock.now(),

@@ -14,6 +14,7 @@ use crate::log::Log;
 
 /// The error of [`ClusterConfig::connect`]. No server was contacted.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConnectError {
     /// The certificate, its key or the certificate authority is not usable.
     #[error(transparent)]

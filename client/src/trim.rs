@@ -23,6 +23,7 @@ use crate::read::entry::{Entry, EntryKind};
 
 /// The error of a trim or a fill, which may have been carried out in part.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum TrimError {
     /// Definite: the position lies beyond the end of the log, and nothing changed.
     #[error("position {asked} lies beyond the end {end}; expected a position up to {end}")]

@@ -198,8 +198,8 @@ impl From<Unavailable> for Failure {
             Unavailable::HandedOver(_) | Unavailable::Inconsistent(_) => {
                 return Self::unavailable(error);
             }
-            Unavailable::Protocol { .. } => FailureKind::Failed,
             Unavailable::Diverged { .. } => FailureKind::Damage,
+            _ => FailureKind::Failed,
         };
         let hint = match code {
             FailureKind::Unavailable => "; try again, or run `milonga cluster status`",
@@ -257,16 +257,7 @@ impl From<ChangeError> for Failure {
             ChangeError::Plan(PlanError::TooManySegments | PlanError::Refused(_))
             | ChangeError::Stuck { .. } => FailureKind::Failed,
             ChangeError::Server(failure) => code_of_server(failure),
-            ChangeError::Plan(_)
-            | ChangeError::Layouts(_)
-            | ChangeError::NoSequencer(_)
-            | ChangeError::Outranked
-            | ChangeError::LayoutsForgotten { .. }
-            | ChangeError::Copy(_)
-            | ChangeError::Unconfirmed(_)
-            | ChangeError::Unproved(_)
-            | ChangeError::NotHeld { .. }
-            | ChangeError::NoMajority { .. } => FailureKind::Unavailable,
+            _ => FailureKind::Unavailable,
         };
         let hint = match code {
             FailureKind::Unavailable => "; try again when the named servers are running",
@@ -292,7 +283,6 @@ impl From<OpenError> for Failure {
             OpenError::Play(error) => error.into(),
             OpenError::Decide(error) => error.into(),
             OpenError::NoParent { .. } => Self::not_found(error),
-            OpenError::EmptyName | OpenError::TooLong { .. } => Self::failed(error),
             OpenError::OtherKind { name, asked, found } => {
                 let advice = match found.as_str() {
                     "etcd" => "use an etcd client such as `etcdctl` for its keys, or another name",
@@ -305,6 +295,7 @@ impl From<OpenError> for Failure {
                     describe_kind(asked)
                 ))
             }
+            _ => Self::failed(error),
         }
     }
 }
@@ -329,6 +320,8 @@ macro_rules! convert {
                 match error {
                     $($($error::$inner(error) => Self::from(error)$(.about($subject))?,)+)?
                     $($($error::$variant { .. })|+ => Self::new(FailureKind::$kind, error),)*
+                    #[allow(unreachable_patterns, reason = "only some errors are non-exhaustive")]
+                    _ => Self::failed(error),
                 }
             }
         })*

@@ -122,12 +122,10 @@ impl Assembly {
 
     /// A client with the node's certificate that changes nothing by itself.
     pub(crate) fn passive_client(&self, seeds: Vec<Address>, deadline: Duration) -> Log {
-        let options = Options {
-            deadline,
-            reconfigure: false,
-            maintain: false,
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_deadline(deadline)
+            .with_reconfigure(false)
+            .with_maintain(false);
         Log::new(self.host.clone(), self.caller.clone(), seeds, options)
     }
 }
@@ -152,11 +150,9 @@ impl LayoutServer {
             platform.start_caretaker(Box::new(move |host, caller, credentials| {
                 // The layout server of a machine reports the same certificate already.
                 let credentials = credentials.filter(|_| !name.is_on(&caller.name));
-                let options = Options {
-                    reconfigure: false,
-                    return_after: plan.return_after,
-                    ..Options::default()
-                };
+                let options = Options::default()
+                    .with_reconfigure(false)
+                    .with_return_after(plan.return_after);
                 let log = Log::new(host, caller, plan.layout, options);
                 Caretaker::new(
                     &log,

@@ -9,6 +9,7 @@ use crate::image::ImageError;
 /// Reason why an object could not be replayed further. It keeps its position, and its state is
 /// correct there.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum PlayError {
     /// The log could not be read in time. Try again.
     #[error(transparent)]
@@ -223,6 +224,7 @@ pub enum DecideError {
 
 /// Reason why the state at a position is not available.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum AtError {
     /// The log ends below that position.
     #[error("position {asked} lies at or above the end {end}; expected a position below it")]
@@ -239,6 +241,7 @@ pub enum AtError {
 
 /// Reason why a named object could not be opened.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum OpenError {
     /// The name belongs to an object of another kind.
     #[error("`{name}` is a {found}, not a {asked}; use another name")]
@@ -274,6 +277,7 @@ pub enum OpenError {
 
 /// Reason why no snapshot was written.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SnapshotError {
     /// The object could not be replayed.
     #[error(transparent)]

@@ -31,6 +31,7 @@ const PIN_LEASE: Duration = Duration::from_secs(3_600);
 
 /// Reason why objects were not rolled back.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RollBackError {
     /// No name was given.
     #[error("no object was named; name at least one")]

@@ -30,12 +30,13 @@ impl ConsoleServer {
     /// Observes the cluster once, which also works during an outage. Unless `listener` is on the
     /// loopback address, viewers have to log in whatever its settings are.
     pub fn open(log: &Log, listener: ClientListener) -> BoxFuture<'static, Self> {
-        let log = log.without_appends().with_options(Options {
-            maintain: false,
-            reconfigure: false,
-            resolve_holes: false,
-            ..log.options().clone()
-        });
+        let log = log.without_appends().with_options(
+            log.options()
+                .clone()
+                .with_maintain(false)
+                .with_reconfigure(false)
+                .with_resolve_holes(false),
+        );
 
         let address = listener.address();
         let mut logins = listener.login_options().clone();

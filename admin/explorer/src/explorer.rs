@@ -63,12 +63,13 @@ macro_rules! run_kafka {
 impl Explorer {
     /// Sends nothing before the first query.
     pub fn new(log: &Log) -> Self {
-        let log = log.with_options(Options {
-            deadline: log.options().deadline.min(STEP_TIMEOUT),
-            // The timeline waits for appends in flight, as a replay does.
-            resolve_holes: true,
-            ..log.options().clone()
-        });
+        let log = log.with_options(
+            log.options()
+                .clone()
+                .with_deadline(log.options().deadline.min(STEP_TIMEOUT))
+                // The timeline waits for appends in flight, as a replay does.
+                .with_resolve_holes(true),
+        );
         Self {
             state: Arc::new(ExplorerState::new(&log)),
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),

@@ -23,6 +23,7 @@ use crate::read::entry::EntryKind;
 
 /// The reason why it is not known which records of an input are in the log. Nothing was appended.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ResumeError {
     /// The log could not be read, or has too few copies of a record so far. Try again.
     #[error(transparent)]

@@ -37,6 +37,7 @@ pub struct ClusterConfig {
 
 /// The error of a cluster file.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error(

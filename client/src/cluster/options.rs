@@ -3,7 +3,13 @@
 use std::time::Duration;
 
 /// Timeouts, limits and background work of a client.
+///
+/// ```
+/// # use std::time::Duration;
+/// let options = milonga_client::Options::default().with_deadline(Duration::from_secs(30));
+/// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct Options {
     /// Deadline of an operation, retries included. A request in flight at that time gets a little
     /// longer.
@@ -43,6 +49,77 @@ impl Default for Options {
             reconfigure: true,
             maintain: true,
             return_after: Duration::from_secs(60),
+        }
+    }
+}
+
+impl Options {
+    /// Sets [`Options::deadline`].
+    #[must_use]
+    pub fn with_deadline(self, deadline: Duration) -> Self {
+        Self { deadline, ..self }
+    }
+
+    /// Sets [`Options::call`].
+    #[must_use]
+    pub fn with_call(self, call: Duration) -> Self {
+        Self { call, ..self }
+    }
+
+    /// Sets [`Options::hole_wait_min`].
+    #[must_use]
+    pub fn with_hole_wait_min(self, hole_wait_min: Duration) -> Self {
+        Self {
+            hole_wait_min,
+            ..self
+        }
+    }
+
+    /// Sets [`Options::hole_wait_max`].
+    #[must_use]
+    pub fn with_hole_wait_max(self, hole_wait_max: Duration) -> Self {
+        Self {
+            hole_wait_max,
+            ..self
+        }
+    }
+
+    /// Sets [`Options::read_bytes`].
+    #[must_use]
+    pub fn with_read_bytes(self, read_bytes: u32) -> Self {
+        Self { read_bytes, ..self }
+    }
+
+    /// Sets [`Options::resolve_holes`].
+    #[must_use]
+    pub fn with_resolve_holes(self, resolve_holes: bool) -> Self {
+        Self {
+            resolve_holes,
+            ..self
+        }
+    }
+
+    /// Sets [`Options::reconfigure`].
+    #[must_use]
+    pub fn with_reconfigure(self, reconfigure: bool) -> Self {
+        Self {
+            reconfigure,
+            ..self
+        }
+    }
+
+    /// Sets [`Options::maintain`].
+    #[must_use]
+    pub fn with_maintain(self, maintain: bool) -> Self {
+        Self { maintain, ..self }
+    }
+
+    /// Sets [`Options::return_after`].
+    #[must_use]
+    pub fn with_return_after(self, return_after: Duration) -> Self {
+        Self {
+            return_after,
+            ..self
         }
     }
 }

@@ -17,6 +17,7 @@ pub(crate) const LAYOUT_POLL: Duration = Duration::from_millis(15);
 /// The error of an operation that could not be carried out. The error that holds it says what is
 /// true of the log.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Unavailable {
     /// The deadline passed after this time, while servers were silent, restarting or changing
     /// layout, with this last error. A retry may help.

@@ -325,10 +325,7 @@ fn connect_with(token: &JoinToken) -> Outcome<(Log, Transport)> {
         tasks,
     };
 
-    let options = Options {
-        call: JOIN_TIMEOUT,
-        ..Options::default()
-    };
+    let options = Options::default().with_call(JOIN_TIMEOUT);
     Ok((Log::new(host, caller, vec![], options), transport))
 }
 

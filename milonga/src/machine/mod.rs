@@ -153,11 +153,9 @@ async fn begin_cluster(
     let cluster = caller.cluster;
 
     // No caretaker runs yet, so a restore makes the terms that it needs.
-    let options = Options {
-        reconfigure: backup.is_some(),
-        maintain: false,
-        ..Options::default()
-    };
+    let options = Options::default()
+        .with_reconfigure(backup.is_some())
+        .with_maintain(false);
     let seeds = vec![MachineServer::Layout.address_on(address)];
     let log = Log::new(host.clone(), caller.clone(), seeds, options);
 

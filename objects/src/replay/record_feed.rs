@@ -53,10 +53,7 @@ impl Playback {
     /// Starts before the first record, without streams.
     pub(crate) fn new(log: &Log) -> Self {
         // Holes must be filled before replay may pass them, whatever the client's options say.
-        let options = Options {
-            resolve_holes: true,
-            ..log.options().clone()
-        };
+        let options = log.options().clone().with_resolve_holes(true);
         Self {
             log: log.with_options(options),
             streams: BTreeMap::new(),

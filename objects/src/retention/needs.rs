@@ -44,6 +44,7 @@ pub struct TrimResult {
 
 /// Reason why retention work failed.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RetentionError {
     /// An object could not be replayed.
     #[error(transparent)]

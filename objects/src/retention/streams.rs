@@ -96,6 +96,7 @@ pub struct BlockingCursor {
 
 /// Reason why a stream was not trimmed or deleted.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StreamTrimError {
     /// Definite: an object, a cursor or a pin needs some of the records. Nothing was changed.
     #[error("{} needs the stream from position {} on; nothing was changed", .0.what, .0.from)]

@@ -133,10 +133,7 @@ async fn a_late_roll_back_does_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_roll_back_that_stalled_for_too_long_changes_nothing() {
     let cluster = Cluster::new(2, 2, 3);
-    let options = Options {
-        deadline: PIN_LEASE,
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(PIN_LEASE);
     let objects = Objects::new(&cluster.client_with(Role::Trusted, options));
     let map = Map::open(&objects, "m").await.unwrap();
     let before = map.put("k", "1").await.unwrap();

@@ -236,6 +236,7 @@ pub type Lock = View<LockState>;
 
 /// Reason why a lock was not acquired.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LockError {
     /// The lease is too short.
     #[error(

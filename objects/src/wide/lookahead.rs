@@ -69,10 +69,7 @@ pub(crate) struct Lookahead {
 
 impl Lookahead {
     pub(crate) fn new(log: &Log, stream: StreamId, from: Position) -> Self {
-        let options = Options {
-            resolve_holes: true,
-            ..log.options().clone()
-        };
+        let options = log.options().clone().with_resolve_holes(true);
         Self {
             log: log.with_options(options),
             stream,

@@ -51,10 +51,7 @@ fn stream(number: u8) -> StreamId {
 }
 
 fn process(cluster: &Cluster) -> Objects {
-    let options = Options {
-        deadline: Duration::from_secs(600),
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(Duration::from_secs(600));
     Objects::new(&cluster.client_with(Role::Trusted, options))
 }
 

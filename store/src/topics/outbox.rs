@@ -39,6 +39,7 @@ pub struct Topic {
 
 /// Reason why a record cannot be appended.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SendError {
     /// The topic was deleted. Open it again if there is a new one.
     #[error("the topic `{0}` was deleted")]

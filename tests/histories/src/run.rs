@@ -243,10 +243,7 @@ async fn keep_in_log(cluster: &Cluster) -> Result<()> {
 async fn replay(cluster: &Cluster) -> Result<(Vec<Change>, Vec<(u64, Contents)>)> {
     let config = ClusterConfig::load(&cluster.file("control.toml"))?;
     let (log, transport) = config.connect_with_transport()?;
-    let options = Options {
-        deadline: REPLAY_DEADLINE,
-        ..log.options().clone()
-    };
+    let options = log.options().clone().with_deadline(REPLAY_DEADLINE);
     let log = log.with_options(options);
     let newcomer = Replica::new(&log, 0..MAPS, []);
     let mut found = vec![];

@@ -110,10 +110,7 @@ struct Operator {
 impl Operator {
     fn new(world: &World, workload: &Workload, cluster: &Arc<Cluster>) -> Self {
         let node = world.add_client("operator", Role::Control, 0);
-        let options = Options {
-            deadline: Duration::from_secs(3),
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(Duration::from_secs(3));
         Self {
             world: world.clone(),
             workload: workload.clone(),

@@ -58,11 +58,9 @@ async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) 
         let node = world.add_client(&format!("{}{name}", cluster.prefix), role, 0);
         // Without a background supervisor: a term begun during the inspection would look like an
         // error, and one begun last might stay unfinished.
-        let options = Options {
-            deadline: RECOVERY_MAX,
-            maintain: false,
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_deadline(RECOVERY_MAX)
+            .with_maintain(false);
         let log = log(world, node, role, &cluster.layout, options);
         let auditor = Client::new(workload.clone(), process, log.clone());
         let Some(end) = auditor.end().await else {

@@ -219,10 +219,7 @@ impl<K: Sync> BackupOperator<K> {
         } = &self.workload;
         let name = format!("backup-{}", processes.fetch_add(1, Ordering::Relaxed));
         let node = world.add_client(&name, role, 0);
-        let options = Options {
-            deadline,
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(deadline);
         (node, log(world, node, role, layout, options))
     }
 

@@ -49,11 +49,9 @@ impl Machine for CaretakerMachine {
             Role::Control,
             self.name.clone(),
         );
-        let options = Options {
-            call: Duration::from_millis(*pick(&host.random, &[200, 1_000])),
-            reconfigure: false,
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_call(Duration::from_millis(*pick(&host.random, &[200, 1_000])))
+            .with_reconfigure(false);
         let tasks = host.tasks.clone();
         let log = Log::new(host, caller, self.workload.layout.clone(), options);
         let workload = self.workload.clone();
@@ -142,5 +140,6 @@ pub fn note(workload: &Workload, what: &str, error: &ChangeError) {
         ChangeError::LayoutsForgotten { .. } => "change failed: layouts are forgotten",
         ChangeError::Outranked => "change failed: outranked",
         ChangeError::NoMajority { .. } => "change failed: no majority",
+        _ => "change failed: another reason",
     });
 }

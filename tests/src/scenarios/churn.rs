@@ -16,11 +16,9 @@ const ROUNDS_MAX: u32 = 60;
 pub(super) fn add_churn(workload: &Workload, cluster: &Cluster) {
     let world = &workload.world;
     let node = world.add_client("churn", Role::Control, 0);
-    let options = Options {
-        reconfigure: false,
-        maintain: false,
-        ..Options::default()
-    };
+    let options = Options::default()
+        .with_reconfigure(false)
+        .with_maintain(false);
     let log = log(world, node, Role::Control, &cluster.layout, options);
     let process = workload.processes.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(workload.clone(), process, log);

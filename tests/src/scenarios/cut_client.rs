@@ -144,11 +144,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
 fn options(random: &Random) -> Options {
     let call = Duration::from_millis(*pick(random, &[100, 1_000]));
     let deadline = Duration::from_millis(*pick(random, &[1_000, 10_000]));
-    Options {
-        call,
-        deadline,
-        ..Options::default()
-    }
+    Options::default().with_call(call).with_deadline(deadline)
 }
 
 /// A client that appends until the run ends.
@@ -239,10 +235,7 @@ async fn kill(
     // The control client may have learnt of it only a moment ago.
     world.clock().sleep(Duration::from_secs(1)).await;
     let witness = world.add_client("witness", Role::Trusted, 0);
-    let options = Options {
-        deadline: Duration::from_secs(18),
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(Duration::from_secs(18));
     let process = workload.processes.fetch_add(1, Ordering::Relaxed);
     let witness = log(world, witness, Role::Trusted, &cluster.layout, options);
     let witness = Client::new(workload.clone(), process, witness);

@@ -205,10 +205,8 @@ async fn duel(
     let mut survivors = vec![];
     for number in 1..=PROPOSERS {
         let node = world.add_client(&format!("p-{number}"), Role::Control, 0);
-        let options = Options {
-            call: Duration::from_millis(*pick(random, &[200, 1_000])),
-            ..Options::default()
-        };
+        let options =
+            Options::default().with_call(Duration::from_millis(*pick(random, &[200, 1_000])));
         let log = log(world, node, Role::Control, &cluster.layout, options);
         if number > SURVIVORS && flip(random) {
             // Half of them crash early, the others at any step.

@@ -230,10 +230,7 @@ pub(super) async fn restore_under_faults<S>(
             RECOVERY_MAX
         };
         let node = world.add_client(&format!("{}admin-{tries}", cluster.prefix), Role::Admin, 0);
-        let options = Options {
-            deadline: timeout.max(Duration::from_millis(1)),
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(timeout.max(Duration::from_millis(1)));
         let admin = log(world, node, Role::Admin, &cluster.layout, options);
         let restored = attempt(state, &admin);
         match world.clock().within(timeout, restored).await {
@@ -257,10 +254,7 @@ pub(super) async fn restore_under_faults<S>(
         nemesis.stop().await;
     }
     let node = world.add_client(&format!("{}reader", cluster.prefix), Role::Control, 0);
-    let options = Options {
-        deadline: RECOVERY_MAX,
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(RECOVERY_MAX);
     Ok(log(world, node, Role::Control, &cluster.layout, options))
 }
 

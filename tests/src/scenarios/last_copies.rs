@@ -123,12 +123,10 @@ impl FaultyCluster {
         let (cluster, mut genesis) = Cluster::blank(world, &Profile::calm(), &shape).await?;
         let reserve = genesis.spares.drain(..UNITS_IN_RESERVE).collect();
         let client = |name, role, maintain| {
-            let options = Options {
-                deadline: Duration::from_secs(5),
-                return_after: Duration::from_secs(2),
-                maintain,
-                ..Options::default()
-            };
+            let options = Options::default()
+                .with_deadline(Duration::from_secs(5))
+                .with_return_after(Duration::from_secs(2))
+                .with_maintain(maintain);
             let node = world.add_client(name, role, 0);
             log(world, node, role, &cluster.layout, options)
         };

@@ -100,9 +100,6 @@ async fn has_leased_key(reader: &Log) -> Checked<bool> {
 
 fn connect(world: &World, cluster: &Cluster, name: &str, role: Role) -> (NodeId, Log) {
     let node = world.add_client(name, role, 0);
-    let options = Options {
-        deadline: SHORT,
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(SHORT);
     (node, log(world, node, role, &cluster.layout, options))
 }

@@ -118,10 +118,7 @@ pub(super) fn connect(workload: &Workload, cluster: &Cluster, role: Role) -> (u6
     let process = workload.processes.fetch_add(1, Ordering::Relaxed);
     let name = format!("{}{role}-{process}", cluster.prefix);
     let node = workload.world.add_client(&name, role, 0);
-    let options = Options {
-        reconfigure: false,
-        ..Options::default()
-    };
+    let options = Options::default().with_reconfigure(false);
     (
         process,
         log(&workload.world, node, role, &cluster.layout, options),

@@ -228,10 +228,7 @@ struct UnitKiller {
 impl UnitKiller {
     fn new(world: &World, workload: &Workload, cluster: &Arc<Cluster>, profile: &Profile) -> Self {
         let node = world.add_client("fate", Role::Control, 0);
-        let options = Options {
-            deadline: Duration::from_secs(3),
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(Duration::from_secs(3));
         Self {
             world: world.clone(),
             workload: workload.clone(),

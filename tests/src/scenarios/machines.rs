@@ -116,10 +116,7 @@ impl Operator {
         let machines = names.iter().map(add).collect();
 
         let node = world.add_client("operator", Role::Admin, 0);
-        let options = Options {
-            reconfigure: false,
-            ..Options::default()
-        };
+        let options = Options::default().with_reconfigure(false);
         let operator = Self {
             log: log(world, node, Role::Admin, &cluster.layout, options),
             world: world.clone(),

@@ -70,13 +70,11 @@ impl Machine for MapMachine {
         let process = shared.processes.fetch_add(1, Ordering::Relaxed);
         let caller = Caller::new(shared.world.cluster(), self.role, self.name.clone());
         let random = shared.world.random(&format!("map process {process}"));
-        let options = Options {
-            deadline: Duration::from_secs(*pick(&random, &[2, 5, 20])),
-            call: Duration::from_millis(*pick(&random, &[200, 1_000])),
-            reconfigure: random.below(4) > 0,
-            hole_wait_max: Duration::from_millis(*pick(&random, &[20, 500])),
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_deadline(Duration::from_secs(*pick(&random, &[2, 5, 20])))
+            .with_call(Duration::from_millis(*pick(&random, &[200, 1_000])))
+            .with_reconfigure(random.below(4) > 0)
+            .with_hole_wait_max(Duration::from_millis(*pick(&random, &[20, 500])));
         let tasks = host.tasks.clone();
         let log = Log::new(host, caller, shared.layout.clone(), options);
         let replica = Replica::draw(&log, &random);
@@ -250,15 +248,7 @@ impl MapClient {
             PlayError::Unavailable(_) => self.count("play: unavailable"),
             PlayError::Lost(_) => self.count("play: lost"),
             PlayError::Undecided { .. } => self.count("play: undecided"),
-            PlayError::Trimmed(_)
-            | PlayError::Operation { .. }
-            | PlayError::Withheld(_)
-            | PlayError::Removed
-            | PlayError::Unopened(_)
-            | PlayError::ValueTrimmed(_)
-            | PlayError::InLog(_)
-            | PlayError::ValuesTooLarge { .. }
-            | PlayError::Snapshot { .. } => self.shared.world.violation(why.to_string()),
+            _ => self.shared.world.violation(why.to_string()),
         }
     }
 
@@ -550,6 +540,7 @@ impl MapClient {
             Ok(_) => self.count("snapshot"),
             Err(SnapshotError::Play(why)) => self.handle_error(&why),
             Err(SnapshotError::Update(error)) => drop(self.not_updated(error, false).await),
+            Err(other) => self.shared.world.violation(other.to_string()),
         }
     }
 

@@ -116,6 +116,7 @@ pub async fn contents_at(map: &Map, position: Position) -> Result<Option<Content
         Ok(state) => state,
         Err(AtError::BeyondEnd { .. }) => return Ok(None),
         Err(AtError::Play(why)) => return Err(why),
+        Err(other) => panic!("{other}"),
     };
     let held = state.scan(&Keys::all(), usize::MAX);
     Ok(Some(contents_of(&map.fetch(held).await?)))

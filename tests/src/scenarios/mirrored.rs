@@ -132,10 +132,7 @@ impl Operator {
         let client = |cluster: &Cluster| {
             let name = format!("{}operator-{}", cluster.prefix, self.clients);
             let node = self.world.add_client(&name, Role::Control, 0);
-            let options = Options {
-                deadline,
-                ..Options::default()
-            };
+            let options = Options::default().with_deadline(deadline);
             log(&self.world, node, Role::Control, &cluster.layout, options)
         };
         (client(&self.source), client(&self.mirror))

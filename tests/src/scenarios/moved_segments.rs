@@ -57,10 +57,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let nemesis = Nemesis::start(&world, &profile, &targets);
         let node = world.add_client("operator", Role::Admin, 0);
-        let options = Options {
-            deadline: Duration::from_secs(3),
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(Duration::from_secs(3));
         let log = log(&world, node, Role::Admin, &cluster.layout, options);
         let clock = world.clock();
         let began = clock.now();

@@ -163,10 +163,7 @@ impl OutageRun {
     async fn partial_batch(&self) {
         const RECORDS: u64 = 6;
         let node = self.world.add_client("appender", Role::Trusted, 0);
-        let options = Options {
-            deadline: Duration::from_millis(700),
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(Duration::from_millis(700));
         let log = log(
             &self.world,
             node,

@@ -65,10 +65,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let nemesis = Nemesis::start(&world, &profile, &targets);
         let node = world.add_client("observer", Role::Reader, 0);
-        let options = Options {
-            deadline: Duration::from_secs(1),
-            ..Options::default()
-        };
+        let options = Options::default().with_deadline(Duration::from_secs(1));
         let observer = log(&world, node, Role::Reader, &cluster.layout, options);
         let isolated = if isolates_writers {
             profile.clients.min(3)

@@ -53,13 +53,11 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         let old_side = world.add_client("old-side", Role::Reader, 0);
         let new_side = world.add_client("new-side", Role::Control, 0);
         let asking = {
-            let options = Options {
+            let options = Options::default()
                 // Longer than the sequencer tries to confirm an end, or so short that many requests
                 // overlap.
-                deadline: Duration::from_millis(*pick(&random, &[50, 3_000])),
-                call: Duration::from_millis(*pick(&random, &[20, 2_000])),
-                ..Options::default()
-            };
+                .with_deadline(Duration::from_millis(*pick(&random, &[50, 3_000])))
+                .with_call(Duration::from_millis(*pick(&random, &[20, 2_000])));
             let log = log(&world, old_side, Role::Reader, &cluster.layout, options);
             let loops = 1..=1 + random.below(8);
             let asking: Vec<_> = loops

@@ -64,10 +64,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         let (writers, appending) = appenders(&world, &workload, &cluster, &random);
         let controller = world.add_client("controller", Role::Control, 0);
         let process = workload.processes.fetch_add(1, Ordering::Relaxed);
-        let options = Options {
-            call: Duration::from_millis(200),
-            ..Options::default()
-        };
+        let options = Options::default().with_call(Duration::from_millis(200));
         let controller = log(&world, controller, Role::Control, &cluster.layout, options);
         let client = Client::new(workload.clone(), process, controller.clone());
         for _ in 0..ROUNDS {
@@ -117,12 +114,10 @@ fn appenders(
         // (H19, H21).
         let role = *pick(random, &[Role::Trusted, Role::Control]);
         let node = world.add_client(&format!("writer-{number}"), role, 0);
-        let options = Options {
-            deadline: Duration::from_millis(*pick(random, &[300, 2_000, 8_000])),
-            call: Duration::from_millis(*pick(random, &[50, 200, 1_000])),
-            hole_wait_min: Duration::from_millis(*pick(random, &[0, 5])),
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_deadline(Duration::from_millis(*pick(random, &[300, 2_000, 8_000])))
+            .with_call(Duration::from_millis(*pick(random, &[50, 200, 1_000])))
+            .with_hole_wait_min(Duration::from_millis(*pick(random, &[0, 5])));
         let log = log(world, node, role, &cluster.layout, options);
         let process = workload.processes.fetch_add(1, Ordering::Relaxed);
         let streams = STREAMS.map(StreamId::of_name)[..random.below(3) as usize].to_vec();

@@ -170,12 +170,10 @@ impl SimulatedMachine {
 
     /// A client that runs on the machine, and finds the cluster through it, like its front ends.
     pub(super) fn client(&self, reconfigure: bool) -> Log {
-        let options = Options {
-            deadline: Duration::from_secs(3),
-            reconfigure,
-            maintain: false,
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_deadline(Duration::from_secs(3))
+            .with_reconfigure(reconfigure)
+            .with_maintain(false);
         let Hardware { world, caller, .. } = self.hardware();
         let host = Host {
             random: world.random(&format!("{} at {}", self.name, world.now_us())),

@@ -125,10 +125,7 @@ async fn stop_and_start(world: &World, cluster: &Cluster, random: &Random) {
 async fn whole(world: &World, cluster: &Cluster, random: &Random) -> Option<NodeId> {
     let name = format!("observer-{}", world.now_us());
     let node = world.add_client(&name, Role::Control, 0);
-    let options = Options {
-        maintain: false,
-        ..Options::default()
-    };
+    let options = Options::default().with_maintain(false);
     let log: Log = log(world, node, Role::Control, &cluster.layout, options);
     // Entries that an earlier damaged disk lost must be recovered first, or two disks have lost
     // them.

@@ -196,10 +196,7 @@ impl<F: SimulatedFrontend> Frontend for FrontendOfMachine<F> {
     fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {
         Box::pin(async move {
             let thread = SimulatedThread::new(&self.host);
-            let options = Options {
-                maintain: false,
-                ..Options::default()
-            };
+            let options = Options::default().with_maintain(false);
             let log = Log::new(
                 thread.0.clone(),
                 self.caller.clone(),

@@ -146,10 +146,7 @@ pub(super) async fn kill(
 async fn audit(shared: &Shared, cluster: &Cluster) {
     let world = &shared.world;
     let node = world.add_client("auditor", Role::Control, 0);
-    let options = Options {
-        deadline: RECOVERY_MAX,
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(RECOVERY_MAX);
     let log = log(world, node, Role::Control, &cluster.layout, options);
     if let Err(error) = log.control().reconfigure("audit", None).await {
         world.note(&format!("the auditor cannot recover the cluster: {error}"));

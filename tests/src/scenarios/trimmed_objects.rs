@@ -154,10 +154,7 @@ fn play_on(world: World, profile: Profile, variant: LedgerVariant) -> BoxFuture<
 
 fn admin(workload: &Workload, name: &str) -> Log {
     let node = workload.world.add_client(name, Role::Control, 0);
-    let options = Options {
-        deadline: QUIET,
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(QUIET);
     log(
         &workload.world,
         node,
@@ -335,11 +332,9 @@ impl LedgerMachine {
 impl Machine for LedgerMachine {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
         let caller = Caller::new(self.workload.world.cluster(), self.role, self.name.clone());
-        let options = Options {
-            deadline: Duration::from_secs(*pick(&host.random, &[2, 5, 20])),
-            call: Duration::from_millis(*pick(&host.random, &[200, 1_000])),
-            ..Options::default()
-        };
+        let options = Options::default()
+            .with_deadline(Duration::from_secs(*pick(&host.random, &[2, 5, 20])))
+            .with_call(Duration::from_millis(*pick(&host.random, &[200, 1_000])));
         let log = Log::new(host.clone(), caller, self.workload.layout.clone(), options);
         let objects = Objects::new(&log);
         for _ in 0..=host.random.below(2) {

@@ -94,25 +94,23 @@ impl Machine for ClientMachine {
             .workload
             .world
             .random(&format!("client process {process}"));
-        let options = Options {
-            deadline: *pick(
+        let options = Options::default()
+            .with_deadline(*pick(
                 &random,
                 &[
                     Duration::from_secs(1),
                     Duration::from_secs(5),
                     Duration::from_secs(20),
                 ],
-            ),
-            call: *pick(
+            ))
+            .with_call(*pick(
                 &random,
                 &[Duration::from_millis(200), Duration::from_secs(1)],
-            ),
-            reconfigure: random.below(4) > 0 || self.reconfigures,
+            ))
+            .with_reconfigure(random.below(4) > 0 || self.reconfigures)
             // A short wait before a fill makes races with the hole's writer more frequent.
-            hole_wait_min: Duration::from_millis(*pick(&random, &[0, 1, 20])),
-            hole_wait_max: Duration::from_millis(*pick(&random, &[20, 500])),
-            ..Options::default()
-        };
+            .with_hole_wait_min(Duration::from_millis(*pick(&random, &[0, 1, 20])))
+            .with_hole_wait_max(Duration::from_millis(*pick(&random, &[20, 500])));
         let tasks = host.tasks.clone();
         let log = Log::new(host, caller, self.workload.layout.clone(), options);
         for number in 0..=random.below(3) {

@@ -36,10 +36,7 @@ impl World {
         let connect = || {
             let (host, caller) = cluster.connect(Role::Admin);
             // As in the console.
-            let options = Options {
-                resolve_holes: false,
-                ..Options::default()
-            };
+            let options = Options::default().with_resolve_holes(false);
             Log::new(host, caller, vec![cluster.address()], options)
         };
         let log = connect();

@@ -13,6 +13,7 @@ pub(crate) const TRIES: u32 = 8;
 /// The error of a layout change. Any control client may try again. A layout that one layout server
 /// accepted is finished by the next proposer (H21), so the change may still take effect later.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ChangeError {
     /// The layout servers could not be read, or too few promised or accepted.
     #[error(transparent)]

@@ -47,6 +47,7 @@ pub struct Genesis {
 
 /// The error of [`init`].
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum InitError {
     /// A server did not answer, or refused.
     #[error(transparent)]

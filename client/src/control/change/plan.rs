@@ -207,6 +207,7 @@ pub(crate) struct SealAnswers {
 
 /// The reason why no next layout can be planned.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
 pub enum PlanError {
     /// Units that must be in the next layout were not sealed.
     #[error("these log units did not answer: {}; start them again", .0.join(", "))]

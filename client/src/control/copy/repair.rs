@@ -47,6 +47,7 @@ pub struct RepairResult {
 
 /// The error of a repair. Repaired positions stay, and the next repair continues from there.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RepairError {
     /// Repairs need a control certificate.
     #[error("a {0} certificate may not repair; use one of role control")]

@@ -154,6 +154,7 @@ impl ChangeRequest {
 /// The error of a change request. Unless the variant says otherwise, nothing was sealed or changed.
 /// If too few layout servers answered, the change may still take effect later: see [`ChangeError`].
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ChangeRequestError {
     /// The certificate does not allow it. No server was called.
     #[error(

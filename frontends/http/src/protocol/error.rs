@@ -161,7 +161,7 @@ fn status_of(why: &Unavailable) -> StatusCode {
             RefusalClass::Permanent => StatusCode::BAD_REQUEST,
         },
         Unavailable::Protocol { .. } => StatusCode::BAD_REQUEST,
-        Unavailable::Diverged { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
@@ -169,7 +169,6 @@ fn status_of_replay(error: &PlayError) -> StatusCode {
     match error {
         PlayError::Unavailable(why) => status_of(why),
         PlayError::Undecided { .. } => StatusCode::SERVICE_UNAVAILABLE,
-        PlayError::Lost { .. } | PlayError::Snapshot { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         PlayError::Trimmed { .. }
         | PlayError::Operation { .. }
         | PlayError::Withheld(_)
@@ -178,6 +177,7 @@ fn status_of_replay(error: &PlayError) -> StatusCode {
         | PlayError::ValueTrimmed { .. }
         | PlayError::InLog { .. }
         | PlayError::ValuesTooLarge { .. } => StatusCode::BAD_REQUEST,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 

@@ -119,6 +119,7 @@ impl Partitions {
                 OpenError::OtherKind { .. } | OpenError::EmptyName | OpenError::TooLong { .. } => {
                     KafkaError::InvalidTopic
                 }
+                _ => KafkaError::NotWritten,
             })?;
         Ok((view, created))
     }

@@ -348,7 +348,7 @@ fn resume_failure(error: ResumeError, stamp: &SavedAppend) -> Failure {
     match error {
         ResumeError::Unavailable(why) => why.into(),
         ResumeError::Unordered | ResumeError::OtherStreams(_) => Failure::usage(error.to_string()),
-        ResumeError::RecordUnknown(_) | ResumeError::ResumeUnknown(_) => Failure::new(
+        _ => Failure::new(
             FailureKind::Unknown,
             format!("{error}; the stamp is {stamp}"),
         ),

@@ -54,10 +54,11 @@ impl FrontendThread {
             .config
             .connect_with_transport()
             .map_err(|error| classify(error.into()))?;
-        let log = log.with_options(Options {
-            maintain: self.owner == FrontendOwner::Dev,
-            ..log.options().clone()
-        });
+        let log = log.with_options(
+            log.options()
+                .clone()
+                .with_maintain(self.owner == FrontendOwner::Dev),
+        );
 
         let serving = AssertUnwindSafe(self.serve(&log, run)).catch_unwind();
         let served = tokio::select! {

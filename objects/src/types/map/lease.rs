@@ -40,6 +40,7 @@ pub use crate::types::lease_renewal::LEASE_MIN;
 
 /// Reason why an operation with a lease failed, or has an unknown outcome.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LeaseError {
     /// Definite: nothing was appended. The lease is too short.
     #[error(

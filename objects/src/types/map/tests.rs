@@ -644,11 +644,9 @@ async fn keys_and_values_over_a_limit_are_refused_before_anything_is_asked() {
 #[tokio::test(start_paused = true)]
 async fn a_put_of_unknown_outcome_can_be_resumed() {
     let cluster = Cluster::new(1, 2, 1);
-    let options = Options {
-        deadline: Duration::from_millis(300),
-        call: Duration::from_millis(100),
-        ..Options::default()
-    };
+    let options = Options::default()
+        .with_deadline(Duration::from_millis(300))
+        .with_call(Duration::from_millis(100));
     let map = map_of(&cluster.client_with(Role::Trusted, options), "m");
     // The write reaches the head, and then the whole chain stops answering.
     let mut writes = 0;

@@ -369,10 +369,7 @@ async fn a_reader_ends_no_lease() {
 #[tokio::test(start_paused = true)]
 async fn a_log_that_was_out_of_reach_ends_no_lease() {
     let cluster = Cluster::new(1, 2, 3);
-    let options = Options {
-        deadline: Duration::from_millis(500),
-        ..Options::default()
-    };
+    let options = Options::default().with_deadline(Duration::from_millis(500));
     let log = cluster.client_with(Role::Trusted, options);
     let map: Map = Objects::new(&log).host(milonga_wire::StreamId::of_name("m"));
     let lease = grant(&map).await;
