@@ -28,5 +28,5 @@ pub use protocol::sasl::jwt::ExpectedClaims;
 pub use service::connection::ConnectionError;
 pub use service::frontend::Frontend;
 pub use service::membership::StartError;
-pub use service::options::{ChargeClient, FrontendOptions, SaslOptions};
+pub use service::options::{FrontendOptions, SaslOptions};
 pub use service::token_issuer::{LoadKeySet, TokenIssuer};

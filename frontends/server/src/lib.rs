@@ -7,7 +7,7 @@
 //! - [`http`] serves HTTP/1.1 and HTTP/2 on a listener, and drains it.
 //! - [`login`] checks passwords and tokens, and gives each request its rights.
 //! - [`roles`] refuses pages in a browser, and the certificates of servers.
-//! - [`quota`] and [`request_memory`] limit the bytes that clients send.
+//! - [`request_memory`] limits the bytes that clients send.
 //! - [`unauthenticated`] limits the calls of clients without a login.
 //! - [`registry`] lists the front ends that run.
 //! - [`entries`], [`refusal`] and [`terminal`] present the log alike over HTTP and in commands.
@@ -18,7 +18,6 @@ pub mod entries;
 pub mod http;
 pub mod listener;
 pub mod login;
-pub mod quota;
 pub mod refusal;
 pub mod registry;
 pub mod request_memory;

@@ -62,7 +62,7 @@ impl KafkaClient {
             partitions: 1,
             cache_bytes: 0,
             response_bytes: 256 << 20,
-            quota: None,
+            client_bytes_per_second: None,
             logins: LoginOptions::default(),
             sasl: SaslOptions::default(),
         };

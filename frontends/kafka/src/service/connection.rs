@@ -21,7 +21,7 @@ use self::login::ConnectionLogin;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;
-use crate::service::options::{ChargeClient, IDLE_TIMEOUT};
+use crate::service::options::IDLE_TIMEOUT;
 use crate::service::requests;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::produce::{WriteAnswer, produce};
@@ -35,7 +35,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 20;
 const WRITE_BYTES_MAX: usize = 100 << 20;
 /// Bytes of the largest request during a login. Bearer tokens have a few kilobytes.
 const LOGIN_BYTES_MAX: usize = 64 << 10;
-/// Longest wait of a request for the quota of its user. Clients give up after 30 seconds.
+/// Longest wait of a request for a quota. Clients give up after 30 seconds.
 const QUOTA_WAIT_MAX: Duration = Duration::from_secs(25);
 /// Requests of one connection, and their bytes, that are written at the same time.
 const WRITES_MAX: usize = 64;
@@ -125,16 +125,11 @@ async fn serve_frames(
     // Answers to writes. Other requests are served one at a time, as clients expect.
     let mut writes = FuturesOrdered::new();
     let mut writing_bytes = 0;
-    let mut quota = ClientQuota {
-        charge: services.quota.as_ref(),
-        uncharged_bytes: 0,
-    };
     let mut sequences = ConnectionSequences::default();
     let connection = services.shares.connect();
 
     loop {
         *frames.get_mut().decoder_mut() = FrameDecoder::of(&login);
-        let wait = quota.charge(login.client.principal.name().unwrap_or(host));
         let frame = tokio::select! {
             biased;
             Some((bytes, answer)) = writes.next() => {
@@ -144,11 +139,8 @@ async fn serve_frames(
             }
             // Close now, or the next request would be dropped, and the client may not retry it.
             _ = outages.changed(), if writes.is_empty() => return Err(ConnectionError::Outage),
-            () = clock.sleep(wait.unwrap_or_default()), if wait.is_some() => continue,
             frame = clock.within(IDLE_TIMEOUT, frames.next()),
-                if wait.is_none()
-                    && writes.len() < WRITES_MAX
-                    && writing_bytes < WRITING_BYTES_MAX => frame,
+                if writes.len() < WRITES_MAX && writing_bytes < WRITING_BYTES_MAX => frame,
         };
         let Ok(Some(frame)) = frame else {
             return Ok(());
@@ -171,7 +163,8 @@ async fn serve_frames(
         }
 
         let mut access = login.admit(header.api).await?;
-        if let Some(pause) = pause_for_quota(services, &access, header.api) {
+        let client = login.client.principal.name().unwrap_or(host);
+        if let Some(pause) = pause_for_quota(services, &access, client, header.api) {
             writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
             access = Box::pin(await_quota(services, &login, pause)).await?;
         }
@@ -200,12 +193,7 @@ async fn serve_frames(
 
         if header.api == ApiKey::Produce {
             // All its batches are queued behind those of earlier requests when this returns.
-            quota.uncharged_bytes += bytes as u64;
-            let wait = quota.charge(login.client.principal.name().unwrap_or(host));
-            let pause = services
-                .user_quotas
-                .charge(&access, Direction::Write, bytes);
-            let wait = pause.max(wait.unwrap_or_default());
+            let wait = services.user_quotas.charge_write(&access, client, bytes);
             let answer = produce(context, header, request.decode()?, &mut sequences, wait).await;
             writing_bytes += bytes;
             writes.push_back(async move { (bytes, answer.await) });
@@ -299,30 +287,36 @@ async fn answer_bare_message(
     Ok(writer.flush().await?)
 }
 
-/// The time until the earlier requests of a user are within its quota, if they are not (AUTH-19).
-fn pause_for_quota(services: &Services, access: &Access, api: ApiKey) -> Option<Duration> {
-    let direction = match api {
-        ApiKey::Produce => Direction::Write,
-        ApiKey::Fetch | ApiKey::ShareFetch => Direction::Read,
+/// The time until a client's earlier requests are within its quotas, if they are not (AUTH-19).
+fn pause_for_quota(
+    services: &Services,
+    access: &Access,
+    client: &str,
+    api: ApiKey,
+) -> Option<Duration> {
+    let quotas = &services.user_quotas;
+    let pause = match api {
+        ApiKey::Produce => quotas.charge_write(access, client, 0),
+        ApiKey::Fetch | ApiKey::ShareFetch => quotas.charge(access, Direction::Read, 0),
         _ => return None,
     };
-    Some(services.user_quotas.charge(access, direction, 0)).filter(|it| !it.is_zero())
+    (!pause.is_zero()).then_some(pause)
 }
 
-/// Returns the permissions after the pause.
+/// Returns the permissions after the pause. A long pause ends the connection without the request,
+/// since its client would repeat that meanwhile.
 async fn await_quota(
     services: &Services,
     login: &ConnectionLogin<'_>,
     pause: Duration,
 ) -> Result<Access, ConnectionError> {
-    services
-        .namespace
-        .clock()
-        .sleep(pause.min(QUOTA_WAIT_MAX))
-        .await;
+    let clock = services.namespace.clock();
     if pause > QUOTA_WAIT_MAX {
+        clock.sleep(QUOTA_WAIT_MAX).await;
         return Err(ConnectionError::OverQuota);
     }
+
+    clock.sleep(pause).await;
     Ok(services.logins.rights(&login.client).await?.into())
 }
 
@@ -371,27 +365,6 @@ impl Decoder for FrameDecoder {
             received.reserve(missing.min(BUFFER_GROWTH * received.len()));
         }
         Ok(None)
-    }
-}
-
-/// The write quota of the client of a connection.
-struct ClientQuota<'a> {
-    charge: Option<&'a ChargeClient>,
-    uncharged_bytes: u64,
-}
-
-impl ClientQuota<'_> {
-    /// Charges the client for the bytes that it has written. Returns the time that it has to wait
-    /// if it cannot be charged yet.
-    fn charge(&mut self, client: &str) -> Option<Duration> {
-        let wait = self
-            .charge
-            .filter(|_| self.uncharged_bytes > 0)
-            .and_then(|charge| charge(client, self.uncharged_bytes));
-        if wait.is_none() {
-            self.uncharged_bytes = 0;
-        }
-        wait
     }
 }
 

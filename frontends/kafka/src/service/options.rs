@@ -11,10 +11,6 @@ use crate::service::token_issuer::TokenIssuer;
 /// Time after which a connection without requests ends, as in Kafka.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Charges a client, by the name that it has proved or its address, for bytes that it has written.
-/// If it has to wait, returns for how long, and charges nothing.
-pub type ChargeClient = Arc<dyn Fn(&str, u64) -> Option<Duration> + Send + Sync>;
-
 /// Settings of a front end.
 #[derive(Clone)]
 pub struct FrontendOptions {
@@ -28,8 +24,8 @@ pub struct FrontendOptions {
     pub cache_bytes: u64,
     /// Memory for the batches in all responses. Beyond that, responses are small.
     pub response_bytes: usize,
-    /// Write quota of each client.
-    pub quota: Option<ChargeClient>,
+    /// Write quota of each client, by the name that it has proved, or else by its address.
+    pub client_bytes_per_second: Option<u64>,
     /// The settings of the port that concern logins.
     pub logins: LoginOptions,
     /// The settings of SASL.

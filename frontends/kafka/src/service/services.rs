@@ -16,7 +16,7 @@ use crate::service::groups::Groups;
 use crate::service::log_follower::{LogFollower, QUIET_PAUSE};
 use crate::service::membership::{Membership, StartError};
 use crate::service::namespace::Namespace;
-use crate::service::options::{ChargeClient, FrontendOptions, SaslOptions};
+use crate::service::options::{FrontendOptions, SaslOptions};
 use crate::service::partitions::Partitions;
 use crate::service::response_budget::ResponseBudget;
 use crate::service::shares::Shares;
@@ -52,7 +52,6 @@ pub(crate) struct Services {
     snapshots: Snapshots,
     pub(crate) response_budget: ResponseBudget,
     pub(crate) fetch_sessions: Mutex<FetchSessions>,
-    pub(crate) quota: Option<ChargeClient>,
     pub(crate) user_quotas: UserQuotas,
     pub(crate) logins: Logins,
     pub(crate) sasl: SaslOptions,
@@ -129,8 +128,7 @@ impl Services {
             cleaner,
             response_budget: ResponseBudget::new(options.response_bytes),
             fetch_sessions: Mutex::default(),
-            quota: options.quota,
-            user_quotas: UserQuotas::new(&log.host().clock),
+            user_quotas: UserQuotas::new(options.client_bytes_per_second, &log.host().clock),
             logins,
             sasl: options.sasl,
         });

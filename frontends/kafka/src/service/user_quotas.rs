@@ -1,4 +1,4 @@
-//! Applies the quotas of users to their requests.
+//! Applies the quotas of users, and the front end's write quota for each client, to requests.
 //!
 //! - AUTH-19 A quota holds for all connections of a user to a front end together, also for new
 //!   ones, and for clients that ignore the throttle time. Bytes count afterwards, so each
@@ -33,18 +33,23 @@ pub(crate) struct UserQuotas {
     began: Moment,
     /// By user, direction and rate: a new quota begins a new account.
     traffic: Mutex<RateLimiter<(String, Direction, u64)>>,
+    client_bytes_per_second: Option<u64>,
+    /// By the name or address of a client.
+    client_writes: Mutex<RateLimiter<String>>,
 }
 
 impl UserQuotas {
-    pub(crate) fn new(clock: &Clock) -> Self {
+    pub(crate) fn new(client_bytes_per_second: Option<u64>, clock: &Clock) -> Self {
         Self {
             clock: clock.clone(),
             began: clock.now(),
             traffic: Mutex::default(),
+            client_bytes_per_second,
+            client_writes: Mutex::default(),
         }
     }
 
-    /// Counts bytes of a client. Returns the time for which it has to pause.
+    /// Counts bytes of a user. Returns the time for which it has to pause.
     pub(crate) fn charge(&self, access: &Access, direction: Direction, bytes: usize) -> Duration {
         quota_of(access, direction).map_or(Duration::ZERO, |(user, rate)| {
             let account = (user.to_owned(), direction, rate);
@@ -53,6 +58,17 @@ impl UserQuotas {
                 .lock()
                 .charge(&account, bytes as u64, rate, now)
         })
+    }
+
+    /// Counts the bytes of a write, for its user and for the `client` of that name or address.
+    pub(crate) fn charge_write(&self, access: &Access, client: &str, bytes: usize) -> Duration {
+        let for_client = self.client_bytes_per_second.map_or(Duration::ZERO, |rate| {
+            let now = self.clock.now().since(self.began);
+            self.client_writes
+                .lock()
+                .charge(&client.to_owned(), bytes as u64, rate, now)
+        });
+        for_client.max(self.charge(access, Direction::Write, bytes))
     }
 
     /// Counts the bytes of a fetch. Returns its `throttle_time_ms`.

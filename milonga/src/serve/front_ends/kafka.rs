@@ -9,8 +9,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
 use milonga_frontend_server::listener::ClientListener;
-use milonga_frontend_server::quota::ByteQuota;
-use milonga_kafka::{ChargeClient, Frontend, FrontendOptions, KafkaServer, StartError};
+use milonga_kafka::{Frontend, FrontendOptions, KafkaServer, StartError};
 use milonga_objects::Objects;
 use milonga_store::DEFAULT_NAMESPACE;
 use serde_json::json;
@@ -138,10 +137,7 @@ impl KafkaOptions {
             response_bytes: listener.message_bytes(),
             logins: listener.login_options().clone(),
             sasl: self.sasl.clone().open(&log.host().clock).await,
-            quota: self.client_bytes_per_second.map(|rate| -> ChargeClient {
-                let quota = ByteQuota::new(rate, &log.host().clock);
-                Arc::new(move |client, bytes| quota.charge(client, bytes))
-            }),
+            client_bytes_per_second: self.client_bytes_per_second,
         })
     }
 }

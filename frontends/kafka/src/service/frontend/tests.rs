@@ -43,7 +43,7 @@ use crate::service::log_follower::QUIET_PAUSE;
 use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
-use crate::service::options::{ChargeClient, SaslOptions};
+use crate::service::options::SaslOptions;
 use crate::service::partitions::Partitions;
 use crate::service::requests::{self, context::RequestContext};
 use crate::service::topics::Topics;
@@ -164,7 +164,7 @@ fn connect_as(cluster: &Cluster, role: Role) -> Log {
     Log::new(host, caller, vec![cluster.address()], Options::default())
 }
 
-fn options(port: u16, quota: Option<ChargeClient>) -> FrontendOptions {
+fn options(port: u16, client_bytes_per_second: Option<u64>) -> FrontendOptions {
     FrontendOptions {
         name: "kafka".to_owned(),
         address: BrokerAddress {
@@ -174,7 +174,7 @@ fn options(port: u16, quota: Option<ChargeClient>) -> FrontendOptions {
         partitions: 1,
         cache_bytes: 1 << 20,
         response_bytes: 256 << 20,
-        quota,
+        client_bytes_per_second,
         logins: LoginOptions::default(),
         sasl: SaslOptions::default(),
     }
@@ -635,23 +635,13 @@ async fn a_client_above_its_quota_waits() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let log = connect(&cluster);
     let clock = log.host().clock.clone();
-    let now = clock.clone();
-    let free_from = Mutex::new(clock.now());
-    let quota: ChargeClient = Arc::new(move |client, _| {
-        assert_eq!(client, "there");
-        let mut free_from = free_from.lock();
-        let wait = free_from.since(now.now());
-        if wait.is_zero() {
-            *free_from = now.now().plus(SECOND * 3);
-        }
-        Some(wait).filter(|wait| !wait.is_zero())
-    });
-    let front = Frontend::open(&log, options(1, Some(quota))).await.unwrap();
+    let rate = (produce(0).len() as u64 - 4) / 3;
+    let front = Frontend::open(&log, options(1, Some(rate))).await.unwrap();
     create(&front, "t").await;
     let (mut client, server) = duplex(1 << 20);
     tokio::spawn(async move { front.serve(server, "there").await });
     let began = clock.now();
-    for seconds in [0, 0, 3, 6] {
+    for seconds in [0, 2, 5, 8] {
         client.write_all(&produce(0)).await.unwrap();
         answer(&mut client).await.unwrap();
         assert_eq!(clock.now().since(began).as_secs(), seconds);

@@ -125,3 +125,25 @@ async fn a_user_moves_its_own_password_to_another_mechanism_in_one_request() {
         assert_eq!(send(&mut client, request).await.results[0].error_code, 0);
     }
 }
+
+/// AUTH-19. Each write takes 20 seconds of the quota. The user's name is not valid for a server.
+#[tokio::test(start_paused = true)]
+async fn the_quota_of_a_front_end_delays_a_client_that_connects_for_each_write() {
+    let mut bench = LoginBench::new().await;
+    let log = connect(&bench.cluster);
+    let mut options = options(1, Some(500));
+    options.logins.requires_login = true;
+    bench.front = Frontend::open(&log, options).await.unwrap();
+    bench.add("Team_A", &[(Write, Kind::Topic, "t")]).await;
+    let records = of_records(&[TopicRecord::new("k", "v".repeat(10_000))]);
+    let began = bench.clock().now();
+
+    for expected in [0..5, 19..25, 39..45] {
+        let mut client = bench.connect("Team_A").await;
+        let response = send(&mut client, write_request(None, "t", 0, records.clone())).await;
+
+        assert_eq!(response.topics[0].partitions[0].error_code, 0);
+        let seconds = bench.clock().now().since(began).as_secs();
+        assert!(expected.contains(&seconds), "{seconds}");
+    }
+}
