@@ -35,9 +35,10 @@ use std::time::Duration;
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Moment, Random};
 use milonga_objects::users::{
-    AccessPolicy, Operation, PolicyChange, Resource, TokenDigest, Users, UsersError, UsersState,
+    AccessPolicy, ByteRates, Operation, PolicyChange, Resource, TokenDigest, Users, UsersError,
+    UsersState, UsersUpdate,
 };
-use milonga_objects::{DecideError, Objects, PlayError};
+use milonga_objects::{DecideError, Objects, PlayError, TransactError};
 
 use self::attempts::LoginPace;
 use self::audit::{AuditEvent, AuditSink};
@@ -79,6 +80,20 @@ pub enum ManageError {
     /// The update failed, or its outcome is unknown.
     #[error(transparent)]
     Decide(#[from] DecideError),
+}
+
+/// Reason why rates were not changed, or are not known to be.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RatesError {
+    /// Definite: the client may not alter the settings of the cluster.
+    #[error("only an admin may change quotas; log in as one")]
+    Denied,
+    /// Definite: the user was removed.
+    #[error("the user does not exist")]
+    UnknownUser,
+    /// The transaction failed, or its outcome is unknown.
+    #[error(transparent)]
+    Transact(#[from] TransactError<PlayError>),
 }
 
 /// A front end's copy of the users, and its checks of passwords and tokens.
@@ -252,10 +267,7 @@ impl Logins {
     pub async fn change(&self, by: &Rights, change: PolicyChange) -> Result<(), ManageError> {
         let does = audit::describe(&change);
         let outcome = async {
-            // In Kafka, quotas are settings of the cluster.
-            let may_set_rates = matches!(change, PolicyChange::SetRates(..))
-                && by.allows(Operation::AlterConfigs, Resource::CLUSTER);
-            if !may_set_rates && !by.allows(Operation::Alter, Resource::CLUSTER) {
+            if !by.allows(Operation::Alter, Resource::CLUSTER) {
                 return Err(ManageError::Denied);
             }
             Ok(self.users.change(change).await?.1?)
@@ -267,6 +279,52 @@ impl Logins {
             client.principal.name(),
             client.address,
             does,
+            outcome.as_ref().err().map(ToString::to_string),
+        );
+        outcome
+    }
+
+    /// Edits the rates of a user that exists, or the default for `None`, and audits that. The
+    /// update holds both rates, so `edit` runs again after a concurrent change.
+    ///
+    /// # Errors
+    /// [`RatesError`].
+    pub async fn change_rates(
+        &self,
+        by: &Rights,
+        user: Option<&str>,
+        edit: impl Fn(ByteRates) -> ByteRates,
+    ) -> Result<(), RatesError> {
+        let change_in = |policy: &AccessPolicy| {
+            PolicyChange::SetRates(user.map(str::to_owned), edit(policy.own_rates(user)))
+        };
+
+        // In Kafka, quotas are settings of the cluster.
+        let outcome = if by.allows(Operation::AlterConfigs, Resource::CLUSTER) {
+            let changed = self.users.objects().transact(|write| {
+                let change = write.read(&self.users, |users: &UsersState| {
+                    let exists = user.is_none_or(|name| users.policy().users().contains_key(name));
+                    exists.then(|| change_in(users.policy()))
+                })?;
+                let Some(change) = change else {
+                    return Ok(Err(RatesError::UnknownUser));
+                };
+                write.update(&self.users, &UsersUpdate::Change(change));
+                Ok::<_, PlayError>(Ok(()))
+            });
+            changed
+                .await
+                .map_err(RatesError::from)
+                .and_then(|committed| committed.value)
+        } else {
+            Err(RatesError::Denied)
+        };
+
+        let client = by.client();
+        self.audit(
+            client.principal.name(),
+            client.address,
+            audit::describe(&change_in(by.policy())),
             outcome.as_ref().err().map(ToString::to_string),
         );
         outcome

@@ -129,11 +129,18 @@ impl AccessPolicy {
 
     /// The quota that applies to a user. `None` in it is no limit.
     pub fn rates_of(&self, name: &str) -> ByteRates {
-        let own = self.users.get(name).map(|it| it.rates).unwrap_or_default();
+        let own = self.own_rates(Some(name));
         ByteRates {
             write: own.write.or(self.default_rates.write),
             read: own.read.or(self.default_rates.read),
         }
+    }
+
+    /// The rates that were set for a user itself, or the default for `None`.
+    pub fn own_rates(&self, user: Option<&str>) -> ByteRates {
+        user.map_or(self.default_rates, |name| {
+            self.users.get(name).map(|it| it.rates).unwrap_or_default()
+        })
     }
 }
 

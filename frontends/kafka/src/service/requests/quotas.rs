@@ -2,7 +2,11 @@
 //!
 //! Source: KIP-546.
 
+use std::collections::BTreeMap;
+
+use milonga_frontend_server::login::RatesError;
 use milonga_objects::users::{ByteRates, PolicyChange};
+use milonga_objects::{DecideError, TransactError};
 use milonga_store::topics::error::{AdminError, KafkaError};
 
 use crate::protocol::messages::security::{
@@ -100,7 +104,7 @@ async fn alter_entry(
     validate_only: bool,
 ) -> Result<(), AdminError> {
     let user = match &entry.entity[..] {
-        [only] if only.entity_type == USER => only.entity_name.as_ref(),
+        [only] if only.entity_type == USER => only.entity_name.as_deref(),
         _ => {
             return Err(invalid(
                 "only users have quotas, not client ids or addresses",
@@ -108,31 +112,45 @@ async fn alter_entry(
         }
     };
 
-    let rights = read_users(context).await?;
-    let before = match user {
-        Some(name) => rights
-            .policy()
-            .users()
-            .get(name)
-            .map(|it| it.rates)
-            .unwrap_or_default(),
-        None => rights.policy().default_rates(),
-    };
-
-    let mut rates = before;
+    let mut changes = BTreeMap::new();
     for change in &entry.changes {
         let found = KEYS.into_iter().find(|(key, _)| *key == change.key);
         let (_, direction) = found
             .ok_or_else(|| invalid("the quotas are producer_byte_rate and consumer_byte_rate"))?;
-        *direction.rate_in(&mut rates) = (!change.remove)
-            .then(|| parse_rate(change.value))
-            .transpose()?;
+        let rate = (!change.remove).then(|| parse_rate(change.value));
+        changes.insert(direction, rate.transpose()?);
     }
+    let edit = |mut rates: ByteRates| {
+        for (direction, rate) in &changes {
+            *direction.rate_in(&mut rates) = *rate;
+        }
+        rates
+    };
 
-    if validate_only || rates == before {
+    let rights = read_users(context).await?;
+    let before = rights.policy().own_rates(user);
+    if validate_only || edit(before) == before {
         return Ok(());
     }
-    change_users(context, user, PolicyChange::SetRates(user.cloned(), rates)).await
+
+    if let Some(name) = user
+        && !rights.policy().users().contains_key(name)
+    {
+        change_users(context, None, PolicyChange::EnsureUser(name.to_owned())).await?;
+    }
+    let changed = context.services.logins.change_rates(&rights, user, edit);
+    Box::pin(changed).await.map_err(explain)
+}
+
+fn explain(error: RatesError) -> AdminError {
+    let message = error.to_string();
+    let error = match error {
+        RatesError::UnknownUser => KafkaError::ResourceNotFound,
+        RatesError::Denied => KafkaError::ClusterForbidden,
+        RatesError::Transact(TransactError::Update(error)) => DecideError::from(error).into(),
+        RatesError::Transact(_) => KafkaError::TimedOut,
+    };
+    error.because(message)
 }
 
 fn parse_rate(value: f64) -> Result<u64, AdminError> {

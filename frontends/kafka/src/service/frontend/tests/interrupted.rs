@@ -8,7 +8,7 @@ use miniature::Gate;
 use super::*;
 
 /// Holds up the next append of any client, before it has a position.
-fn hold_next_append(cluster: &Cluster) -> Gate {
+pub(super) fn hold_next_append(cluster: &Cluster) -> Gate {
     let gate = Gate::new();
     let mut fault = Some(Fault::Hold(gate.clone()));
     cluster.rule(move |_, request| fault.take_if(|_| request.verb() == "take tokens"));

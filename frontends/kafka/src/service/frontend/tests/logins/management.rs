@@ -147,3 +147,40 @@ async fn the_quota_of_a_front_end_delays_a_client_that_connects_for_each_write()
         assert!(expected.contains(&seconds), "{seconds}");
     }
 }
+
+/// Regression: each request wrote both rates, and so undid the other.
+#[tokio::test(start_paused = true)]
+async fn concurrent_changes_of_different_rates_both_hold() {
+    let bench = LoginBench::new().await;
+    let mut one = bench.add("ann", &[(AlterConfigs, Kind::Cluster, "")]).await;
+    let mut other = bench.connect("ann").await;
+    let set = |key: &str| AlterClientQuotasRequest {
+        entries: vec![QuotaAlteration {
+            entity: vec![QuotaEntity {
+                entity_type: "user".into(),
+                entity_name: Some("ann".into()),
+            }],
+            changes: vec![QuotaChange {
+                key: key.into(),
+                value: 5_000.0,
+                remove: false,
+            }],
+        }],
+        validate_only: false,
+    };
+    let gate = super::super::interrupted::hold_next_append(&bench.cluster);
+
+    let (write, read, ()) = tokio::join!(
+        send(&mut one, set("producer_byte_rate")),
+        send(&mut other, set("consumer_byte_rate")),
+        async {
+            bench.clock().sleep(SECOND / 10).await;
+            gate.open();
+        }
+    );
+
+    assert_eq!([write, read].map(|it| it.entries[0].error_code), [0, 0]);
+    let policy = bench.front.services.logins.policy().await.unwrap();
+    let rates = policy.rates_of("ann");
+    assert_eq!((rates.write, rates.read), (Some(5_000), Some(5_000)));
+}
