@@ -439,6 +439,11 @@ impl Transactions {
                 access.check_group(Operation::Read, group)?;
             }
         }
+        if committed {
+            for (topic, _) in known.offsets.values().flat_map(BTreeMap::keys) {
+                access.check_topic(Operation::Read, topic)?;
+            }
+        }
 
         let mut markers = known.markers_after(update);
         let with_decision = match markers.take_if(|it| it.partitions.len() <= MARKERS_WITH_DECISION)

@@ -1,5 +1,6 @@
 //! The ways to records beside a plain request for a forbidden topic.
 
+use super::super::interrupted::offset_of;
 use super::super::malformed::targets::prepare;
 use super::*;
 use crate::protocol::messages::cluster::MetadataRequestTopic;
@@ -12,7 +13,7 @@ use crate::protocol::messages::share_groups::{
     AcknowledgedPartition, AcknowledgedTopic, AcknowledgementBatch, ShareFetchRequest,
 };
 use crate::protocol::messages::topics::{CreateTopicsRequest, NewTopic};
-use crate::protocol::messages::transactions::InitProducerIdRequest;
+use crate::protocol::messages::transactions::{EndTxnRequest, InitProducerIdRequest};
 
 const READER: Grants<'static> = &[(Read, Kind::Topic, "t")];
 const LETTER_WRITER: Grants<'static> = &[(Write, Kind::Topic, "dlq.")];
@@ -157,6 +158,37 @@ async fn a_pattern_matches_only_topics_that_its_user_may_describe() {
     let joined = send(&mut bench.add("ann", MEMBER).await, join).await;
 
     assert_eq!(joined.assignment.unwrap().topic_partitions.len(), 1);
+}
+
+/// Regression: only the group of the offsets was checked again.
+#[tokio::test(start_paused = true)]
+async fn a_commit_needs_the_right_to_read_the_topics_of_its_offsets() {
+    let bench = LoginBench::new().await;
+    let grants = [
+        (Write, Kind::TransactionalId, "p"),
+        (Read, Kind::Group, "g"),
+    ];
+    let mut client = bench.add("ann", &grants).await;
+    let transactions = bench.front.transactions();
+    let begun = transactions.begin_producer(ANYONE, "p", 60_000, None);
+    let producer = begun.await.unwrap();
+    let arrival = transactions.arrival();
+    transactions
+        .add_offsets(arrival, "p", producer, "g".into(), vec![offset_of(0)], None)
+        .await
+        .unwrap();
+
+    for (committed, code) in [(true, 29), (false, 0)] {
+        let end = EndTxnRequest {
+            transactional_id: "p".into(),
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            committed,
+            ..Default::default()
+        };
+        let response = exchange_over(&mut client, 3, &end).await.unwrap();
+        assert_eq!(response.error_code, code);
+    }
 }
 
 /// AUTH-14.
