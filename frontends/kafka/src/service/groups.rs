@@ -29,6 +29,8 @@ use crate::service::share_groups::ShareGroups;
 
 /// Longest polling interval for a group that clients wait for.
 const POLL: Duration = Duration::from_secs(10);
+/// Characters of a client or instance id that begin a member id, which must fit into responses.
+const ID_PREFIX_CHARS_MAX: usize = 255;
 
 /// A member and its generation, as requests name it.
 #[derive(Clone, Debug)]
@@ -112,6 +114,7 @@ impl Groups {
         let member = joins.id.clone();
         let random = self.namespace.log().host().random.next();
         let prefix = joins.instance.as_ref().unwrap_or(&joins.client);
+        let prefix: String = prefix.chars().take(ID_PREFIX_CHARS_MAX).collect();
         let fresh = format!("{prefix}-{random:016x}");
         let joined =
             self.consumers

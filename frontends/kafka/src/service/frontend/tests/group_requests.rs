@@ -212,3 +212,20 @@ async fn each_key_of_a_batch_gets_a_coordinator_unless_it_is_of_a_share_group() 
         assert!(found.eq([("a", code, port), ("b", code, port)]));
     }
 }
+
+/// Regression: the response cut the id, so the group did not know the member afterwards.
+#[tokio::test(start_paused = true)]
+async fn a_member_with_the_longest_client_id_gets_an_id_that_fits_a_string() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let joins = SavedMember {
+        client: "é".repeat(16_383),
+        ..joining("")
+    };
+
+    let groups = front.groups();
+    let (id, joined) = groups.join("g", joins, "consumer".to_owned(), false).await;
+
+    joined.unwrap();
+    assert!(i16::try_from(id.len()).is_ok(), "{}", id.len());
+}
