@@ -49,13 +49,22 @@ async fn answer_heartbeat(
     check_heartbeat(&request)?;
     let services = context.services;
     let name = request.group_id;
-    let beat = ShareHeartbeat {
-        member: request.member_id,
-        epoch: request.member_epoch,
-        rack: request.rack_id,
-        client: context.client_id.to_owned(),
-        host: context.host.to_owned(),
-        topics: request.subscribed_topic_names.map(BTreeSet::from_iter),
+    let beat = if request.member_epoch == LEAVING {
+        // Its record may use the reserve of a full disk, so it has only what a removal needs.
+        ShareHeartbeat {
+            member: request.member_id,
+            epoch: LEAVING,
+            ..Default::default()
+        }
+    } else {
+        ShareHeartbeat {
+            member: request.member_id,
+            epoch: request.member_epoch,
+            rack: request.rack_id,
+            client: context.client_id.to_owned(),
+            host: context.host.to_owned(),
+            topics: request.subscribed_topic_names.map(BTreeSet::from_iter),
+        }
     };
     let group = services.groups.shares.heartbeat(&name, &beat).await?;
 

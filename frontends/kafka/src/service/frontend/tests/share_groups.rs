@@ -684,3 +684,28 @@ async fn a_letter_omits_a_record_that_was_deleted_from_its_batch() {
     let (written, _) = read_all(&front, "dlq.t", 0).await;
     assert!(String::from_utf8_lossy(&written[0].1).contains("__dlq.errors.omitted"));
 }
+
+/// The record may use the reserve of a full disk, so the client must not choose its size.
+#[tokio::test(start_paused = true)]
+async fn a_member_leaves_without_writing_its_rack_or_topics() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    Worker::join(&front, "leaver").await;
+    let leave = ShareGroupHeartbeatRequest {
+        group_id: "g".to_owned(),
+        member_id: "leaver".to_owned(),
+        member_epoch: -1,
+        rack_id: Some("ballast".to_owned()),
+        subscribed_topic_names: Some(vec!["ballast".to_owned()]),
+    };
+    let start = front.log().end().await.unwrap().counter;
+
+    assert_eq!(ask(&front, leave).await.error_code, 0);
+
+    let end = front.log().end().await.unwrap().counter;
+    let entries = front.log().read_range(Span::new(start, end)).await.unwrap();
+    let written = format!("{entries:?}");
+    assert!(written.contains("leaver"), "{written}");
+    assert!(!written.contains("ballast"), "{written}");
+}
