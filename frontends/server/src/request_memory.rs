@@ -65,7 +65,7 @@ impl RequestMemory {
         bytes_max: usize,
     ) -> Result<(Bytes, MemoryShare), BodyError> {
         let mut length = 0;
-        let mut kept = Ok((vec![], MemoryShare::default()));
+        let mut kept = Ok((BodyBuffer::Single(Bytes::new()), MemoryShare::default()));
         while let Some(part) = self.next_part(&mut body, length).await? {
             length += part.len();
             if length > bytes_max {
@@ -74,17 +74,14 @@ impl RequestMemory {
 
             // A refused body is read to its end: HTTP/2 closes a connection after many interrupted
             // ones.
-            kept = kept.and_then(|(mut parts, mut share)| {
+            kept = kept.and_then(|(buffer, mut share)| {
                 self.grow(&mut share, length)?;
-                parts.extend(Some(part).filter(|part| !part.is_empty()));
-                Ok((parts, share))
+                Ok((buffer.append(part), share))
             });
         }
 
-        let (parts, share) = kept?;
-        let whole =
-            <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only);
-        Ok((whole, share))
+        let (buffer, share) = kept?;
+        Ok((buffer.into_bytes(), share))
     }
 
     /// Waits for more of a request of which `received_bytes` have come: without a timeout, unless
@@ -130,6 +127,38 @@ impl RequestMemory {
             None => share.0 = Some(more),
         }
         Ok(())
+    }
+}
+
+/// The received bytes of a body. A list of short parts would take many times the counted memory.
+enum BodyBuffer {
+    /// The only part so far, which needs no copy.
+    Single(Bytes),
+    Joined(Vec<u8>),
+}
+
+impl BodyBuffer {
+    fn append(self, part: Bytes) -> Self {
+        if part.is_empty() {
+            return self;
+        }
+
+        match self {
+            Self::Single(first) if first.is_empty() => Self::Single(part),
+            Self::Single(first) => Self::Joined([first, part].concat()),
+            Self::Joined(mut joined) => {
+                joined.extend_from_slice(&part);
+                Self::Joined(joined)
+            }
+        }
+    }
+
+    fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Single(only) => only,
+            // Frees the spare capacity, which is not counted.
+            Self::Joined(joined) => joined.into_boxed_slice().into(),
+        }
     }
 }
 
@@ -186,5 +215,25 @@ mod tests {
         read(1).await.unwrap();
         drop(share);
         read(2).await.unwrap();
+    }
+
+    /// BODY-1. A part takes 32 bytes however short it is, and keeps its whole buffer alive.
+    #[tokio::test]
+    async fn a_part_is_kept_only_while_it_is_the_whole_body() {
+        let memory = memory();
+        for count in [1, 100] {
+            let buffer = Bytes::from(vec![7]);
+            let address = buffer.as_ptr();
+            let parts = (0..count).map(move |sent| {
+                assert!(sent == 1 || buffer.is_unique());
+                Ok::<_, Infallible>(buffer.clone())
+            });
+
+            let body = Body::from_stream(iter(parts));
+            let (whole, _) = memory.read(body, 1 << 20).await.unwrap();
+
+            assert_eq!(whole, vec![7_u8; count]);
+            assert!(count > 1 || std::ptr::eq(whole.as_ptr(), address));
+        }
     }
 }
