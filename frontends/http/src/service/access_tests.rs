@@ -472,3 +472,24 @@ async fn a_connection_has_few_passwords_checked_at_a_time() {
     held.pop();
     assert_eq!(fixture.ask("reader", "POST /v1/login").await.status(), 200);
 }
+
+/// Regression: only the first records of a stream made the front end ask for its name.
+#[tokio::test(start_paused = true)]
+async fn a_record_from_the_middle_of_a_stream_has_its_name() {
+    let fixture = Fixture::new().await;
+    for name in ["before-the-first-read", "later"] {
+        for _ in 0..8 {
+            fixture.append("early", &[name]).await;
+        }
+        let streams = [StreamId::of_name(name)];
+        let position = fixture.log.append_to("late", &streams).await.unwrap();
+        let entry = fixture.log.read(position).await.unwrap();
+
+        let printed = fixture.api.names.printed(&[entry]).await;
+
+        let printed = serde_json::to_value(printed).unwrap();
+        assert_eq!(printed[0]["stream_names"][0], name);
+        let clock = &fixture.log.host().clock;
+        clock.sleep(Duration::from_secs(11)).await;
+    }
+}

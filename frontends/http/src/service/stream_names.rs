@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_client::{Entry, Log, Unavailable};
-use milonga_frontend_server::entries::{PrintedEntry, lacks_name};
+use milonga_client::{Entry, EntryKind, Log, Unavailable, control};
+use milonga_frontend_server::entries::PrintedEntry;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_wire::StreamId;
@@ -94,15 +94,11 @@ impl StreamNames {
         }
     }
 
-    /// Entries as JSON. Asks for the names of streams again if some may have got one.
+    /// Entries as JSON. Asks for the names of streams again if some are missing.
     pub(super) async fn printed(&self, entries: &[Entry]) -> Vec<PrintedEntry> {
         let now = self.log.host().clock.now();
-        let is_due = {
-            let known = self.known.lock();
-            let is_old = known.read.is_none_or(|read| now.since(read) >= NAMES_EVERY);
-            is_old && entries.iter().any(|entry| lacks_name(entry, &known.names))
-        };
-        if is_due {
+        let lacks_names = entries.iter().any(|entry| self.lacks_name(entry));
+        if lacks_names && self.claim_read(now) {
             self.insert(self.log.stream_names().await);
             self.known.lock().read = Some(now);
         }
@@ -112,5 +108,23 @@ impl StreamNames {
             .iter()
             .map(|entry| PrintedEntry::of(entry, &known.names))
             .collect()
+    }
+
+    fn lacks_name(&self, entry: &Entry) -> bool {
+        let EntryKind::Data { streams, .. } = &entry.kind else {
+            return false;
+        };
+        streams.iter().any(|link| !self.has(link.stream))
+    }
+
+    /// True if the caller should read the names. Some streams never get one, so after the first
+    /// read only one caller in each interval does.
+    fn claim_read(&self, now: Moment) -> bool {
+        let mut known = self.known.lock();
+        let is_due = known.read.is_none_or(|read| now.since(read) >= NAMES_EVERY);
+        if is_due && known.read.is_some() {
+            known.read = Some(now);
+        }
+        is_due
     }
 }
