@@ -166,7 +166,7 @@ pub(crate) struct Watcher {
     front_ends: FrontEndList,
     before: Option<ClusterCounters>,
     space_advice: Option<(Moment, Vec<ClusterIssue>)>,
-    /// The watermark, and the moment of its last move.
+    /// The watermark while it is below the end, and the moment at which it was first seen so.
     watermark: Option<(u64, Moment)>,
     appends: VecDeque<u64>,
     reads: VecDeque<u64>,
@@ -303,7 +303,7 @@ impl Watcher {
             Some((before, since)) if before == watermark => since,
             Some(_) | None => now,
         };
-        self.watermark = Some((watermark, since));
+        self.watermark = (watermark < end).then_some((watermark, since));
         let open = now.since(since);
         (watermark < end && open >= HOLE_AGE_MIN).then_some(OldHole {
             position: watermark,
@@ -425,5 +425,23 @@ mod tests {
             mean_us: Some(250),
         };
         assert_eq!(rate_of(&BTreeMap::new(), &confirmed, long), issued);
+    }
+
+    /// Regression: the first append in flight after a pause was shown as an old hole.
+    #[tokio::test(start_paused = true)]
+    async fn a_hole_ages_only_from_when_its_position_is_issued() {
+        let cluster = miniature::Cluster::new(1, 1, 64, 1);
+        let (host, caller) = cluster.connect(milonga_wire::Role::Trusted);
+        let began = host.clock.now();
+        let options = milonga_client::Options::default();
+        let mut watcher = Watcher::new(Log::new(host, caller, vec![cluster.address()], options));
+        let mut status = ClusterStatus::unreadable(String::new());
+        status.watermark = Some(7);
+
+        for (seconds, end, age) in [(0, 7, None), (60, 8, None), (66, 8, Some(6))] {
+            status.end = Some(end);
+            let hole = watcher.hole(&status, began.plus(Duration::from_secs(seconds)));
+            assert_eq!(hole.map(|hole| hole.seconds), age);
+        }
     }
 }
