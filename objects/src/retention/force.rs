@@ -5,18 +5,18 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::try_join_all;
+use bytes::Bytes;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
 use super::needs::RUNTIME;
 use super::{RangeOwner, RequiredRange, RetentionError, RetentionPolicy};
-use crate::directory::Folder;
-use crate::error::{OpenError, PlayError, SnapshotError};
+use crate::directory::{DirectoryUpdate, Folder};
+use crate::error::{PlayError, SnapshotError};
 use crate::untyped_view::UntypedView;
-use crate::{Object, snapshot};
+use crate::{Keys, Object, ObjectPart, Transaction, snapshot};
 
-/// Names that a forced trim removes concurrently, so that they share a batch.
+/// Names that a forced trim removes in one transaction.
 const REMOVED_TOGETHER: usize = 512;
 
 /// Result of a forced trim.
@@ -52,7 +52,7 @@ impl RetentionPolicy {
             if let Err(error) = self.remove_names(&named).await {
                 tracing::info!(%error, "lost objects are removed after the trim");
             }
-            lost.extend(named);
+            lost.extend(named.into_iter().map(|(name, _)| name));
 
             let finish = async { Ok((self.log().trim(to).await?, self.remove_lost().await?)) };
             let (trimmed, more) = finish.await.inspect_err(|_: &RetentionError| {
@@ -86,7 +86,7 @@ impl RetentionPolicy {
             let mut lost = self.reset_lost_runtime().await?;
             let named = self.find_lost(Position::FIRST).await?;
             self.remove_names(&named).await?;
-            lost.extend(named);
+            lost.extend(named.into_iter().map(|(name, _)| name));
             Ok(lost)
         })
     }
@@ -173,8 +173,8 @@ impl RetentionPolicy {
         Ok(lost)
     }
 
-    /// Names of the objects that are lost, or will be after a trim up to `to`.
-    async fn find_lost(&self, to: Position) -> Result<Vec<String>, PlayError> {
+    /// The objects that are lost, or will be after a trim up to `to`, ordered by name.
+    async fn find_lost(&self, to: Position) -> Result<Vec<(String, StreamId)>, PlayError> {
         // In this order, an object created meanwhile is not taken for lost.
         let named = self.objects().all().await?;
         let remaining = self.histories_after_trim(to).await?;
@@ -184,12 +184,30 @@ impl RetentionPolicy {
             // A folder has nothing to lose, and would take its intact parts with it.
             .filter(|(_, listed)| listed.kind != Folder::KIND)
             .filter(|(_, listed)| !remaining.contains(&listed.stream));
-        Ok(lost.map(|(name, _)| name).collect())
+        Ok(lost.map(|(name, listed)| (name, listed.stream)).collect())
     }
 
-    async fn remove_names(&self, names: &[String]) -> Result<(), OpenError> {
-        for names in names.chunks(REMOVED_TOGETHER) {
-            try_join_all(names.iter().map(|name| self.objects().remove(name))).await?;
+    /// Removes the names that still belong to the `lost` objects, which are ordered by name.
+    async fn remove_names(&self, lost: &[(String, StreamId)]) -> Result<(), RetentionError> {
+        let directory = self.objects().directory();
+        for batch in lost.chunks(REMOVED_TOGETHER) {
+            // One range covers the batch, since each check scans the whole directory.
+            let key = |index: usize| Bytes::from(batch[index].0.clone());
+            let range = ObjectPart::Keys(Keys::range(key(0)..=key(batch.len() - 1)));
+
+            let body = |txn: &mut Transaction<'_>| {
+                let mut listed = batch.to_vec();
+                txn.read_part(&directory, range.clone(), |all| {
+                    listed.retain(|(name, stream)| {
+                        all.get(name).is_some_and(|entry| entry.stream == *stream)
+                    });
+                })?;
+                for (name, _) in listed {
+                    txn.update(&directory, &DirectoryUpdate::Remove(name));
+                }
+                Ok::<_, PlayError>(())
+            };
+            Box::pin(self.objects().transact(body)).await?;
         }
         Ok(())
     }
@@ -204,7 +222,7 @@ mod tests {
     use crate::cursors::CursorCondition;
     use crate::replay::any_object::ObjectKind;
     use crate::retention::RetentionTask;
-    use crate::testing::{Cluster, Fault};
+    use crate::testing::{Cluster, Fault, Gate, once};
     use crate::{Counter, Cursors, Map, Objects};
 
     fn policy(cluster: &Cluster, role: Role) -> RetentionPolicy {
@@ -494,5 +512,29 @@ mod tests {
         overtaken.objects().all().await.unwrap_err();
 
         assert!(!overtaken.is_removed());
+    }
+
+    /// The name changes its object while the record of the removal waits for its position.
+    #[tokio::test(start_paused = true)]
+    async fn a_forced_trim_spares_a_new_object_with_the_name_of_a_lost_one() {
+        let cluster = Cluster::new(1, 1, 1);
+        let to = two_counters(&cluster).await;
+        let admin = policy(&cluster, Role::Control);
+        admin.objects().remove("none").await.unwrap();
+        admin.objects().directory().snapshot().await.unwrap();
+        let gate = Gate::new();
+        cluster.rule(once("q", "take tokens", Fault::Hold(gate.clone())));
+        let recreate = async {
+            gate.arrived().await;
+            let other = Objects::new(&cluster.client(Role::Trusted));
+            other.remove("lost").await.unwrap();
+            counter(&cluster, "lost").await.add(7).await.unwrap();
+            gate.open();
+        };
+
+        let (forced, ()) = tokio::join!(biased; admin.trim_by_force(to), recreate);
+
+        assert_eq!(forced.unwrap().trimmed, to);
+        assert_eq!(values(&cluster).await, [1, 7]);
     }
 }
