@@ -11,7 +11,8 @@
 //! A cursor keeps a stream, or all streams, from its position on. So does a pin, which expires. The
 //! start of the whole log is trimmed only as far as no stream needs it.
 //!
-//! - R1 Only a forced trim deletes records that an object, a cursor or a pin needs.
+//! - R1 Only a forced trim deletes records that an object, a cursor or a pin needs. Exception: a
+//!   trim of the whole log may miss a cursor or a pin that is set while it runs.
 //! - R2 A reader whose snapshot is trimmed while it loads it finds a part missing, looks again, and
 //!   starts from a later one.
 //! - R3 A snapshot written for a roll-back is needed until a later snapshot is as of a position at

@@ -273,6 +273,9 @@ impl RetentionPolicy {
     /// Trims up to `to`, but not beyond the lowest need (R1). The first trim of a log with objects
     /// appends empty snapshots of the cursors and of this policy, if they are unused.
     ///
+    /// Unlike the trim of a stream (R12), it is not decided in the log. So it may pass a cursor, a
+    /// pin or a retention that is set during this call.
+    ///
     /// # Errors
     /// [`RetentionError`].
     pub fn trim(&self, to: Position) -> BoxFuture<'_, Result<TrimResult, RetentionError>> {

@@ -301,8 +301,9 @@ impl Cursors {
     /// Like [`Cursors::move_to`], for a cursor that keeps only `stream`, or all with `None`. In the
     /// stream of an object, it also keeps the snapshot from which a watch can start there.
     ///
-    /// A trim may have passed `to` before. Once this call has returned, no other one does, so
-    /// [`RetentionPolicy::trim_point`](crate::RetentionPolicy::trim_point) tells which was first.
+    /// A trim may have passed `to` before. Once this call has returned, no trim of a stream does,
+    /// so [`RetentionPolicy::trim_point`](crate::RetentionPolicy::trim_point) tells which was
+    /// first. A trim of the whole log that is already running may still pass it.
     ///
     /// # Errors
     /// [`DecideError`]. A conflict is not an error.
