@@ -178,6 +178,13 @@ impl UpdateError {
         )))
     }
 
+    /// Refuses a transaction in which two updates of `object` would get the same name.
+    pub(crate) fn shared_position(object: &ObjectId) -> Self {
+        Self::NotAppended(Unavailable::Protocol(format!(
+            "two updates of the {object} each need a position of their own; split the transaction"
+        )))
+    }
+
     /// Refuses more than `limit` bytes.
     pub(crate) fn check_size(what: &'static str, asked: usize, limit: usize) -> Result<(), Self> {
         if asked > limit {

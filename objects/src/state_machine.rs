@@ -129,6 +129,12 @@ pub trait Object: Default + Send + 'static {
         ObjectPart::Whole
     }
 
+    /// True if the position of an update names what it creates, such as a claim. The updates of a
+    /// transaction share one position, so it is refused if it has two of these for one object.
+    fn is_named_by_position(_update: &Self::Update) -> bool {
+        false
+    }
+
     /// Version of a part; `None` if the object is not made of keys.
     fn seen(&self, _part: &ObjectPart) -> Option<PartVersion> {
         None

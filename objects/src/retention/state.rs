@@ -383,6 +383,10 @@ impl Object for RetentionState {
         self.pins.iter().for_each(|pin| to.write(&pin));
     }
 
+    fn is_named_by_position(update: &RetentionUpdate) -> bool {
+        matches!(update, RetentionUpdate::Pin(_))
+    }
+
     fn space(update: &RetentionUpdate) -> SpaceClass {
         if matches!(update, RetentionUpdate::Pin(_)) {
             SpaceClass::Essential

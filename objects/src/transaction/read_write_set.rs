@@ -39,6 +39,8 @@ pub struct Writes {
     objects: Vec<ObjectId>,
     numbers: BTreeMap<ObjectId, u32>,
     all: Vec<ObjectWrite>,
+    /// The objects with an update that [`Object::is_named_by_position`].
+    named_by_position: BTreeSet<u32>,
     /// The lowest class of the updates.
     space: Option<SpaceClass>,
     pub(crate) refused: Option<UpdateError>,
@@ -79,6 +81,11 @@ impl Writes {
         if let Err(why) = codec::decode::<O::Update>(&encoded) {
             self.refused.get_or_insert(UpdateError::undecodable(why));
         }
+        if O::is_named_by_position(update) && !self.named_by_position.insert(number) {
+            self.refused
+                .get_or_insert(UpdateError::shared_position(object));
+        }
+
         let change = EncodedChange::Update(encoded.into());
         self.all.push(ObjectWrite {
             object: number,

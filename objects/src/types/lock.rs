@@ -211,6 +211,10 @@ impl Object for LockState {
         self.waiting.iter().for_each(|waiting| to.write(waiting));
     }
 
+    fn is_named_by_position(update: &LockUpdate) -> bool {
+        matches!(update, LockUpdate::Acquire { .. })
+    }
+
     fn space(_: &LockUpdate) -> SpaceClass {
         SpaceClass::Essential
     }

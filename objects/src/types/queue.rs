@@ -204,6 +204,10 @@ impl Object for QueueState {
         self.claims.iter().for_each(|claim| to.write(&claim));
     }
 
+    fn is_named_by_position(update: &QueueUpdate) -> bool {
+        matches!(update, QueueUpdate::Claim { .. })
+    }
+
     fn space(update: &QueueUpdate) -> SpaceClass {
         if matches!(update, QueueUpdate::Push(_)) {
             SpaceClass::Bulk

@@ -158,3 +158,24 @@ async fn a_queue_that_cannot_be_read_loses_no_element() {
 
     assert_eq!(worker.pop().await.unwrap().unwrap().value, "a");
 }
+
+/// Regression: both claims had the same name, and the element of the first was lost.
+#[tokio::test(start_paused = true)]
+async fn two_claims_in_one_transaction_are_refused() {
+    let cluster = Cluster::new(1, 2, 3);
+    let queue = queue(&cluster).await;
+    let claim = QueueUpdate::Claim {
+        owner: "worker".into(),
+        lease_ms: 1_000,
+    };
+    let mut writes = crate::Writes::new();
+    for job in ["a", "b"] {
+        queue.push(job).await.unwrap();
+        writes.update(&queue, &claim);
+    }
+
+    let refused = queue.objects().append(writes).await;
+
+    assert!(matches!(refused, Err(UpdateError::NotAppended(_))));
+    assert_eq!(queue.read(QueueState::len).await.unwrap(), 2);
+}
