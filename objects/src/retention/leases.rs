@@ -143,7 +143,7 @@ impl LeaseWatch {
                 }
                 Ok(true) if checks_sizes => {
                     let bytes = bytes_of(map).await.unwrap_or_default();
-                    if all + bytes > MEMORY {
+                    if bytes > MEMORY - all {
                         tracing::warn!(
                             %stream,
                             "a map with leases is too large for this process; they expire only while a client has it open"
