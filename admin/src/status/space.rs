@@ -191,9 +191,9 @@ fn ways_to_release(stream: &StreamSummary) -> Vec<String> {
 
     let is_object = stream.kind.is_some() && stream.parent.is_none() && !stream.removed;
     if is_object && stream.retention.is_some() {
-        let name = quoted(&stream.label());
+        let name = last_argument(&stream.label());
         steps.push(format!(
-            "release its history with `milonga stream retention {name} --default`"
+            "release its history with `milonga stream retention --default {name}`"
         ));
     }
     steps
@@ -203,14 +203,15 @@ fn way_to_pass(cursor: &str) -> String {
     if cursor == DIVERGED_CURSOR {
         return way_to_unmark();
     }
+    let name = last_argument(cursor);
     let cursor = quoted(cursor);
     format!(
-        "let the cursor {cursor} catch up, or give up its consumer with `milonga cursor delete {cursor}`"
+        "let the cursor {cursor} catch up, or give up its consumer with `milonga cursor delete {name}`"
     )
 }
 
 fn way_to_free(stream: &StreamSummary, disk: FullDisk) -> String {
-    let name = quoted(&stream.label());
+    let name = last_argument(&stream.label());
     let kept = mebibytes(disk.content_bytes_max(stream.bytes));
     let enough = format!("until at most {kept} remain");
     // Their deletions are essential records, and caretakers write their snapshots.
@@ -218,20 +219,20 @@ fn way_to_free(stream: &StreamSummary, disk: FullDisk) -> String {
     match stream.kind.as_deref() {
         _ if stream.removed => "wait for the caretakers: it is removed already".to_owned(),
         None => format!(
-            "run `milonga stream retention {name} --size SIZE`, or `milonga stream delete {name}`"
+            "run `milonga stream retention --size SIZE {name}`, or `milonga stream delete {name}`"
         ),
         _ if stream.is_topic() => format!(
             "delete this topic with `milonga stream delete {name}`, or, unless it is compacted, lower its `retention.bytes` with Kafka's tools, which need the `admin` grant on it"
         ),
         Some(TRANSACTIONS_KIND) => format!(
-            "delete transactional ids with `milonga object expire {name} --unused-for AGE`, {enough}"
+            "delete transactional ids with `milonga object expire --unused-for AGE {name}`, {enough}"
         ),
         _ if stream.parent.is_some() => "delete it with the program that owns it".to_owned(),
         Some("etcd") => format!(
             "delete ranges of keys {enough}, and compact, with an etcd client; if a change feed of this keyspace stays behind, delete its topic, too"
         ),
         Some("kafka") => format!(
-            "delete groups with `milonga object expire {name} --unused-for AGE`, or with Kafka's tools, {enough}"
+            "delete groups with `milonga object expire --unused-for AGE {name}`, or with Kafka's tools, {enough}"
         ),
         Some("cursors") => {
             format!("delete cursors with `milonga cursor delete --prefix PREFIX`, {enough}")
@@ -253,7 +254,7 @@ fn blocked_trim(cursor: &BlockingCursor, streams: &[StreamSummary]) -> ClusterIs
     let largest = largest.map_or_else(|| cursor.stream.to_string(), StreamSummary::label);
     let position = cursor.position;
     let bytes = mebibytes(cursor.bytes);
-    let name = quoted(&cursor.name);
+    let name = last_argument(&cursor.name);
 
     let text = if cursor.keeps_all {
         format!(
@@ -275,6 +276,12 @@ fn blocked_trim(cursor: &BlockingCursor, streams: &[StreamSummary]) -> ClusterIs
         format!("let its consumer catch up, or run `milonga cursor delete {name}`")
     };
     issue("trim-blocked", format!("cursor {}", cursor.name), text, fix)
+}
+
+/// A name as the end of a command, where it cannot pass for a flag.
+fn last_argument(name: &str) -> String {
+    let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
+    format!("{end_of_flags}{}", quoted(name))
 }
 
 /// A name as one argument for a shell. Any writer may have chosen it.
@@ -361,5 +368,20 @@ mod tests {
 
             assert!(advice.contains(words), "{advice}");
         }
+    }
+
+    /// Regression: the advised command took the name for a flag.
+    #[test]
+    fn a_name_with_a_leading_dash_follows_the_end_of_the_flags() {
+        let stream = StreamSummary {
+            kind: None,
+            ..object("-a", "", 1)
+        };
+
+        let pass = way_to_pass("--prefix=a");
+        let free = way_to_free(&stream, CLOSED_DISK);
+
+        assert!(pass.contains("cursor delete -- '--prefix=a'`"), "{pass}");
+        assert!(free.contains("retention --size SIZE -- -a`"), "{free}");
     }
 }
