@@ -75,6 +75,11 @@ pub fn rotate(
         }
         (RotationPhase::Begin, _, _) => {
             let pair = begin(dir, &next, clock, days)?;
+            if trusted.first() == Some(&pair.certificate) {
+                return out_of_turn(
+                    "a reissue was interrupted; run `milonga certs rotate reissue` again",
+                );
+            }
             trusted.truncate(1);
             trusted.push(pair.certificate);
         }
@@ -423,5 +428,25 @@ mod tests {
 
         let begun = rotate(dir.path(), RotationPhase::Begin, &clock, 30).unwrap();
         assert!(begun.trusted.iter().all(|it| it.contains(&cluster)));
+    }
+
+    /// Regression: `begin` listed the new authority twice, and dropped the old one.
+    #[test]
+    fn both_authorities_stay_after_a_reissue_that_removed_none_of_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Clock::real();
+        let rotate = |step| rotate(dir.path(), step, &clock, 30);
+        create_authority(dir.path(), &clock, &Random::real(), 30, false).unwrap();
+        rotate(RotationPhase::Begin).unwrap();
+        let leftovers = NEXT.map(|name| (name, fs::read(dir.path().join(name)).unwrap()));
+        let both = rotate(RotationPhase::Reissue).unwrap().trusted;
+        for (name, content) in leftovers {
+            write_new(&dir.path().join(name), &content, 0o600).unwrap();
+        }
+
+        let refused = rotate(RotationPhase::Begin);
+
+        assert!(matches!(refused, Err(IssueError::OutOfTurn(_))));
+        assert_eq!(rotate(RotationPhase::Reissue).unwrap().trusted, both);
     }
 }
