@@ -208,6 +208,7 @@ impl BackupIndex {
     }
 
     /// The tails of the streams with records below `from`. A unit merges those of one stream.
+    /// A restore cuts them at its end, which makes a full tail unknown, never empty (H39).
     pub(super) fn trimmed_streams(&self, from: Position) -> Vec<(StreamId, Backpointers)> {
         let pruned = self.streams.iter().filter(|(_, it)| it.first < from);
         let pruned = pruned.map(|(stream, it)| (*stream, Backpointers::Known(it.tail.clone())));

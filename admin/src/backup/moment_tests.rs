@@ -288,3 +288,21 @@ async fn a_restore_within_a_wide_transaction_has_all_of_it_or_nothing() {
     counts.dedup();
     assert_eq!(counts, [0, maps.len()]);
 }
+
+/// H39: the index has only the last positions of the stream, and all lie above the restored end.
+#[tokio::test(start_paused = true)]
+async fn a_trimmed_stream_that_grew_later_is_not_new_at_an_earlier_moment() {
+    let saved = SavedCluster::new("kss").await;
+    saved.back_up(false).await;
+    saved.log.trim(Position(2)).await.unwrap();
+    saved.back_up(false).await;
+    saved.append("kkkkk").await;
+    saved.back_up(false).await;
+
+    let cluster = Cluster::third();
+    let log = restore_onto(&cluster, &saved.store, 3).await.unwrap();
+
+    assert_eq!(log.trimmed().await.unwrap(), Position(2));
+    let tail = &log.end_of(&[KEPT]).await.unwrap().streams[0].backpointers;
+    assert_ne!(*tail, Backpointers::Known(vec![]));
+}
