@@ -170,6 +170,7 @@ pub(crate) fn append_as<'a>(
     streams: &'a [StreamId],
 ) -> BoxFuture<'a, Result<Appended, AppendError>> {
     Box::pin(async move {
+        log.check_appends()?;
         check_records(records, streams)?;
         let outcome = write_batch_as(log, stamp, records, streams).await;
         outcome.part(0, records.len())
