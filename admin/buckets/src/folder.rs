@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Once;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -15,11 +15,13 @@ use crate::objects::{PrefixedObjects, root_cause};
 
 /// The age at which a partly written file is deleted. If its writer lives, only that write fails.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+/// Chunks that are written between two searches for such files.
+const CHUNKS_PER_CLEANUP: u64 = 64;
 
 pub(crate) struct FolderStore {
     root: PathBuf,
     objects: PrefixedObjects,
-    cleaned: Once,
+    chunks_written: AtomicU64,
 }
 
 impl FolderStore {
@@ -36,15 +38,16 @@ impl FolderStore {
         Ok(Self {
             root,
             objects,
-            cleaned: Once::new(),
+            chunks_written: AtomicU64::new(0),
         })
     }
 
-    /// Deletes the files `NAME#1` of killed writers, which listings leave out.
+    /// Deletes the files `NAME#NUMBER` of killed writers, which listings leave out.
     fn delete_abandoned(&self) {
         let folders = [CHUNKS, INDEX].map(|it| fs::read_dir(self.root.join(it)));
         for entry in folders.into_iter().flatten().flatten().flatten() {
-            if entry.file_name().to_string_lossy().ends_with("#1")
+            if let Some((_, number)) = entry.file_name().to_string_lossy().rsplit_once('#')
+                && number.parse::<u32>().is_ok()
                 && let Ok(modified) = entry.metadata().and_then(|it| it.modified())
                 && modified.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
             {
@@ -60,7 +63,10 @@ impl BackupStore for FolderStore {
         Box::pin(async move {
             create_parents(&self.root.join(name)).map_err(|why| refusal(&why))?;
             if name.starts_with(CHUNKS) {
-                self.cleaned.call_once(|| self.delete_abandoned());
+                let written = self.chunks_written.fetch_add(1, Ordering::Relaxed);
+                if written.is_multiple_of(CHUNKS_PER_CLEANUP) {
+                    self.delete_abandoned();
+                }
             }
             self.objects.create(name, bytes).await
         })
@@ -140,5 +146,23 @@ mod tests {
             path.join(CHUNKS).metadata().unwrap().permissions().mode() & 0o077,
             0
         );
+    }
+
+    /// Regression: a writer that restarted at once never deleted the files of its predecessor.
+    #[tokio::test]
+    async fn a_running_writer_deletes_partial_files_once_they_are_old() {
+        let home = tempfile::tempdir().unwrap();
+        let store = FolderStore::open(home.path()).unwrap();
+        store.create("chunks/a", "1".into()).await.unwrap();
+        let [old, young] = ["chunks/b#1", "chunks/c#1"].map(|name| home.path().join(name));
+        fs::write(&young, "1").unwrap();
+        let file = fs::File::create(&old).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+
+        for _ in 0..64 {
+            store.create("chunks/a", "1".into()).await.unwrap();
+        }
+
+        assert_eq!((old.exists(), young.exists()), (false, true));
     }
 }
