@@ -416,3 +416,23 @@ fn a_backup_raises_its_limit_of_open_files() {
 
     Ran::from(shell.output().unwrap()).done();
 }
+
+/// A start without the backup would serve a log that is partly restored.
+#[tokio::test]
+async fn a_dev_cluster_with_an_interrupted_restore_asks_for_its_backup() {
+    let dev = Cluster::separate(&SMALL);
+    let backup = dev.file("backup");
+    dev.run(&["log", "append", "first"]).done();
+    dev.run(&["cluster", "backup", &backup]).done();
+    let mut new = Cluster::separate(&[&SMALL[..], &["--restore", &backup]].concat());
+    assert_eq!(new.interrupt(), 0);
+    let file = new.file("dev.json");
+    let mut plan: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    plan["initialised"] = false.into();
+    fs::write(&file, plan.to_string()).unwrap();
+
+    let started = milonga::DevCluster::builder().dir(new.dir()).start().await;
+
+    let refusal = started.map(drop).unwrap_err().to_string();
+    assert!(refusal.contains("pass `--restore` again"), "{refusal}");
+}

@@ -9,10 +9,11 @@ use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_client::control::ChangeRequest;
 use milonga_client::control::caretaking::ClusterProbe;
+use milonga_client::control::transfer::pending_restore;
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
-use milonga_wire::{ServerState, WriteMode};
+use milonga_wire::{Layout, ServerState, Term, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, CaretakerOptions};
@@ -185,6 +186,14 @@ impl DevSupervisor {
         let (log, transport) = config.connect_with_transport()?;
         let began = self.clock.now();
         while let Err(failure) = self.make_ready(&log).await {
+            // No retry finishes a restore without its backup.
+            if !self.plan.initialised
+                && self.backup.is_none()
+                && let Some(first) = log.layout_of(Term::GENESIS).await
+            {
+                self.check_no_restore(&first.layout)?;
+            }
+
             // An invalid backup stays invalid.
             let is_final = self.backup.is_some() && failure.code != FailureKind::Unavailable;
             if is_final || self.clock.now().since(began) > READY_TIMEOUT {
@@ -224,11 +233,11 @@ impl DevSupervisor {
     async fn make_ready(&mut self, log: &Log) -> Outcome {
         if !self.plan.initialised {
             let genesis = self.plan.genesis();
-            match &mut self.backup {
-                Some(restore) => {
-                    drop(restore_with_topics(restore, log, &genesis, &|_, _| {}).await?);
-                }
-                None => drop(log.control().init(&genesis).await?),
+            if let Some(restore) = &mut self.backup {
+                restore_with_topics(restore, log, &genesis, &|_, _| {}).await?;
+            } else {
+                let first = log.control().init(&genesis).await?;
+                self.check_no_restore(&first.layout)?;
             }
             self.backup = None;
             self.plan.initialised = true;
@@ -243,6 +252,17 @@ impl DevSupervisor {
             .end()
             .await?;
         Ok(())
+    }
+
+    /// Refuses the `first` layout of a new cluster if an interrupted restore has written it.
+    fn check_no_restore(&self, first: &Layout) -> Outcome {
+        if pending_restore(first).is_none() {
+            return Ok(());
+        }
+        Err(Failure::conflict(format!(
+            "{} has begun to restore a backup; pass `--restore` again, or try another --dir",
+            self.dir.display()
+        )))
     }
 
     async fn launch(
