@@ -436,9 +436,9 @@ async fn explain_server(log: &Log, name: &ServerName) -> Outcome<PrintedExplanat
 
 /// Finds `name` as a whole word: `unit-12` does not mention `unit-1`.
 fn mentions(text: &str, name: &ServerName) -> bool {
-    let of_a_name = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
+    let of_a_name = |c: char| c.is_ascii_alphanumeric() || "-.@".contains(c);
     text.split(|c| !of_a_name(c))
-        .any(|word| word.trim_end_matches('.') == name.as_str())
+        .any(|word| word == name.as_str() || word.trim_end_matches('.') == name.as_str())
 }
 
 #[cfg(test)]
@@ -456,6 +456,14 @@ mod tests {
             ("sub-unit-1 added", false),
         ] {
             assert_eq!(mentions(text, &name), mentioned, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_place_is_a_part_of_the_name() {
+        let text = "unit-1@eu-west.a removed";
+        for (name, mentioned) in [("unit-1@eu-west.a", true), ("unit-1", false)] {
+            assert_eq!(mentions(text, &name.parse().unwrap()), mentioned, "{name}");
         }
     }
 }
