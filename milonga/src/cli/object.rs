@@ -22,6 +22,8 @@ use crate::output::{notice, printed};
 
 /// Objects that are checked at a time before their removal.
 const CONCURRENT_CHECKS: usize = 128;
+/// The age that the time marks of a Kafka namespace are sure to cover.
+const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ObjectCommand {
@@ -56,6 +58,7 @@ pub(super) enum ObjectCommand {
         /// A Kafka namespace for its groups, or `NAMESPACE/transactions` for its transactional ids.
         name: String,
         /// Least time without use, e.g. `1h`. With `0s`, all are deleted that are not in use now.
+        /// Ages are known for about eight days, so a longer one may match nothing.
         #[arg(long, value_name = "AGE", value_parser = humantime::parse_duration)]
         unused_for: Duration,
     },
@@ -126,6 +129,9 @@ impl ObjectCommand {
             Self::Expire { name, unused_for } => {
                 let expired =
                     Box::pin(namespace_admin::expire_unused(&objects, &name, unused_for)).await?;
+                if expired == 0 && unused_for > WEEK {
+                    notice("ages are known for about eight days only; try `--unused-for 7d`");
+                }
                 context.output.one(&printed! { expired }, || {
                     format!("deleted {expired} unused entries of {name}")
                 })
