@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_host::join_all;
-use milonga_wire::limits::SPANS_MAX;
+use milonga_wire::limits::{FILL_POSITIONS_MAX, SPANS_MAX};
 use milonga_wire::{
     ClusterMode, Identity, Layout, Position, SealReply, ServerEntry, ServerKind, Span, Stripes,
     Term, UnitReply, UnitRequest,
@@ -156,14 +156,18 @@ async fn measure_copy(
 ) -> Result<Option<CopyExtent>, ServerFailure> {
     let (unit, watermark) = first_missing(log, unit, term, stripes).await?;
     let watermark = watermark.min(stripes.span.end);
-    let mut runs = stripes.runs_from(watermark);
+    let mut from = watermark;
     let mut end = watermark;
     let mut empty_pages = 0;
-    while empty_pages < HOLE_PAGES_MAX {
-        let page: Vec<Span> = runs.by_ref().take(SPANS_MAX).collect();
-        if page.is_empty() {
-            break;
-        }
+    while empty_pages < HOLE_PAGES_MAX
+        && let Some(run) = stripes.run_from(from)
+    {
+        // A unit limits both the positions and the spans of a query.
+        let window = Span::new(run.start, run.start.plus(FILL_POSITIONS_MAX));
+        let mut page = spans::of_stripes(stripes, window);
+        page.truncate(SPANS_MAX);
+        from = page.last().map_or(window.end, |last| last.end);
+
         let spans = page.clone();
         let request = UnitRequest::Missing {
             spans,

@@ -767,6 +767,28 @@ async fn an_unfinished_copy_counts_above_a_long_hole() {
     assert_eq!(layout.segment_of(far).chains[0].units.len(), 2);
 }
 
+/// P6, H61. Regression: the unit refused a query for so many positions, and counted as silent.
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_declared_while_a_copy_lacks_many_wide_stripes() {
+    let cluster = Cluster::new(1, 1, 256);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 8).await;
+    for _ in 0..5 {
+        cluster.burn(14_000, &[]);
+    }
+    let far = log.append("far").await.unwrap();
+    add_unfinished_copy(&cluster, &log).await;
+    let record = cluster.slot("u-00", far.0);
+    cluster.write("s-0", far.0, record).await;
+    cluster.damage("u-00", far.0);
+
+    let all = Span::new(Position::FIRST, far.next());
+    done(&log, ChangeRequest::DeclareLost(all)).await;
+
+    let layout = cluster.layout();
+    assert_eq!(layout.segment_of(far).chains[0].units.len(), 2);
+}
+
 /// Regression: each attempt read all lost spans, also those that were trimmed or not copied yet.
 #[tokio::test(start_paused = true)]
 async fn healing_reads_no_trimmed_part_of_a_lost_span() {
