@@ -1,8 +1,9 @@
 //! Client reports, and questions about grants, kept for the caretaker beside the layout server.
 //!
-//! Reports are hints. A lost one costs little time, so the list is short and drops the oldest.
+//! Reports are hints. A lost one costs little time, so the list is short.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::{Discriminant, discriminant};
 
 use milonga_host::Responder;
@@ -55,8 +56,8 @@ impl ReportList {
         }
     }
 
-    /// Adds a report. It replaces the same client's earlier report on the same subject, so a
-    /// thousand clients that see one failure may fill the list, but one client cannot.
+    /// Adds a report. It replaces the same client's earlier report on the same subject. A full list
+    /// drops a report of the client that has the most, so one client cannot displace the others.
     ///
     /// # Errors
     /// [`Refusal::TooLarge`] above the limits of a report.
@@ -64,10 +65,12 @@ impl ReportList {
         check(&report)?;
         let mut list = self.list.lock();
         list.retain(|noted| !(noted.by == by && subject(&noted.report) == subject(&report)));
-        if list.len() == self.count_max {
-            list.pop_front();
-        }
         list.push_back(ReceivedReport { by, report });
+        if list.len() > self.count_max
+            && let Some(index) = oldest_of_busiest_client(&list)
+        {
+            list.remove(index);
+        }
         drop(list);
         self.arrived.notify_one();
         Ok(())
@@ -129,6 +132,15 @@ impl ReportList {
     }
 }
 
+/// The index of the oldest report of the client that has the most.
+fn oldest_of_busiest_client(list: &VecDeque<ReceivedReport>) -> Option<usize> {
+    let mut counts: BTreeMap<&ServerName, usize> = BTreeMap::new();
+    for noted in list {
+        *counts.entry(&noted.by).or_default() += 1;
+    }
+    (0..list.len()).min_by_key(|index| Reverse(counts[&list[*index].by]))
+}
+
 fn check(report: &HealthReport) -> Result<(), Refusal> {
     match report {
         HealthReport::Holes { spans, .. } | HealthReport::Damaged { spans, .. } => {
@@ -181,6 +193,23 @@ mod tests {
         let by: Vec<ServerName> = reports.take().into_iter().map(|noted| noted.by).collect();
         assert_eq!(by, [name("a"), name("b")]);
         assert!(reports.is_empty());
+    }
+
+    /// Untrusted readers wait at a hole until a caretaker gets their report (VOUCH-5).
+    #[test]
+    fn one_client_cannot_push_the_others_reports_out_by_varying_its_own() {
+        let reports = ReportList::new(3);
+        reports.note(name("a"), suspect("u-1", "silent")).unwrap();
+        for position in 0..10 {
+            let hole = HealthReport::Holes {
+                spans: vec![Span::one(Position(position))],
+                end: Position(10),
+            };
+            reports.note(name("b"), hole).unwrap();
+        }
+
+        let by: Vec<ServerName> = reports.take().into_iter().map(|noted| noted.by).collect();
+        assert_eq!(by, [name("a"), name("b"), name("b")]);
     }
 
     #[test]
