@@ -134,11 +134,14 @@ impl SubscriptionTable {
 
     /// The streams of the subscription of `request`, except those that it removes.
     pub(crate) fn kept_streams(&self, request: &MovesRequest) -> Vec<StreamId> {
-        let subscription = self.subscribers.get(&request.id);
-        let mut kept = subscription
-            .map(|it| it.streams.clone())
-            .unwrap_or_default();
-        for change in &request.changes {
+        let Some(subscriber) = self.subscribers.get(&request.id) else {
+            return vec![];
+        };
+
+        // Changes whose numbers were applied before have no effect (SUB-2).
+        let repeated = subscriber.changes.saturating_sub(request.changes_before) as usize;
+        let mut kept = subscriber.streams.clone();
+        for change in request.changes.iter().skip(repeated) {
             if let SubscriptionChange::Remove(stream) = change {
                 kept.remove(stream);
             }

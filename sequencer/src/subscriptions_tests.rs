@@ -91,6 +91,15 @@ fn a_late_request_undoes_no_later_change() {
     );
 }
 
+/// AUTH-41: a removal with the number of an earlier change is skipped, so the stream stays.
+#[test]
+fn only_a_removal_that_will_be_applied_exempts_a_stream_from_the_grants() {
+    let table = Fixture::new().table;
+
+    assert_eq!(table.kept_streams(&request(0, &[Remove(A)], 0)), [A]);
+    assert!(table.kept_streams(&request(1, &[Remove(A)], 0)).is_empty());
+}
+
 /// SUB-1, SUB-2.
 #[test]
 fn a_subscription_serves_only_its_owner_and_only_with_all_changes() {
