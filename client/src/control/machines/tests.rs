@@ -13,6 +13,7 @@ use super::placement::{MachineFacts, PlacementStep, Presence, next_step};
 use super::restart::plan_hand_over;
 use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, next};
 use crate::control::copy::heal::{gaps, is_fully_replicated};
+use crate::control::request::effect::took_effect;
 
 struct Fleet {
     layout: Layout,
@@ -530,4 +531,23 @@ fn stopped_appends_wait_for_the_unit_of_a_machine_that_is_back_but_not_forever()
 
     assert_eq!(at_first, None);
     assert_eq!(later.joins, [(0, fleet.name(3))]);
+}
+
+/// Another proposer's term has the same number of replicas, but still raises it as machines join.
+#[test]
+fn a_number_of_replicas_is_set_only_once_it_is_fixed() {
+    let old = Fleet::of(1, 0).layout;
+    let mut fixed = old.machines.clone();
+    fixed.has_fixed_replicas = true;
+    let edit = LayoutEdit {
+        replicas: Some(1),
+        machines: Some(fixed.clone()),
+        ..LayoutEdit::default()
+    };
+    let mut new = old.clone();
+    new.term = old.term.next();
+
+    assert!(!took_effect(&edit, &old, &new));
+    new.machines = fixed;
+    assert!(took_effect(&edit, &old, &new));
 }

@@ -30,9 +30,11 @@ pub(crate) fn is_already_set(change: &LayoutEdit, layout: &Layout) -> bool {
 fn has_settings(change: &LayoutEdit, layout: &Layout) -> bool {
     let has = &layout.settings;
     let width = layout.open_segment().stripe_width;
+    let is_fixed = layout.machines.has_fixed_replicas;
     change.stripe_width.is_none_or(|it| width == it)
         && change.writes.is_none_or(|it| layout.writes() == it)
         && change.replicas.is_none_or(|it| has.replicas == it)
+        && (change.machines.iter()).all(|table| table.has_fixed_replicas == is_fixed)
         && (change.min_replicas).is_none_or(|it| has.min_replicas == Some(it))
         && (change.trust_restarted).is_none_or(|it| has.trust_restarted == it)
         && change.level <= layout.level
