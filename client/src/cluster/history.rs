@@ -70,11 +70,6 @@ impl NewestAnswer {
         holds(calls, voter.unwrap_or(&self.address), earlier).await
     }
 
-    /// True if the later of the two answers is known to continue the other.
-    pub(crate) async fn agrees_with(&self, calls: &Calls, other: &Self) -> bool {
-        self.shares_history(calls, other).await == Some(true)
-    }
-
     /// Tells whether the later of the two answers continues the other. `None` if that is unknown.
     pub(crate) async fn shares_history(&self, calls: &Calls, other: &Self) -> Option<bool> {
         let (earlier, later) = if self.term() < other.term() {
@@ -125,7 +120,7 @@ impl AnswerGroups {
     /// Adds `answer` to the first group that it agrees with, and returns the size of that.
     pub(crate) async fn add(&mut self, calls: &Calls, answer: NewestAnswer) -> usize {
         for group in &mut self.0 {
-            if answer.agrees_with(calls, &group[0]).await {
+            if answer.shares_history(calls, &group[0]).await == Some(true) {
                 let newer = group.partition_point(|it| it.term() >= answer.term());
                 group.insert(newer, answer);
                 return group.len();

@@ -19,7 +19,7 @@ use crate::chain::{closed_end, spans};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::control::change::error::{ChangeError, is_over};
 use crate::control::change::layout_servers;
-use crate::control::change::plan::is_closed_only;
+use crate::control::change::plan::{is_closed_only, lists};
 use crate::control::change::stream_tails::{
     add_tails, distrust_below, read_stream_tails, tail_below,
 };
@@ -207,13 +207,10 @@ async fn bootstrap(
 
 /// The end of the last closed segment that lists `unit`.
 fn last_closed_end(layout: &Layout, unit: &ServerEntry) -> Position {
-    let naming = layout.segments.iter().filter(|segment| {
-        segment
-            .chains
-            .iter()
-            .any(|chain| chain.units.contains(&unit.identity))
-    });
-    naming
+    layout
+        .segments
+        .iter()
+        .filter(|segment| lists(segment, &unit.identity))
         .filter_map(|segment| segment.end)
         .max()
         .unwrap_or_default()

@@ -1148,8 +1148,7 @@ pub(crate) fn closed_chains(
 /// True if only closed segments list the unit. No client waits for it, and it stays listed while it
 /// is needed.
 pub(crate) fn is_closed_only(layout: &Layout, unit: &ServerEntry) -> bool {
-    let mut open = layout.open_segment().chains.iter();
-    !open.any(|chain| chain.units.contains(&unit.identity))
+    !lists(layout.open_segment(), &unit.identity)
 }
 
 #[cfg(test)]

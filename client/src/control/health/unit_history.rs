@@ -25,6 +25,7 @@ use milonga_wire::{
 use crate::chain::spans;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Interruption;
+use crate::control::change::plan::lists;
 use crate::control::copy::outlines::read_page;
 use crate::control::health::describe::{describe_soon, described_server};
 use crate::control::health::other_histories::is_on_other_history;
@@ -251,13 +252,7 @@ fn comparable_end(
     then: &Layout,
     next: Option<&Layout>,
 ) -> Option<Position> {
-    let serves = |layout: &Layout| {
-        layout
-            .open_segment()
-            .chains
-            .iter()
-            .any(|it| it.units.contains(&unit))
-    };
+    let serves = |layout: &Layout| lists(layout.open_segment(), &unit);
     // Records from backups and from the source of a mirror have term 0, wherever they lie.
     let may_be_copied = then.term == Term::GENESIS;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use milonga_wire::{Address, Identity, Layout, Position, ServerEntry, ServerName, Span};
 
-use crate::control::change::plan::LayoutEdit;
+use crate::control::change::plan::{LayoutEdit, lists};
 
 /// True if `change` only asks for settings that `layout` has already.
 pub(crate) fn is_already_set(change: &LayoutEdit, layout: &Layout) -> bool {
@@ -53,11 +53,7 @@ fn has_addresses(addresses: &BTreeMap<Identity, Address>, layout: &Layout) -> bo
 
 /// True if `unit` gets new positions.
 fn serves(layout: &Layout, unit: &Identity) -> bool {
-    layout
-        .open_segment()
-        .chains
-        .iter()
-        .any(|chain| chain.units.contains(unit))
+    lists(layout.open_segment(), unit)
 }
 
 /// True if `new` has what `change` asked of `old`: another proposer may have come first, with
