@@ -61,7 +61,8 @@ fn proves_unwritten(error: &Interruption) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) enum UnitContent {
     Data(EntryHead, Payload),
-    /// Trusted clients, which alone copy entries, never get it.
+    /// A record that this client may not read. Only trusted clients copy entries, and they never
+    /// get this.
     Withheld(EntryHead),
     Junk(Span, Term),
     Trimmed(Span),

@@ -27,7 +27,7 @@ use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::sync::{AsyncMutex, Mutex};
 use crate::{Clock, Host, Moment, Network, Peer, Responder, WeakTasks};
 
-/// AUTH-41.
+/// Time for which a permission is cached (AUTH-41).
 const PERMISSION_TIME: Duration = Duration::from_secs(3);
 /// Shortest interval between two questions about one user.
 const QUESTION_PAUSE: Duration = Duration::from_millis(5);
@@ -66,7 +66,7 @@ pub struct StreamGuard {
 
 /// Recent decisions about one user.
 struct UserPermissions {
-    /// Each with the time of its question.
+    /// True for each permitted use of a stream, with the time at which the caretaker was asked.
     decisions: Mutex<BTreeMap<(StreamAccess, StreamId), (bool, Moment)>>,
     /// Locked during a question; holds the time of the last one.
     asked: AsyncMutex<Option<Moment>>,
@@ -269,7 +269,7 @@ fn is_read(request: &NetworkRequest) -> bool {
     )
 }
 
-/// AUTH-40.
+/// Removes the records that the client may not read from a response (AUTH-40).
 fn withhold(mut response: NetworkResponse, may_read: &dyn Fn(StreamId) -> bool) -> NetworkResponse {
     if let Ok(reply) = &mut response.reply {
         reply.withhold(&mut response.payload, may_read);

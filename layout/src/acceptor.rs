@@ -351,7 +351,7 @@ impl Acceptor {
         self.decided.get(usize::try_from(term.0).ok()?)
     }
 
-    /// A3.
+    /// Checks that this server may vote in `term` (A3).
     fn check_vote(&self, term: Term) -> Result<(), Refusal> {
         let Some(newest) = self.newest() else {
             return Err(Refusal::NotListed);

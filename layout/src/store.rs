@@ -369,7 +369,7 @@ pub(crate) fn save_progress(disk: &dyn Disk, progress: &ProgressTable) -> io::Re
     .map(drop)
 }
 
-/// Saves the names of streams in the same way.
+/// Saves the names of streams, independently of the store, so that votes never wait for it.
 ///
 /// # Errors
 /// Those of [`save_progress`].

@@ -646,7 +646,7 @@ impl UnitService {
         }
         queue.bytes += waiting.bytes;
         queue.waiting.push_back(waiting);
-        // The first command has seen to a commit for all.
+        // Only the first command schedules a commit. Later ones join it.
         let (is_first, is_quick) = (queue.waiting.len() == 1, queue.is_quick());
         drop(queue);
         if is_first && !(is_quick && self.offer_inline()) {

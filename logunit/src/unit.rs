@@ -110,7 +110,7 @@ struct UnitState {
 }
 
 impl UnitState {
-    /// U2.
+    /// Checks that `asked` is the unit's term (U2).
     fn check_term(&self, asked: Term) -> Result<(), Refusal> {
         check_term(asked, self.term)
     }
@@ -380,7 +380,7 @@ impl Unit {
         Ok(UnitReply::StreamsLearnt)
     }
 
-    /// U9.
+    /// Fails if a commit has failed since the start (U9).
     fn check_disk(&self) -> Result<(), Refusal> {
         match self.failure.clone() {
             Some(why) => Err(Refusal::DiskFailed { why }),

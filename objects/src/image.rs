@@ -20,7 +20,7 @@ pub struct ImageWriter {
     scratch: Vec<u8>,
 }
 
-/// Encodes an item without one value, and notes the place of that.
+/// Encodes an item but leaves out its shared value, and notes the offset where that belongs.
 struct ItemEncoder<'a> {
     encoded: &'a mut Vec<u8>,
     shared: &'a [u8],

@@ -255,7 +255,7 @@ impl<O: Object> View<O> {
         let limit = self.objects().table_limit();
         let check = |bytes| Box::pin(limit.check(self.log(), what, bytes));
 
-        // Each update replays the object, so a copy that has seen none is the only one to distrust.
+        // Each update replays the object, so a copy that has applied one is recent enough.
         if self.applied().is_some() && check(self.read_stale(&bytes_after)).await.is_ok() {
             return Ok(());
         }

@@ -89,7 +89,7 @@ pub struct PositionCounter {
 #[derive(Debug)]
 enum IssueState {
     Blank,
-    /// With the next position, if it ever issued one.
+    /// Issues nothing. Holds the next position, if the counter was ever bootstrapped.
     Sealed(Option<Position>),
     Serving(ServingTerm),
 }
@@ -103,7 +103,7 @@ struct ServingTerm {
 }
 
 impl ServingTerm {
-    /// Q8.
+    /// Checks that every open chain has `min-replicas` units (Q8).
     fn check_replicas(&self) -> Result<(), Refusal> {
         let layout = &self.decided.layout;
         let chains = layout.open_segment().chains.iter();
@@ -535,7 +535,7 @@ impl PositionCounter {
         Ok(())
     }
 
-    /// Q5.
+    /// Checks that the layout is of `term`, and lists this incarnation as its sequencer (Q5).
     fn check_layout(&self, term: Term, decided: &DecidedLayout) -> Result<(), Refusal> {
         let layout = &decided.layout;
         Refusal::check_layout(layout, self.cluster, term)?;

@@ -416,7 +416,7 @@ impl SequencerState {
         to: &ServerName,
     ) -> Result<Token, Refusal> {
         if let Some(ledger) = &self.ledger {
-            // Refused requests must not be charged.
+            // A request of another term is repeated, and must not be charged twice.
             self.counter.lock().check_end(term, streams)?;
             let mut ledger = ledger.lock();
             let now = self.clock.now().since(self.began).as_micros() as u64;
@@ -472,7 +472,7 @@ impl SequencerState {
     }
 
     fn wait_for_move(&self, request: EndRequest) {
-        // Locked until the request is in, so that a move in between finds it.
+        // Locked until the request is registered, so that a concurrent move wakes it.
         let mut waits = self.waits.lock();
         let target = self.counter.lock().begin_wait(request.term, &request.query);
         match target {

@@ -20,7 +20,8 @@ use crate::streams::StreamTable;
 
 /// Subscriptions and their streams, counted together.
 const ENTRIES_MAX: usize = if cfg!(test) { 16 } else { 1 << 20 };
-/// Spans of all streams, beyond which none gets more than it has, or than one.
+/// Limit for the spans of all streams. Once it is reached, no stream's list grows, except from
+/// empty to one span.
 const SPANS_MAX: usize = if cfg!(test) { 8 } else { 1 << 21 };
 /// Moved streams and spans in one reply, so that it fits a frame.
 const REPLY_STREAMS_MAX: usize = SUBSCRIPTION_CHANGES_MAX;
@@ -240,7 +241,8 @@ impl Subscriber {
         1 + self.streams.len()
     }
 
-    /// SUB-1, SUB-2.
+    /// True if `by` owns the subscription, and no change before `request` is missing (SUB-1,
+    /// SUB-2).
     fn accepts(&self, by: &ServerName, request: &MovesRequest) -> bool {
         self.owner == *by && request.changes_before <= self.changes
     }

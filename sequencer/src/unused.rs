@@ -81,7 +81,7 @@ impl UnusedPositions {
         });
     }
 
-    /// True if [`UnusedPositions::begin_audits`] has one for `writer`.
+    /// True if an audit of `writer` is due.
     pub(crate) fn needs_audit(&self, writer: &ServerName) -> bool {
         self.accounts
             .get(writer)

@@ -29,8 +29,8 @@ impl StreamId {
 }
 
 impl Caller {
-    /// True for servers, and for clients that they believe: these need no vouchers, read all
-    /// records, and resolve the holes and partial writes of others.
+    /// True for servers and trusted clients. They need no vouchers, read all records, and resolve
+    /// the holes and partial writes of others.
     pub fn is_trusted(&self) -> bool {
         self.may(Role::Trusted) || self.role.is_server()
     }
@@ -108,7 +108,8 @@ impl Request {
     /// sequencer has vouched for them. Neither have its reads: see [`Reply::withhold`].
     pub fn needed_streams(&self) -> (StreamAccess, BTreeSet<StreamId>) {
         let read = match self {
-            // It only asks for the positions of a posted batch, and gets no new voucher (PAR-14).
+            // This request only asks for the positions of a posted batch, and gets no new voucher
+            // (PAR-14).
             Self::Sequencer(SequencerRequest::VouchedTokens {
                 streams,
                 lengths,

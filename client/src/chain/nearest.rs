@@ -25,7 +25,7 @@ const SAME_REGION: Duration = Duration::from_millis(2);
 
 /// Time for which a replica is not asked after it failed, or could not answer, if others can.
 const AVOIDED: Duration = Duration::from_secs(10);
-/// Stands for the round trip time of such a replica.
+/// The round trip time that is recorded for a replica while it is avoided.
 const FAILED: Duration = Duration::MAX;
 
 /// Round trip times, by unit.

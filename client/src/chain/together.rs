@@ -53,8 +53,8 @@ pub(crate) struct SharedFailure {
 }
 
 impl SharedWrites {
-    /// Adds a slice. Returns its pending outcome, and true if the caller must see to it that one
-    /// write is taken and sent.
+    /// Adds a slice. Returns its pending outcome, and true if it has begun a new write. The caller
+    /// must then take one write and send it.
     pub(crate) fn add(
         &self,
         decided: &Arc<DecidedLayout>,

@@ -474,7 +474,7 @@ fn claim_space(
     Ok(after.map_or(WriteOutcome::Stored, WriteOutcome::InReserve))
 }
 
-/// U11.
+/// Fails if the disk has less room than `least` (U11).
 pub(super) fn check_room(batch: &CommandBatch<'_>, least: FreeSpace) -> Result<(), Refusal> {
     if batch.storage.room() < least {
         return Err(Refusal::DiskFull);

@@ -120,7 +120,7 @@ impl SequencerState {
             };
             for unit in decided.layout.units_of(chain) {
                 let (state, unit, request) = (Arc::clone(self), unit.clone(), request.clone());
-                // The client writes to a unit that does not learn its positions.
+                // The answer is ignored: if a unit misses this, the client writes to it.
                 self.tasks
                     .spawn(async move { drop(state.ask_unit(&unit, term, request).await) });
             }

@@ -427,7 +427,7 @@ fn next_machines(old: &Layout, change: &LayoutEdit, named: &BTreeSet<Identity>) 
     table
 }
 
-/// P11.
+/// Refuses a layout that takes an open chain below `min-replicas`, or further below (P11).
 fn check_min_replicas(
     old: &Layout,
     change: &LayoutEdit,
@@ -590,7 +590,7 @@ fn open_chains(
     Ok(chains.collect())
 }
 
-/// P13.
+/// Refuses chains with two units on one machine (P13).
 fn check_machines(
     old: &Layout,
     change: &LayoutEdit,

@@ -34,7 +34,7 @@ use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
 use crate::log::Log;
 
-/// After this long without progress another client may take the copy over.
+/// Time without progress after which another client may take a copy over.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces [`CLAIM_TIMEOUT`] while appends wait for the copy.
 const URGENT_CLAIM_TIMEOUT: Duration = Duration::from_millis(300);

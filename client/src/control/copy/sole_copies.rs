@@ -118,12 +118,13 @@ pub fn reappend_records<'a>(
 /// The effort of a search for sole copies.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum SearchDepth {
-    /// Until a missing record is certain, or much was read; damage is not looked for.
+    /// Searches until a missing record is certain, or a limit of bytes is reached. Does not look
+    /// for damage.
     Status,
-    /// Until a missing record is certain, for a unit that is to return by itself.
+    /// Searches until a missing record is certain. Used before a unit returns automatically.
     Return,
-    /// The same for one that keeps its records below this position, so that no last copy of those
-    /// has to be read.
+    /// Like `Return`, for a unit that keeps its records below this position. The last listed copies
+    /// of those need not be read.
     Rewind(Position),
     /// Finds all missing records.
     Whole,
@@ -526,8 +527,8 @@ async fn may_be_unreadable(
     Ok(false)
 }
 
-/// Fails if appends need no further unit, and one is ready to copy a last copy in `stored`. Those
-/// that are `unfit` for it are asked once.
+/// Fails if appends need no further unit, and a unit is ready to get a second copy of a range in
+/// `stored` that has only one. Units that are not ready are added to `unfit`, and not asked again.
 async fn check_no_copy_waits(
     log: &Log,
     stored: Span,

@@ -29,7 +29,7 @@ use crate::control::health::describe::{describe_soon, describe_writable, is_empt
 use crate::control::machines::survey::describe_machine;
 use crate::log::Log;
 
-/// The first pause.
+/// The shortest pause between two attempts at maintenance.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The longest pause between two attempts. After it, another client or a later call continues.
 const PAUSE_MAX: Duration = Duration::from_secs(64);
@@ -98,7 +98,7 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
         }));
         for (unit, identity) in restarted.await.into_iter().flatten() {
             let began = log.host().clock.now();
-            // Both may change at any moment, so the unit is tried again.
+            // Both conditions may change at any moment, so the next round checks them again.
             if describe_writable(log, unit, layout.term).await.is_none()
                 || may_hold_missed_data(log, layout, unit).await
             {

@@ -182,7 +182,8 @@ async fn compare(log: &Log, layout: &Layout, address: &Address) -> HistoryCheck 
     }
 }
 
-/// HISTORY-3. The comparison is repeated, so that it is about the process that gets the request.
+/// Sets the server at `address` aside (HISTORY-3). The comparison is repeated, so that it is about
+/// the process that gets the request.
 async fn set_aside(log: &Log, layout: &Layout, address: &Address) -> Result<(), ServerFailure> {
     let found = log
         .calls

@@ -21,14 +21,16 @@ use crate::log::Log;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two checks without trouble, for each layout server: their caretakers take turns.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
-/// Its limit, so that a single caretaker replaces a server within five seconds.
+/// The longest pause between two checks, so that a single caretaker replaces a server within five
+/// seconds.
 const QUIET_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// Longest random pause before a new term, so that one of several caretakers is first.
 const JITTER_MAX: Duration = Duration::from_millis(400);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// First pause before a repeated attempt; it doubles while nothing changes.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Longest such pause before copies. Before a term it does not grow, since appends wait for that.
+/// The longest pause between two attempts to copy. The pause between attempts at a new term does
+/// not grow, since appends wait for that.
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// A failed attempt, or one that may have had no effect.

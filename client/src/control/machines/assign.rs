@@ -21,7 +21,7 @@ use milonga_wire::limits::{MACHINE_UNITS_MAX, SERVERS_MAX};
 
 /// Units of the open chains on one machine. It needs others while units move.
 pub(super) const LOAD_MAX: usize = MACHINE_UNITS_MAX / 2;
-/// Units of all open chains, with the same reserve.
+/// Most units of all open chains. The rest of the limit is kept for units that move.
 const UNITS_MAX: usize = SERVERS_MAX * 3 / 4;
 
 /// A machine, as far as the choice depends on it.
@@ -163,7 +163,8 @@ impl<'a> Assignment<'a> {
         candidates.min().map(|(_, _, site)| site)
     }
 
-    /// The machine that `chain` misses least. Among equals it is the last: that has copied least.
+    /// The machine that `chain` needs least. Among equals it is the last one, which has copied
+    /// least.
     fn worst_of(&self, chain: &[usize]) -> Option<usize> {
         let is_open = |site: &usize| self.sites[*site].standing == Standing::Open;
         let open = chain.iter().copied().filter(is_open);
