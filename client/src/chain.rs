@@ -212,6 +212,7 @@ impl<'a> ChainClient<'a> {
         if self.chain.is_parallel() {
             return self.write_to_all(new).await;
         }
+
         let mut voucher = new.voucher;
         for (index, unit) in self.units().enumerate() {
             let kind = if index == 0 {
@@ -226,6 +227,7 @@ impl<'a> ChainClient<'a> {
                     is_absent: index == 0 && proves_unwritten(&error),
                     error,
                 })?;
+
             let error = match outcomes.first() {
                 Some(WriteOutcome::Stored | WriteOutcome::InReserve(_)) => continue,
                 Some(outcome) if met_tombstone(outcome) => return Ok(WriteResult::Collected),
@@ -300,6 +302,7 @@ impl<'a> ChainClient<'a> {
         let UnitReply::Read(answers) = reply else {
             return Err(invalid());
         };
+
         let mut all = Vec::with_capacity(answers.len());
         for answer in answers {
             if !advance(&mut rest, answer.span()) {
@@ -399,6 +402,7 @@ impl<'a> ChainClient<'a> {
         if self.chain.is_parallel() || self.layout.is_parallel() {
             return self.resolve_fenced(spans, end).await;
         }
+
         let head = self.head();
         let mut found = self.read_all(head, spans).await?;
         let empty: Vec<Span> = found
@@ -408,6 +412,7 @@ impl<'a> ChainClient<'a> {
                 _ => None,
             })
             .collect();
+
         if !empty.is_empty() {
             self.fill(head, WriteKind::Decide, self.layout.term, &empty, end)
                 .await?;
@@ -415,6 +420,7 @@ impl<'a> ChainClient<'a> {
             found.retain(|held| !matches!(held, UnitContent::Unwritten(_)));
             found.extend(self.read_all(head, &empty).await?);
         }
+
         // The whole chain has held what a tombstone replaces (GC-1).
         found.retain(|held| !held.is_tombstone());
         for unit in self.units().skip(1) {
@@ -467,11 +473,13 @@ impl<'a> ChainClient<'a> {
                     }
                 }
             }
+
             self.put_all(unit, kind, slices, payload).await?;
             for (decided, spans) in junk {
                 self.fill(unit, kind, decided, &spans, end).await?;
             }
             self.store_tombstones(unit, &tombstones_in(entries)).await?;
+
             match unknown {
                 None => Ok(()),
                 Some(span) => Err(Interruption::Unknown {
@@ -549,6 +557,7 @@ impl<'a> ChainClient<'a> {
             Ok(_) => Err(unexpected(&unit.name).into()),
             Err(error) => Err(error),
         };
+
         if let Some(refused) = refused_space(kind, &put) {
             self.full.raise(unit, refused);
         }
@@ -578,6 +587,7 @@ impl<'a> ChainClient<'a> {
             else {
                 return Err(unexpected(&unit.name).into());
             };
+
             metrics::counter!("milonga_client_holes_filled_total")
                 .increment(positions.saturating_sub(outcome.taken.len() as u64));
             match (kind, outcome.taken.first()) {

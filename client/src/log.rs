@@ -411,6 +411,7 @@ impl Log {
             Interruption::Layouts(error) => return backoff.pause(|| error.to_string()).await,
             Interruption::Server(failure) => failure,
         };
+
         tracing::debug!(%term, %failure, "a call failed");
         match RetryAction::for_failure(&failure) {
             RetryAction::GiveUp => return Err(Interruption::Server(failure).give_up()),
@@ -444,6 +445,7 @@ impl Log {
                 }
             }
         }
+
         if self.is_newer_than(term) {
             return if backoff.is_over() {
                 backoff.pause(|| failure.to_string()).await
@@ -482,6 +484,7 @@ impl Log {
         let limit = backoff.remaining().max(self.grace());
         let made = shared.supervision.attempts_ended();
         let (mut done, ended) = oneshot::channel::<()>();
+
         // A caller that is not polled must not queue for the lock.
         self.background(|log| async move {
             let shared = &log.shared;
@@ -495,6 +498,7 @@ impl Log {
                 shared.supervision.count_attempt();
             }
         });
+
         if shared.host.clock.within(limit, ended).await.is_err() {
             tracing::debug!(%term, "the change outlasts the operation that began it, and continues");
         }
@@ -506,6 +510,7 @@ impl Log {
         if self.recover_span(span).await {
             return;
         }
+
         let known = self.shared.layouts.known();
         let open = known.filter(|known| known.layout.open_segment().start <= span.start);
         if self.options.reconfigure
@@ -516,6 +521,7 @@ impl Log {
             self.attempt(backoff, term, trouble).await;
             return;
         }
+
         self.report(HealthReport::Holes {
             spans: vec![span],
             end: span.end,
@@ -539,6 +545,7 @@ impl Log {
         if span.is_empty() {
             return false;
         }
+
         let end = closed_end(layout);
         for (chain, spans) in by_chain(layout, &[span]).values() {
             if let Err(error) = self
@@ -567,6 +574,7 @@ impl Log {
         {
             return;
         }
+
         let why = truncate(failure.to_string());
         self.report(HealthReport::Suspect { server, why }).await;
     }

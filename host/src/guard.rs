@@ -108,6 +108,7 @@ impl StreamGuard {
                 }
             });
         }
+
         if !caller.is_trusted() && is_read(&request) {
             let readable = caller.readable_streams();
             respond = respond.map(move |response| withhold(response, &readable));
@@ -158,6 +159,7 @@ impl UserCall {
         let (access, mut streams) = request.head.request.needed_streams();
         streams.extend(self.server.implied_streams(&request.head.request));
         self.require(access, streams).await?;
+
         let is_read = is_read(&request);
         let _turn = if is_read {
             self.user.reads.acquire().await.ok()
@@ -168,6 +170,7 @@ impl UserCall {
         let inner = respond.divert(|response| drop(send.send(response)));
         Arc::clone(&self.server).serve_permitted(&self.caller, request, inner);
         let response = answered.await.map_err(|_| Refusal::Draining)?;
+
         let streams = response
             .reply
             .as_ref()
@@ -206,13 +209,16 @@ impl UserCall {
                 Some(_) | None => true,
             });
         };
+
         take_known(&mut streams);
         if streams.is_empty() {
             return Ok(denied);
         }
+
         let turn = clock.within(PERMISSION_TIME, self.user.asked.lock()).await;
         let mut last = turn.map_err(|_| Refusal::GrantsUnknown)?;
         take_known(&mut streams);
+
         for page in Vec::from_iter(streams).chunks(GRANTED_STREAMS_MAX) {
             if let Some(since) = last
                 .map(|it| clock.now().since(it))
@@ -222,6 +228,7 @@ impl UserCall {
             }
             let asked = *last.insert(clock.now());
             let answers = self.ask_caretakers(access, page).await?;
+
             self.user.expire(asked);
             let mut decisions = self.user.decisions.lock();
             for (stream, is_allowed) in page.iter().zip(answers) {

@@ -129,6 +129,7 @@ impl Acceptor {
                 .map_err(|why| InvalidHistory { term, why })?;
             acceptor.decided.push(Arc::new(next));
         }
+
         if let Some(vote) = vote {
             if vote.term > acceptor.next_term() {
                 return Err(InvalidHistory {
@@ -168,6 +169,7 @@ impl Acceptor {
         self.check_vote(term)?;
         let vote = self.vote();
         check_rank(vote, rank)?;
+
         let accepted = vote.and_then(|vote| vote.accepted.clone());
         let reply = LayoutReply::Promised(ProposalPromise {
             rank,
@@ -205,6 +207,7 @@ impl Acceptor {
                 "rank {rank} proposed another layout for term {term} before"
             )));
         }
+
         let next = Vote {
             term,
             promised: rank,
@@ -234,6 +237,7 @@ impl Acceptor {
                 .map_or(Term::GENESIS, |newest| newest.layout.term);
             return Ok(AcceptorStep::answer(LayoutReply::Learned { newest }));
         }
+
         if term > self.next_term() {
             return Err(Refusal::Behind {
                 newest: self.newest().map(|newest| newest.layout.term),
@@ -267,10 +271,12 @@ impl Acceptor {
             }
             return Ok(AcceptorStep::answer(LayoutReply::Initialised));
         }
+
         self.check_layout(Term::GENESIS, &layout)?;
         if !lists(&layout, self.identity) {
             return Err(Refusal::NotListed);
         }
+
         let decided = DecidedLayout {
             layout,
             acceptances: Vec::new(),

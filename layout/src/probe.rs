@@ -117,6 +117,7 @@ impl SuspectProber {
             let Some(probe) = self.rounds.lock().begin(&suspect) else {
                 return;
             };
+
             let trouble = self.probe(&suspect, term).await;
             let name = &self.name;
             let of = &suspect.server.name;
@@ -127,6 +128,7 @@ impl SuspectProber {
             } else {
                 tracing::info!(%name, %of, "suspect is healthy");
             }
+
             let served = self.rounds.lock().end(probe);
             self.metrics.count_answers(trouble.is_some(), served.len());
             for respond in served {
@@ -171,6 +173,7 @@ impl SuspectProber {
             let within = net::probe_timeout(&*self.net, &peer, within) + stalled;
             within.saturating_sub(self.clock.now().since(began))
         };
+
         loop {
             let call = self.call(suspect, term, request.clone(), remaining(within, stalled));
             let answer = self.count_stalls(&mut stalled, call).await;
@@ -189,6 +192,7 @@ impl SuspectProber {
                     false
                 }
             };
+
             if is_final || remaining(within, stalled) < pause_max * 2 {
                 return answer;
             }

@@ -70,6 +70,7 @@ impl Suspect {
                 is_placeholder: layout.is_placeholder(listed),
             });
         }
+
         Err(match layout.term.cmp(&term) {
             Ordering::Less => Refusal::Behind {
                 newest: Some(layout.term),
@@ -224,6 +225,7 @@ impl<W> ProbeRounds<W> {
         if self.count >= self.waiting_max || is_new && self.suspects.len() >= self.suspects_max {
             return JoinOutcome::Refused(waiter);
         }
+
         let round = self
             .suspects
             .entry(suspect.clone())

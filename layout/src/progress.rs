@@ -33,6 +33,7 @@ impl ProgressTable {
             };
             self.0.remove(&own);
         }
+
         let (name, known) = self.0.entry(report.unit).or_insert_with(|| {
             let nothing = UnitProgress { batch: 0, ..report };
             (by.clone(), nothing)

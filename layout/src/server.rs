@@ -140,6 +140,7 @@ impl LayoutService {
         let progress = found.progress;
         let is_set_aside = watch::Sender::new(LayoutStore::read_set_aside(&*disk)?.is_some());
         let acceptor = Acceptor::recover(cluster, identity, found.decided, found.vote)?;
+
         let metrics = LayoutMetrics::new(&config.name);
         metrics.set_term(&acceptor);
         if let Some(newest) = acceptor.newest() {
@@ -147,6 +148,7 @@ impl LayoutService {
         }
         let newest = acceptor.newest().map(|newest| newest.layout.term);
         tracing::info!(name = %config.name, %identity, ?newest, "layout server started");
+
         let leases = EndLeases::recover(found.has_leased, host.clock.now());
         let state = VotingState {
             acceptor,
@@ -155,6 +157,7 @@ impl LayoutService {
             is_full: false,
             full_logged: None,
         };
+
         let (queue, requests) = mpsc::unbounded_channel();
         let (unsaved_names, named) = mpsc::channel(QUEUED_MAX);
         let server = Arc::new_cyclic(|server| Self {
@@ -184,6 +187,7 @@ impl LayoutService {
             queued: AtomicUsize::new(0),
             writing_since: Mutex::default(),
         });
+
         host.tasks
             .spawn_essential("layout queue", Arc::clone(&server).run_queue(requests));
         host.tasks.spawn_essential(
@@ -423,6 +427,7 @@ impl LayoutService {
         if state.leases.is_reserved(self.clock.now()) {
             return Ok(confirmed);
         }
+
         if !state.leases.is_durable {
             if let Err(why) = state.store.enable_leases() {
                 tracing::debug!(name = %self.name, ?why, "cannot grant leases of the log's end");
@@ -431,6 +436,7 @@ impl LayoutService {
             }
             state.leases.is_durable = true;
         }
+
         state.leases.grant(self.clock.now(), ms);
         Ok(LayoutReply::Leased { term })
     }
@@ -474,6 +480,7 @@ impl LayoutService {
         let step =
             decide(&state.acceptor).inspect_err(|refusal| self.metrics.count_refusal(refusal))?;
         state.check_disk()?;
+
         let AcceptorStep { durable, reply } = step;
         if let Some(change) = durable {
             let began = self.clock.now();
@@ -492,6 +499,7 @@ impl LayoutService {
                     return Err(Refusal::DiskFailed { why });
                 }
             }
+
             let took = self.clock.now().since(began);
             self.metrics.commits.record(took.as_secs_f64());
             self.metrics.count_change(&change);
@@ -502,6 +510,7 @@ impl LayoutService {
                 self.prober.note_decision(decided);
                 self.net.require_level(decided.layout.level);
             }
+
             state.acceptor.apply(change);
             *self.last_decided.lock() = state.acceptor.newest().cloned();
             self.metrics.set_term(&state.acceptor);
@@ -580,6 +589,7 @@ impl LayoutService {
         if queued >= QUEUED_MAX {
             return respond.send(Err(Refusal::busy("requests that wait for the disk")));
         }
+
         self.queued.fetch_add(1, Ordering::Relaxed);
         // Fails only once the server has ended.
         let _ = self.queue.send(QueuedRequest {
@@ -600,6 +610,7 @@ impl LayoutService {
                 .try_lock()
                 .is_some_and(|it| !it.leases.is_durable)
         };
+
         match request {
             LayoutRequest::Report(_)
             | LayoutRequest::Progress { .. }

@@ -207,6 +207,7 @@ impl LayoutStore {
                 None => Ok(None),
             };
         }
+
         let mut bytes = 0;
         let (format, level) = read_with_level(disk, IDENTITY, &mut bytes)?;
         let mut vote = None;
@@ -216,6 +217,7 @@ impl LayoutStore {
         // Without recorded progress, the directories of log units are trusted.
         let progress = read_optional(disk, &names, PROGRESS.0, &mut bytes);
         let stream_names = read_optional(disk, &names, STREAM_NAMES.0, &mut bytes);
+
         // Names are sorted, and terms have leading zeros.
         let mut decided = Vec::new();
         for name in names.iter().filter(|name| name.starts_with(DECIDED)) {
@@ -228,6 +230,7 @@ impl LayoutStore {
             }
             decided.push(read_file(disk, name, &mut bytes)?);
         }
+
         Ok(Some(DirectoryContent {
             format,
             level,
@@ -489,6 +492,7 @@ fn read_with_level<T: DeserializeOwned>(
         file: name.to_owned(),
         why: why.to_owned(),
     };
+
     let file = disk.open(name).map_err(io_error("open a file"))?;
     let size = file.size();
     if size < HEADER as u64 || size > (HEADER + BODY_BYTES_MAX) as u64 {
@@ -497,6 +501,7 @@ fn read_with_level<T: DeserializeOwned>(
     let mut bytes = vec![0; size as usize];
     file.read_at(0, &mut bytes)
         .map_err(io_error("read a file"))?;
+
     let (header, body) = bytes.split_at(HEADER);
     if header[..8] != MAGIC {
         return Err(if name == IDENTITY {
@@ -507,6 +512,7 @@ fn read_with_level<T: DeserializeOwned>(
             damaged("its magic number is wrong")
         });
     }
+
     let number = |at: usize| {
         u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
     };
@@ -516,6 +522,7 @@ fn read_with_level<T: DeserializeOwned>(
     if number(16) != crc(&header[..16], body) {
         return Err(damaged("its checksum is wrong"));
     }
+
     // The header is the same in every format, so damage is not taken for another format.
     let mut levels = FeatureLevel::FIRST.and_higher();
     let level = levels

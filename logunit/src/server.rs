@@ -232,6 +232,7 @@ impl UnitService {
             cluster,
             config,
         });
+
         let on_disk: [BoxFuture<'static, ()>; 4] = [
             Box::pin(Arc::clone(&service).run_commits()),
             Box::pin(Arc::clone(&service).run_deferred()),
@@ -244,6 +245,7 @@ impl UnitService {
                 None => host.tasks.spawn_essential("disk", task),
             }
         }
+
         host.tasks.spawn_essential(
             "unit confirmations",
             Arc::clone(&service).run_confirmations(),
@@ -333,6 +335,7 @@ impl GuardedServer for UnitService {
         if let Err(refusal) = admit(caller, &head, cluster, recipient.identity, incarnation) {
             return respond.send(Err(refusal));
         }
+
         let RequestHead { term, request, .. } = head;
         match request {
             WireRequest::Describe => respond.send(Ok(Reply::Described(self.describe().into()))),
@@ -474,6 +477,7 @@ impl UnitService {
             self.with_core(core, |core| self.serve_with(core, request));
             return;
         }
+
         let mut deferred = self.deferred.lock();
         if deferred.len() >= DEFERRED_MAX {
             drop(deferred);
@@ -575,11 +579,13 @@ impl UnitService {
         let UnitCore { unit, storage } = core;
         recipient.check(unit)?;
         unit.check_reset(term, of)?;
+
         let identity = Identity(self.random.id());
         let incarnation = Incarnation(self.random.next());
         let server = &self.config.name;
         let old = unit.identity();
         let reset = unit.reset(&mut **storage, kept_below, identity, incarnation);
+
         match &reset {
             Ok(_) => {
                 self.metrics.set_state(unit);
@@ -610,9 +616,11 @@ impl UnitService {
             USAGE_TIME_MAX
         };
         let is_late = || self.clock.now().since(began) >= time_max;
+
         let answer = recipient
             .check(unit)
             .and_then(|()| unit.answer(&mut **storage, term, query, trusted, &is_late));
+
         self.metrics
             .count_damaged(unit.damages().saturating_sub(damages));
         if let (true, Ok((_, payload))) = (is_read, &answer) {
@@ -621,6 +629,7 @@ impl UnitService {
             self.reads.fetch_add(1, Ordering::Relaxed);
             self.metrics.count_read(payload.len());
         }
+
         match answer {
             Ok((reply, payload)) => respond.send_with(Ok(Reply::Unit(reply)), payload),
             Err(refusal) => respond.send(Err(refusal)),
@@ -644,6 +653,7 @@ impl UnitService {
             drop(queue);
             return waiting.respond.send(Err(refusal));
         }
+
         queue.bytes += waiting.bytes;
         queue.waiting.push_back(waiting);
         // Only the first command schedules a commit. Later ones join it.
@@ -729,6 +739,7 @@ impl UnitService {
                 answers.push((respond, is_write));
                 unit.admit(&mut batch, asked);
             }
+
             let changes = !batch.is_empty();
             if changes {
                 self.metrics.count_batch(&batch);
@@ -740,6 +751,7 @@ impl UnitService {
                 self.metrics.count_commit(*took.insert(self.clock.now().since(before)));
                 self.progressed.notify_one();
             }
+
             self.metrics.count_damaged(unit.damages() - damages);
             self.metrics.set_state(unit);
             if let (Some(why), false) = (unit.failure(), failed) {
@@ -748,6 +760,7 @@ impl UnitService {
             }
             (replies, self.take_due_reads(core))
         });
+
         debug_assert_eq!(
             replies.len(),
             answers.len(),
@@ -777,6 +790,7 @@ impl UnitService {
                 pause = HOUSEKEEPING_BUSY;
                 continue;
             }
+
             let core = self.core.lock().await;
             let began = self.clock.now();
             let (has_more, is_collecting) = self.housekeep(core);

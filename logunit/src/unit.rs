@@ -351,6 +351,7 @@ impl Unit {
                 RewindError::Commit(error) => self.refuse(error),
             });
         }
+
         debug_assert_eq!(storage.identity(), identity, "U12");
         *self = Self::new(storage, incarnation, self.entry_bytes_max);
         Ok(UnitReply::Reset {
@@ -494,6 +495,7 @@ impl Unit {
             batch.state.saved_watermark = pending;
             batch.changes.push(StorageChange::Watermark(pending));
         }
+
         match batch.write() {
             Ok(()) => {
                 let is_announced = self.state.announced != batch.state.announced;
@@ -527,6 +529,7 @@ impl Unit {
         if !batch.stores() {
             return answers;
         }
+
         let mut again = self.batch(batch.storage);
         let mut indexes = Vec::new();
         for (index, asked) in batch.storeless {
@@ -630,6 +633,7 @@ fn announce(
             return Err(Refusal::malformed(why));
         }
     }
+
     if batch.state.blank {
         batch.state.blank = false;
         batch.changes.push(StorageChange::Listed);
@@ -654,6 +658,7 @@ fn trim(
     if to > limit.max(state.trimmed) {
         return Err(Refusal::AboveWatermark { asked: to, limit });
     }
+
     if to > state.trimmed {
         batch.state.trimmed = to;
         batch.state.blank = false;

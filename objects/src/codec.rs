@@ -336,6 +336,7 @@ impl ObjectRecord<'_> {
         if *version == 0 {
             return Err(OperationError::malformed("format version 0"));
         }
+
         let (mut record, rest) =
             postcard::take_from_bytes(rest).map_err(OperationError::malformed)?;
         match &mut record {

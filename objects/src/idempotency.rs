@@ -55,6 +55,7 @@ impl KeyTable {
                 self.keys.remove(&key);
             }
         }
+
         let until = position.plus(once.lifetime);
         let outcome = outcome.filter(|outcome| outcome.len() <= OUTCOME_BYTES_MAX);
         let entry = KeyedUpdate {

@@ -70,6 +70,7 @@ impl ImageWriter {
             shared_at: None,
         };
         let shared_at = postcard::serialize_with_flavor(item, encoder);
+
         if let Some(at) = shared_at.expect("an item is plain data") {
             self.push_length(encoded.len() + value.len());
             self.push(&encoded[..at]);

@@ -117,6 +117,7 @@ impl Objects {
         if names.is_empty() {
             return Err(RollBackError::Nothing);
         }
+
         let mut all: Vec<(ObjectId, ObjectKind)> = vec![];
         for name in names.iter().map(AsRef::as_ref) {
             let not_found = || RollBackError::NotFound(name.to_owned());
@@ -132,12 +133,14 @@ impl Objects {
             })?;
             all.push((ObjectId { stream, kind }, known));
         }
+
         // A trim that does not know of this pin goes no further than the current end, and
         // everything that follows lies above.
         let end = self.log().end().await.map_err(PlayError::from)?.counter;
         let policy = RetentionPolicy::of(self);
         let began = self.log().host().clock.now();
         let pin = policy.pin(end, PIN_LEASE).await?;
+
         let result = Box::pin(self.write_roll_back(&all, to, began)).await;
         if let Err(error) = policy.unpin(pin).await {
             tracing::debug!(%error, "could not remove a pin; it will expire");
@@ -155,6 +158,7 @@ impl Objects {
         let view =
             |(object, kind): &(ObjectId, ObjectKind)| UntypedView::new(self, object.stream, *kind);
         let views: Vec<UntypedView> = all.iter().map(view).collect();
+
         let mut writes = Writes::new();
         for (view, (image, refers_to)) in views.iter().zip(images) {
             view.check_image(&image)?;
@@ -175,10 +179,12 @@ impl Objects {
             }
             writes.reset(view.object(), written.manifest);
         }
+
         // Otherwise the pin may have expired before the snapshots could be found.
         if self.log().host().clock.now().since(began) > PIN_LEASE / 2 {
             return Err(RollBackError::Late);
         }
+
         let record = writes.encode(vec![], None)?;
         self.sync().await?;
         let (position, outcome) = match Box::pin(self.commit(&record)).await {
@@ -187,6 +193,7 @@ impl Objects {
             }
             decided => decided?,
         };
+
         match outcome {
             TransactionOutcome::Committed => Ok(position),
             TransactionOutcome::Aborted(AbortReason::Late) => Err(RollBackError::Late),
@@ -211,11 +218,13 @@ impl Objects {
                 .await?;
         }
         player.play_to(position.next(), end.term).await?;
+
         for (object, _) in objects {
             if object.kind == MapState::KIND {
                 in_log::copy_for_roll_back(self, &player, object.stream, position).await?;
             }
         }
+
         let state = player.replay_state.lock();
         let images = objects.iter().map(|(object, _)| {
             let object = state.any_playable(object)?;

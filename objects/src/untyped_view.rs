@@ -122,6 +122,7 @@ impl UntypedView {
             let Some((mut image, unsaved)) = taken else {
                 continue;
             };
+
             // A process with more objects gives the same state a higher position. This copy was
             // synced after those manifests were read, so it lacks no update below them.
             image.as_of = image.as_of.max(listed.floor().as_of);
@@ -131,6 +132,7 @@ impl UntypedView {
             if declared_losses(log).await? != lost {
                 continue;
             }
+
             snapshot::publish(log, manifest).await?;
             listed = snapshot::list_recent(log, &self.object).await?;
             if let Some((position, valid)) = listed.newest()
@@ -143,6 +145,7 @@ impl UntypedView {
                 return Ok(Snapshot::of(position, valid));
             }
         }
+
         let why = "other snapshots of the object kept overtaking this one; try again";
         Err(UpdateError::NotAppended(Unavailable::Protocol(why.to_owned())).into())
     }
@@ -184,11 +187,13 @@ impl UntypedView {
             };
             (image, steps, object.unsaved())
         };
+
         if let Some(steps) = steps
             && self.run_steps(steps, &mut image.items).await? == SnapshotProgress::Outdated
         {
             return Ok(None);
         }
+
         self.check_image(&image.items)?;
         self.objects
             .publish_outcomes_below(self.object.stream, image.as_of)

@@ -399,10 +399,12 @@ impl<O: Object> View<O> {
                 .map(|_| Err(removed.clone().into()))
                 .collect();
         }
+
         let log = self.objects().log_for(space);
         let streams = [self.stream()];
         let waiter = OutcomeWaiter::new(self);
         let appended = log.append_in_order(records, &streams).await;
+
         // An update that cannot be replayed blocks all later ones, too.
         let mut stuck = None;
         let (positions, error) = match appended {
@@ -421,6 +423,7 @@ impl<O: Object> View<O> {
                 (positions, Some(UpdateError::from(error)))
             }
         };
+
         let mut results = Vec::with_capacity(records.len());
         for position in positions {
             results.push(match (position, &error) {
@@ -502,6 +505,7 @@ impl<O: Object> View<O> {
             tracing::debug!(%why, "updating an object that could not be replayed yet");
         }
         self.check_exists()?;
+
         let waiter = OutcomeWaiter::new(self);
         let log = self.objects().log_for(space);
         if parts::is_large(&record) {
@@ -511,6 +515,7 @@ impl<O: Object> View<O> {
                 .await?;
             return Box::pin(self.await_outcome(&waiter, position)).await;
         }
+
         let records = std::slice::from_ref(&record);
         let appended = log.append_shared(records, streams);
         let (appended, shared) = appended.await.map_err(UpdateError::from)?;
@@ -520,6 +525,7 @@ impl<O: Object> View<O> {
         if let Some(applied) = waiter.take(position) {
             return Ok((position, applied));
         }
+
         let own = match shared {
             Some(batch) => OwnRecords::new(batch.appended, streams, batch.records),
             None => OwnRecords::new(appended, streams, records.to_vec()),

@@ -80,6 +80,7 @@ impl LayoutClient {
                 Some(reply)
             })
         });
+
         let mut confirmed = 0;
         let mut leased = 0;
         let mut pending = peers.len();

@@ -191,11 +191,13 @@ impl PositionCounter {
         let count_max = BATCH_RECORDS_MAX as usize;
         Refusal::check_count("positions in a token", count as usize, 0..=count_max)?;
         check_streams(streams)?;
+
         let serving = self.serving_mut(term)?;
         if serving.decided.layout.settings.is_mirror() {
             return Err(Refusal::Mirror);
         }
         serving.check_replicas()?;
+
         let first = serving.next;
         let left = u64::MAX - first.0;
         if u64::from(count) > left {
@@ -205,6 +207,7 @@ impl PositionCounter {
                 limit: left,
             });
         }
+
         serving.next = first.plus(u64::from(count));
         serving.subscriptions.move_end();
         let issued = Span::new(first, serving.next);
@@ -218,6 +221,7 @@ impl PositionCounter {
                 backpointers: serving.streams.take(*stream, first, count),
             })
             .collect();
+
         Ok(Token {
             term,
             first,
@@ -245,6 +249,7 @@ impl PositionCounter {
             return Err(Refusal::malformed("this cluster is not a mirror"));
         }
         serving.check_replicas()?;
+
         if from <= serving.next && serving.next < to {
             let new = serving.next..to;
             for StreamTail { stream, last } in tails {
@@ -403,8 +408,10 @@ impl PositionCounter {
         if term == self.term && matches!(self.state, IssueState::Serving(_)) {
             return Ok(true); // Another driver, or an earlier page, completed the bootstrap.
         }
+
         let start = page.decided.layout.open_segment().start;
         check_tails(page, start)?;
+
         self.note_decided(&page.decided);
         self.raise(term);
         self.take_page(page)?;
@@ -594,6 +601,7 @@ impl PositionCounter {
             }
             self.drivers.pop_front();
         }
+
         let mut driver = driver.unwrap_or_else(|| BootstrapDriver {
             id: page.driver,
             streams: StreamTable::new(self.streams_max, true),
@@ -618,6 +626,7 @@ impl PositionCounter {
             return false;
         };
         debug_assert_eq!(decided.layout.term, self.term, "Q5");
+
         if let Some(driver) = self.drivers.remove(index) {
             self.state = IssueState::Serving(ServingTerm {
                 next: start,
@@ -645,12 +654,14 @@ impl BootstrapDriver {
                 "this bootstrap page contradicts earlier ones; start again with another driver id",
             ));
         }
+
         if page.last {
             self.last = Some(page.page);
         }
         if !self.received.insert(page.page) {
             return Ok(());
         }
+
         if !page.complete {
             self.streams.forget_completeness();
         }

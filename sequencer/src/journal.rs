@@ -44,6 +44,7 @@ impl Journal {
             last.end = end;
             return;
         }
+
         if self.ranges.len() == RANGES_MAX {
             self.ranges.pop_front();
         }
@@ -67,6 +68,7 @@ impl Journal {
             Some(last) if last.next > next => self.marks.clear(),
             Some(_) | None => {}
         }
+
         if self.marks.len() == MARKS_MAX {
             self.marks.pop_front();
         }

@@ -143,6 +143,7 @@ impl Sequencer {
             jumps: AtomicUsize::new(0),
             metrics: SequencerMetrics::new(&config.name),
         });
+
         host.tasks
             .spawn_essential("sequencer rounds", Arc::clone(&shared).run_rounds());
         host.tasks
@@ -222,6 +223,7 @@ impl GuardedServer for SequencerState {
         if let Err(refusal) = admit(caller, &head, self.cluster, self.identity, here) {
             return respond.send(Err(refusal));
         }
+
         let term = head.term;
         let request = match head.request {
             Request::Sequencer(request) => request,
@@ -353,6 +355,7 @@ impl SequencerState {
             shared.jumps.fetch_sub(1, Ordering::Relaxed);
             return respond.send(Err(Refusal::busy("seals that skip terms")));
         }
+
         self.tasks.spawn(async move {
             let jump = shared
                 .layout_client
@@ -422,11 +425,13 @@ impl SequencerState {
             let now = self.clock.now().since(self.began).as_micros() as u64;
             ledger.charge(to, bytes, streams, now)?;
         }
+
         let now_ms = self.clock.wall_ms();
         let mut core = self.counter.lock();
         let token = core.issue(term, count, streams, now_ms)?;
         self.announce_moves(&core);
         drop(core);
+
         let end = token.first.plus(u64::from(token.count));
         self.journal.lock().issued(term, token.first, end, to);
         self.metrics.count_issued(token.first, token.count, to);
@@ -578,12 +583,14 @@ impl SequencerState {
         let Some(layout) = layout else {
             return self.answer_all(served, None); // Sealed: the counter refuses each.
         };
+
         let began = self.clock.now();
         let round = self
             .layout_client
             .confirm(&layout.layout, self.end_lease)
             .await;
         self.metrics.record_round(self.clock.now().since(began));
+
         let unconfirmed = match round {
             ConfirmOutcome::Confirmed { is_leased } => {
                 if is_leased {

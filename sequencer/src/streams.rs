@@ -122,6 +122,7 @@ impl StreamTable {
             }
             None => self.insert(stream, LastPositions::none(self.complete)),
         };
+
         let last = &mut self.nodes[index as usize].last;
         let before = last.before();
         last.advance(first, count);
@@ -133,6 +134,7 @@ impl StreamTable {
         if self.index.contains_key(&tail.stream) {
             return false;
         }
+
         let last = match &tail.last {
             Backpointers::Unknown => LastPositions::none(false),
             Backpointers::Known(positions) => {
@@ -163,6 +165,7 @@ impl StreamTable {
             self.nodes.push(node);
             (self.nodes.len() - 1) as u32
         };
+
         self.index.insert(stream, index);
         self.link_newest(index);
         debug_assert!(self.index.len() as u64 <= u64::from(self.count_max), "Q2");

@@ -103,6 +103,7 @@ impl SubscriptionTable {
         self.streams.spans -= subscribed.recent.spans.len();
         change(&mut subscribed.recent);
         self.streams.spans += subscribed.recent.spans.len();
+
         while let Some(id) = subscribed.quiet_for.pop_first() {
             if let Some(subscriber) = self.subscribers.get_mut(&id) {
                 subscriber.moved.insert(stream);
@@ -176,9 +177,11 @@ impl SubscriptionTable {
         let Some(subscriber) = found.filter(|it| it.accepts(by, request)) else {
             return SequencerReply::SubscriptionDropped;
         };
+
         subscriber.apply_changes(request, &mut self.streams, tails, end);
         subscriber.acknowledge(request, &mut self.streams);
         let reply = subscriber.list_moves(request, &self.streams, tails);
+
         let after = subscriber.entries();
         let fits = before == after || self.count_entries(by, before, after);
         if !fits || reply.is_none() {
@@ -305,6 +308,7 @@ impl Subscriber {
         if listed.len() > REPLY_STREAMS_MAX + SUBSCRIPTION_CHANGES_MAX {
             return None;
         }
+
         let mut spans = 0;
         let moves = listed.into_iter().filter_map(|(stream, since)| {
             let all = &streams.all.get(&stream)?.recent;

@@ -119,12 +119,14 @@ impl UnusedPositions {
         else {
             return;
         };
+
         unused.sort_unstable();
         let end = audit.spans.last().map_or(Position::FIRST, |span| span.end);
         account.retain(|token, _| {
             let next = unused.get(unused.partition_point(|span| span.end <= token.start));
             token.start >= end || next.is_some_and(|span| span.start < token.end)
         });
+
         let overdue = account
             .tokens
             .iter()

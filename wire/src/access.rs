@@ -221,6 +221,7 @@ pub fn admit(
             });
         }
     }
+
     let access = RequiredRole::of(&head.request);
     if !access.allows(caller.role) {
         let verb = match &head.request {
@@ -235,6 +236,7 @@ pub fn admit(
         });
     }
     caller.check_streams(&head.request)?;
+
     let open = matches!(
         head.request,
         Request::Describe

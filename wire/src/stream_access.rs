@@ -93,6 +93,7 @@ impl Caller {
         if self.is_trusted() {
             return Ok(());
         }
+
         let (access, streams) = request.needed_streams();
         let may_read = self.readable_streams();
         let denied = streams.into_iter().find(|stream| match access {
@@ -174,6 +175,7 @@ impl Reply {
         {
             return;
         }
+
         let mut rest = std::mem::take(payload);
         for answer in answers {
             if let ReadAnswer::Data(head) = answer {

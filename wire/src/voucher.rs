@@ -85,6 +85,7 @@ impl VoucherKey {
         let index = index
             .filter(|_| slice.term == term)
             .ok_or(Refusal::InvalidVoucher)?;
+
         let step = if chain.is_parallel() { 0 } else { index };
         let content = ContentDigest::of_payload(&slice.lengths, payload);
         hmac::verify(
@@ -93,6 +94,7 @@ impl VoucherKey {
             &voucher.0,
         )
         .map_err(|_| Refusal::InvalidVoucher)?;
+
         Ok(VouchedStep {
             kind: match step {
                 0 => WriteKind::deciding(write.space.min(SpaceClass::Essential)),

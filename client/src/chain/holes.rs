@@ -28,6 +28,7 @@ pub(crate) async fn resolve_holes(
         .await;
         return Ok(());
     }
+
     let groups = by_chain(layout, spans);
     let resolved = groups.values().map(|(chain, spans)| async move {
         let chain = log.chain(layout, chain);

@@ -70,12 +70,14 @@ impl RoundTrips {
         {
             return;
         }
+
         known.failed.retain(|_, at| now.since(*at) < AVOIDED);
         let units = layout.units.iter();
         let time = |unit| calls.round_trip(unit, ServerKind::LogUnit);
         let times = units.filter_map(|unit| Some((unit.identity, time(unit)?)));
         let failed = known.failed.keys().map(|unit| (*unit, FAILED));
         let times: UnitRoundTrips = times.chain(failed).collect();
+
         let farthest = times.values().max().copied().unwrap_or_default();
         let are_uneven = farthest > limit(times.values().copied());
         self.are_uneven.store(are_uneven, Ordering::Relaxed);

@@ -63,6 +63,7 @@ impl ChainClient<'_> {
                 }
             }
         }
+
         match (taken, stored, failed) {
             (Some((other, position)), Some(unit), _) => {
                 // The head has the valid entry, whichever that is.
@@ -108,6 +109,7 @@ impl ChainClient<'_> {
                 return Err(error);
             }
         };
+
         let open = spans::union(gaps.iter().map(|gaps| &gaps.spans));
         if open.is_empty() {
             return Ok(());
@@ -138,6 +140,7 @@ impl ChainClient<'_> {
         });
         let read = self.read(reader, spans.to_vec(), bytes_max);
         let (found, answers) = join(read, join_all(asked)).await;
+
         let mut gaps = vec![];
         let mut failed = None;
         let mut other = None;
@@ -155,6 +158,7 @@ impl ChainClient<'_> {
             .map(|gaps| gaps.watermark)
             .max()
             .unwrap_or_default();
+
         if let Some(error) = failed {
             let is_below = spans.first().is_some_and(|span| span.start < watermark);
             let mut found = match (found, other) {
@@ -177,6 +181,7 @@ impl ChainClient<'_> {
                 Ok(found)
             };
         }
+
         let found = found?;
         let missing = spans::union(gaps.iter().map(|gaps| &gaps.spans));
         let open = [Span::new(watermark, Position(u64::MAX))];
@@ -241,6 +246,7 @@ fn without(found: UnitContent, missing: &[Span]) -> Vec<UnitContent> {
     let UnitContent::Junk(_, term) = found else {
         return vec![UnitContent::Unwritten(span)];
     };
+
     let mut parts = vec![];
     let mut start = span.start;
     for gap in gaps {

@@ -132,6 +132,7 @@ impl ChainClient<'_> {
                 spans::push(&mut missing, found.span());
             }
         }
+
         let undeclared = spans::complement(&self.layout.lost);
         let lost = spans::intersect(&spans::union([&damaged]), &undeclared);
         let lost = spans::intersect(&missing, &lost);
@@ -140,6 +141,7 @@ impl ChainClient<'_> {
         for span in lost {
             spans::push(&mut unheld.lost, span);
         }
+
         let junk = |span| UnitContent::Junk(span, self.layout.term);
         held.extend(empty.into_iter().map(junk));
         unheld.tombstones += spans::count(&tombstones_in(&held));
@@ -148,6 +150,7 @@ impl ChainClient<'_> {
         if kind != WriteKind::Copy && !self.layout.settings.is_mirror() {
             held.retain(|found| !found.is_tombstone());
         }
+
         for unit in self.units() {
             self.copy(&sources, unit, kind, &held, end).await?;
         }

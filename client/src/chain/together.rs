@@ -77,6 +77,7 @@ impl SharedWrites {
             });
             writes.len() - 1
         });
+
         let content = &mut writes[index].content;
         let (writer, outcome) = oneshot::channel();
         content.slices.push(new.slice.clone());
@@ -114,6 +115,7 @@ impl ChainClient<'_> {
                 kind = WriteKind::Follow;
             }
         }
+
         let outcome = shared_outcome(answers).map_err(Arc::new);
         for writer in content.writers {
             let _ = writer.send(outcome.clone());

@@ -58,11 +58,13 @@ impl ChainClient<'_> {
         if source.identity == target.identity {
             return Ok(());
         }
+
         let term = self.layout.term;
         let key = (term, source.incarnation, target.incarnation);
         let from = self.relayed.0.lock().get(&key).copied().unwrap_or(0);
         let (trims, next) = fetch_trims(self.calls, source, term, from).await?;
         send_trims(self.calls, target, term, &trims).await?;
+
         let mut cursors = self.relayed.0.lock();
         cursors.retain(|(of, ..), _| *of >= term);
         cursors.insert(key, next);

@@ -68,6 +68,7 @@ impl Watermarks {
         let since = same.map_or(learnt, |known| known.since);
         let is_stuck = learnt.since(since) >= long;
         let was_resolving = chains.get(&key).is_some_and(|known| known.is_resolving);
+
         let known = ChainWatermark {
             units: units(layout, chain),
             position,

@@ -185,6 +185,7 @@ impl Calls {
                 .unit_with_payload(server, term, request, Payload::new())
                 .await;
         }
+
         let bytes_max = bytes_max.min(self.read_sizes.size(server.identity));
         let request = UnitRequest::Read {
             spans,
@@ -195,6 +196,7 @@ impl Calls {
         let result = self
             .unit_with_payload(server, term, request, Payload::new())
             .await;
+
         let took = match &result {
             Ok((_, payload)) if payload.len() >= bytes_max as usize / 2 => {
                 self.host.clock.now().since(began)
@@ -369,6 +371,7 @@ impl Calls {
             Some(trace) => request.traced(trace),
             None => request,
         };
+
         let head = RequestHead {
             id: 0,
             cluster: self.cluster,
@@ -377,6 +380,7 @@ impl Calls {
             request,
         };
         let request = milonga_host::net::NetworkRequest { head, payload };
+
         let mut called = self.host.net.call(peer, request, within);
         if let Some(trace) = self.trace {
             let span =

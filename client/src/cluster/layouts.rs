@@ -211,6 +211,7 @@ impl Layouts {
         .into_iter()
         .flatten()
         .collect();
+
         if found.is_empty() {
             return error;
         }

@@ -78,6 +78,7 @@ async fn forget_in_term(
         if !check_only {
             delete_on_spares(log, layout, &trims).await?;
         }
+
         let request = UnitRequest::ForgetStreams {
             trims: trims.clone(),
             check_only,
@@ -110,6 +111,7 @@ async fn delete_on_spares(
         else {
             continue;
         };
+
         let spare = described_server(&now, &spare.address);
         let without_tails: Vec<_> = trims
             .iter()
@@ -138,6 +140,7 @@ async fn first_lacking(log: &Log, layout: &Layout) -> Result<Position, Interrupt
             });
         }
     }
+
     let mut lacking: Vec<Position> = gaps(layout).iter().map(|gap| gap.segment).collect();
     for run in join_all(asked).await {
         lacking.extend(run?.map(|run| run.start));

@@ -37,6 +37,7 @@ impl UnitService {
                 .chain(resets.iter().map(|reset| reset.term))
                 .max();
             let Some(enough) = enough else { continue };
+
             if !waiting.is_empty() {
                 self.check_progress().await;
             }
@@ -45,6 +46,7 @@ impl UnitService {
             } else {
                 None
             };
+
             for reset in resets {
                 self.reset_unless_listed(reset, newest.as_ref());
             }
@@ -75,6 +77,7 @@ impl UnitService {
             let term = layout.term;
             return reset.respond.send(Err(Refusal::InUse { term }));
         }
+
         if newest.is_none_or(|layout| layout.term < reset.term) {
             let term = reset.term;
             return reset.respond.send(Err(Refusal::Unconfirmed { term }));
@@ -102,6 +105,7 @@ impl UnitService {
                 break;
             }
         }
+
         if let Some(newest) = &newest {
             *self.voters.lock() = addresses_of(newest);
         }

@@ -64,6 +64,7 @@ impl PostedBatches {
             Some(BatchHalf::Records(earlier)) => self.refuse(earlier),
             None => {}
         }
+
         self.bytes += records.payload.len();
         if self.bytes > bytes_max || self.waiting.len() >= WAITING_MAX {
             self.refuse(records);
@@ -93,6 +94,7 @@ impl PostedBatches {
             Some(BatchHalf::Positions(_, earlier, _)) => self.bytes -= size_of_slice(&earlier),
             None => {}
         }
+
         let bytes = size_of_slice(&slice);
         if self.bytes + bytes <= bytes_max && self.waiting.len() < WAITING_MAX {
             self.bytes += bytes;

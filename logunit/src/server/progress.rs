@@ -38,6 +38,7 @@ impl UnitService {
                     .await;
             }
             reported = end;
+
             self.clock.sleep(REPORT_EVERY).await;
             let next = self
                 .clock
@@ -73,6 +74,7 @@ impl UnitService {
         if self.with_core(core, |core| core.unit.is_checked()) {
             return true;
         }
+
         let unit = self.status.lock().recipient.identity;
         let (servers, layout) = self.fetch_deciding_servers().await;
         let elsewhere = async {
@@ -85,6 +87,7 @@ impl UnitService {
             Some(latest) = elsewhere => latest,
             else => return false,
         };
+
         let core = self.core.lock().await;
         self.with_busy_core(core, |core| {
             if core.unit.identity() != unit {

@@ -68,6 +68,7 @@ impl CommandQueue {
                 self.waiting.push_back(next);
             }
         }
+
         self.bytes -= bytes;
         self.committing += 1;
         taken
@@ -98,6 +99,7 @@ impl CommandQueue {
         } else {
             self.shortened_left.saturating_sub(1)
         };
+
         let part_bytes = self.part_bytes();
         // On a disk with slow syncs, another commit would cost much and save little.
         self.has_overtaken = has_small

@@ -42,6 +42,7 @@ impl UnitService {
                 let pause = Duration::from_micros(micros);
                 self.clock.sleep(pause.max(STEP_PAUSE)).await;
             }
+
             let took = self.clock.now().since(began);
             let rest = every.saturating_sub(took);
             self.clock.sleep(rest.max(ROUND_PAUSE)).await;

@@ -85,6 +85,7 @@ impl UnitService {
             recipient,
             respond,
         } = unchecked;
+
         let current = self.status.lock().term;
         let checked = check_term(term, current).and_then(|()| {
             let key = self.vouchers.key_of(term);
@@ -93,6 +94,7 @@ impl UnitService {
             })?;
             key.check(&write, &payload, recipient.identity, term)
         });
+
         match checked {
             Ok(step) => {
                 let command = UnitRequest::Write {

@@ -134,6 +134,7 @@ impl Unit {
             return Err(Refusal::FutureTerm { asked, current });
         }
         Refusal::check_count("spans in a read", spans.len(), 0..=SPANS_MAX)?;
+
         let mut reply = ReadReply {
             up_to: (asked < current).then_some(asked),
             bytes_max: bytes_max.min(READ_BYTES_MAX) as usize,
@@ -148,6 +149,7 @@ impl Unit {
                 break;
             }
         }
+
         if reply.answers.is_empty() && asked < current {
             return Err(stale(asked, current));
         }
@@ -197,6 +199,7 @@ impl Unit {
         if reply.is_full() || is_due && (reply.is_late)() {
             return false;
         }
+
         if let Ok((head, payload)) = storage.read(position) {
             debug_assert_eq!(head.position, position, "S3: an entry is where it says");
             return reply.add_record(head, payload);
@@ -225,6 +228,7 @@ impl Unit {
         let watermark = storage.first_lacking(&stripes, from.min(end));
         self.watermarks.truncate(WATERMARKS_MAX - 1);
         self.watermarks.insert(0, (key, watermark.max(from)));
+
         if trusted && self.adjoins_watermark(storage, stripes.span.start) {
             self.pending_watermark = self.pending_watermark.max(watermark.min(self.state.end));
         }
@@ -260,6 +264,7 @@ impl Unit {
     ) -> Result<UnitReply, Refusal> {
         self.state.check_term(term)?;
         check_spans("a query", spans)?;
+
         let mut missing: Vec<Span> = vec![];
         for span in spans {
             let mut rest = *span;
@@ -279,6 +284,7 @@ impl Unit {
                 rest.start = run.end;
             }
         }
+
         Ok(UnitReply::Missing {
             spans: missing,
             watermark: self.state.client_watermark,
@@ -303,6 +309,7 @@ impl Unit {
             span: Span::new(stripes.span.start, end),
             ..stripes
         };
+
         let mut spans: Vec<ReadAnswer> = vec![];
         let mut at = from;
         for _ in 0..LACKING_STEPS_MAX {
@@ -312,6 +319,7 @@ impl Unit {
             if spans.len() == count_max {
                 break;
             }
+
             let (view, run) = self.state.content_at(storage, self.state.end, rest);
             let lack = match view {
                 PositionContent::Unknown => Some(ReadAnswer::Unknown(run)),
@@ -334,6 +342,7 @@ impl Unit {
             }
             at = run.end;
         }
+
         let next = Some(at);
         Ok(UnitReply::Lacking { spans, next })
     }

@@ -61,6 +61,7 @@ impl CommandBatch<'_> {
             .iter()
             .try_for_each(|span| bounds.check_window(*span))?;
         check_room(self, FreeSpace::Little)?;
+
         for mut rest in spans.iter().copied() {
             while !rest.is_empty() {
                 let (content, run) = self.look(rest);
@@ -98,6 +99,7 @@ impl CommandBatch<'_> {
                 && !self.storage.holds_stream(*stream)
                 && !changing.contains(stream)
         });
+
         for trim in trims.iter().filter(|_| !check_only) {
             self.note(StreamChange::Forget(*trim));
         }

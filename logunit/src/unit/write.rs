@@ -29,6 +29,7 @@ impl Unit {
         for slice in slices {
             bound.check(slice.span())?;
         }
+
         let savepoint = batch.savepoint();
         let mut bytes = PayloadCutter::new(payload);
         let outcomes: Result<Vec<WriteOutcome>, Refusal> = slices
@@ -59,6 +60,7 @@ impl Unit {
             slice.check(bytes_max)?;
             check_decided(kind, EntryKind::Record, slice.term, term)?;
         }
+
         let bytes: u64 = slices.iter().map(BatchSlice::payload_bytes).sum();
         if bytes != payload.len() as u64 {
             let came = payload.len();
@@ -88,6 +90,7 @@ impl Unit {
         } else {
             claim_space(batch, kind, slice)?
         };
+
         let mut lacking = lacking.into_iter().peekable();
         for (index, len) in slice.lengths.iter().enumerate() {
             let position = slice.first.plus(index as u64);
@@ -191,6 +194,7 @@ impl Unit {
         for span in &fill.spans {
             bound.check_window(*span)?;
         }
+
         let savepoint = batch.savepoint();
         let mut taken = Vec::new();
         fill.spans
@@ -258,6 +262,7 @@ impl Unit {
         let start = batch.state.announced_in(term)?;
         check_spans("a fence", spans)?;
         check_below(spans, end, term)?;
+
         let bound = WriteBounds::of(WriteKind::Follow, &batch.state, start);
         let mut missing: Vec<Span> = vec![];
         for span in spans {
@@ -278,6 +283,7 @@ impl Unit {
                 rest.start = run.end;
             }
         }
+
         self.fences.add(term, &missing)?;
         Ok(UnitReply::Missing {
             spans: missing,
@@ -298,6 +304,7 @@ impl Unit {
         if state.writes == WriteMode::Chain || kind == WriteKind::Copy {
             return Ok(run);
         }
+
         if run.start < start {
             return Ok(Span::new(run.start, run.end.min(start)));
         }
@@ -423,6 +430,7 @@ pub(super) fn check_spans(what: &str, spans: &[Span]) -> Result<(), Refusal> {
     if spans.iter().any(|span| span.is_empty()) {
         return Err(Refusal::malformed(format!("{what} names an empty span")));
     }
+
     let lengths = spans.iter().map(|span| span.len());
     let positions = lengths.fold(0_u64, u64::saturating_add);
     if positions > FILL_POSITIONS_MAX {

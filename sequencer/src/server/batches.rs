@@ -51,6 +51,7 @@ impl SequencerState {
         let Some(digests) = digests else {
             return issue();
         };
+
         if digests.len() != lengths.len() {
             return Err(Refusal::malformed("each record needs one digest"));
         }
@@ -59,6 +60,7 @@ impl SequencerState {
                 "the stamp has the session of another client",
             ));
         }
+
         let decided = self.counter.lock().layout_in(term)?;
         let mut unused = self.unused.lock();
         let token = unused.check(by, term).and_then(|()| issue());
@@ -69,6 +71,7 @@ impl SequencerState {
             self.audit_due.notify_one();
         }
         drop(unused);
+
         let token = token?;
         let vouchers = decided.layout.slices(token.span()).map(|(chain, _, span)| {
             let records = token.records_at(span);
@@ -95,6 +98,7 @@ impl SequencerState {
         if let Some(issued) = placed.find(&name, term, above)? {
             return Ok(issued);
         }
+
         let decided = self.counter.lock().layout_in(term)?;
         let chain = match &decided.layout.open_segment().chains[..] {
             [chain] if chain.is_parallel() => chain,
@@ -104,6 +108,7 @@ impl SequencerState {
                 ));
             }
         };
+
         let mut token = self.token_for(term, batch)?;
         // Without bytes, a client only asks what was issued before.
         let only_asks = batch.bytes() == 0;
@@ -112,6 +117,7 @@ impl SequencerState {
         }
         placed.add(name, token.clone());
         drop(placed);
+
         if !only_asks {
             let request = UnitRequest::Place {
                 by: batch.by.clone(),
@@ -155,6 +161,7 @@ impl SequencerState {
                 .1
                 .push(span);
         }
+
         let mut answers = vec![];
         for (chain, spans) in by_chain.values() {
             for page in spans.chunks(SPANS_MAX) {
@@ -173,6 +180,7 @@ impl SequencerState {
                 });
             }
         }
+
         let pages: Option<Vec<_>> = join_all(answers).await.into_iter().collect();
         Some(pages?.concat())
     }

@@ -99,6 +99,7 @@ async fn reconfigure_once(
     let (mut known, mut survey) = survey_cluster(log, suspect).await?;
     let term = known.layout.term;
     let mut waited_since = began;
+
     // Another proposer may be at work, or the whole cluster may be starting: wait, and look again
     // (H19). Each needed server that comes back gives the others the same time once more, up to a
     // limit.
@@ -118,6 +119,7 @@ async fn reconfigure_once(
         if log.is_newer_than(term) {
             break;
         }
+
         let missing = survey.missing_servers();
         (known, survey) = survey_cluster(log, suspect).await?;
         let now = host.clock.now();
@@ -128,6 +130,7 @@ async fn reconfigure_once(
             break;
         }
     }
+
     // Another client changed the layout during the survey.
     if let Some(newer) = log
         .shared
@@ -142,6 +145,7 @@ async fn reconfigure_once(
         activate(log, &known, &survey.down).await?;
         return Ok(Arc::new(known));
     }
+
     let mut change = LayoutEdit {
         heal: true,
         ..LayoutEdit::default()
@@ -228,11 +232,13 @@ async fn make_layout_with(
             activate(log, &known.decided, &BTreeSet::new()).await?;
             return Ok(Arc::new(known.decided));
         }
+
         let highest = highest_promise(&known).max(own);
         let rank = Rank {
             number: highest.map_or(0, |rank| rank.number).saturating_add(1),
             proposer: host.random.id(),
         };
+
         // Seals stop service, so failures are confirmed, and the change is checked, before anything
         // is promised.
         let old = &known.decided.layout;
@@ -240,6 +246,7 @@ async fn make_layout_with(
             Some(survey) => survey,
             None => survey.insert(HealthSurvey::collect(log, &known.decided, None).await),
         };
+
         let mut is_newest = Ok(());
         if let Some(doubt) = survey.doubt(old, change) {
             is_newest =
@@ -248,14 +255,17 @@ async fn make_layout_with(
                 continue;
             }
         }
+
         survey.adapt_to(log, change).await;
         survey.check_change(old, change)?;
         is_newest?;
+
         own = Some(rank);
         if let Some(servers) = &change.layout_servers {
             layout_servers::send_history(log, servers, &known.decided).await?;
             stream_names::copy_names(log, servers, old.term).await;
         }
+
         let began = host.clock.now();
         match propose(log, &known.decided, rank, change, survey, why).await {
             Ok((decided, sealed)) => {
@@ -297,6 +307,7 @@ async fn await_rivals(
         if known.decided.layout.term > from || highest <= own {
             return Ok(known);
         }
+
         if rival.0 != highest {
             rival = (highest, now);
         }
@@ -348,12 +359,14 @@ async fn propose(
             _ => None,
         })
         .max_by_key(|(rank, _)| *rank);
+
     // An accepted layout may be decided already (H21): it is finished, and not used before.
     let layout = match accepted {
         Some((_, layout)) => *layout,
         None => seal_and_plan(log, previous, term, change, survey, why).await?,
     };
     let sealed = log.host().clock.now();
+
     let request = LayoutRequest::Propose {
         rank,
         layout: Box::new(layout.clone()),
@@ -374,6 +387,7 @@ async fn propose(
         acceptances,
     };
     decided.check(old).map_err(ChangeError::from)?;
+
     let learn = LayoutRequest::Learn {
         decided: Box::new(decided.clone()),
     };
@@ -407,8 +421,10 @@ fn seal_and_plan<'a>(
         let counters =
             join_all(up.map(|it| async move { (it, seal_sequencer(log, it, term).await) }));
         let (mut seals, counters) = join(seals, counters).await;
+
         survey.check_sealed_histories(log, old, &mut seals).await;
         raise_trim_points(log, term, &mut seals).await;
+
         let mut units = BTreeMap::new();
         let mut damaged = BTreeSet::new();
         for (unit, sealed) in seals {
@@ -431,8 +447,10 @@ fn seal_and_plan<'a>(
                 return Err(PlanError::Missing(vec![unit.name.to_string()]).into());
             }
         }
+
         let full_copies = find_full_copies(log, old, term, change, &units, &damaged).await;
         let (missing, reported_end) = find_missing(log, old, term, &units).await?;
+
         // Only the old sequencer's counter counts; a standby's is of an earlier term. The first
         // sequencer that answers issues positions next.
         let wanted = change.sequencer.as_ref();
@@ -458,6 +476,7 @@ fn seal_and_plan<'a>(
             }
         }
         let first = first.ok_or(ChangeError::NoSequencer(silent))?;
+
         let mut seals = SealAnswers {
             first_gap: find_first_gap(log, old, &units).await,
             units,
@@ -470,6 +489,7 @@ fn seal_and_plan<'a>(
         };
         add_partial_copies(log, old, change, &mut seals).await?;
         let layout = plan_layout(log, old, change, &seals, &first, why)?;
+
         let highest = match share_trims(log, old, &layout, &seals.units).await {
             Err(failure) if is_over(&failure) => return Err(ProposalError::Outranked),
             shared => shared?,
@@ -477,6 +497,7 @@ fn seal_and_plan<'a>(
         if layout.settings.is_mirror() || highest <= layout.open_segment().start {
             return Ok(layout);
         }
+
         // A chain has lost its last records. New ones below a trim point would be dead at once.
         seals.reported_end = highest;
         let layout = plan_layout(log, old, change, &seals, &first, why)?;
@@ -524,6 +545,7 @@ fn call_layout_servers<'a>(
                 call_layout_server(log, server, previous, term, request).await,
             )
         });
+
         let needed = previous.layout.majority();
         let mut running: FuturesUnordered<_> = calls.collect();
         let mut agreed = vec![];
@@ -554,6 +576,7 @@ fn call_layout_servers<'a>(
                 break;
             }
         }
+
         if outranked {
             return Err(ProposalError::Outranked);
         }

@@ -43,11 +43,13 @@ pub(crate) fn expected_seals(
         Some((unit.identity, sealed))
     });
     let units: BTreeMap<Identity, SealReply> = units.collect();
+
     let is_damaged = |unit: &&Identity| {
         let description = descriptions.get(*unit);
         description.is_some_and(|description| description.damaged > 0)
     };
     let damaged: BTreeSet<Identity> = units.keys().filter(is_damaged).copied().collect();
+
     let mut full_copies: BTreeSet<(Position, usize, Identity)> =
         change.list.iter().copied().collect();
     for ((start, number), chain, _) in closed_chains(layout) {
@@ -58,6 +60,7 @@ pub(crate) fn expected_seals(
             .filter(|unit| !damaged.contains(unit));
         full_copies.extend(answering.map(|unit| (start, number, *unit)));
     }
+
     // A restarted sequencer has no counter.
     let counter = descriptions
         .get(&layout.sequencer.identity)

@@ -65,6 +65,7 @@ async fn announce_and_bootstrap(
             }
         }
     });
+
     // A term that a majority of its layout servers does not know can be neither confirmed nor
     // followed. The stream tails of the units are final since their seals, so they can be read
     // before the announcement.
@@ -74,6 +75,7 @@ async fn announce_and_bootstrap(
         layout_servers::catch_up_listed(log, decided),
         collect_tails(log, layout, down)
     );
+
     held?;
     for (unit, result) in layout.units.iter().zip(announced) {
         // Units of closed segments only may be down: they are listed for data that only they may
@@ -82,6 +84,7 @@ async fn announce_and_bootstrap(
             result?;
         }
     }
+
     if let Some(tails) = tails? {
         bootstrap(log, decided, tails).await?;
     }
@@ -121,6 +124,7 @@ async fn collect_tails(
     if let SequencerReply::Probed { serving: true } = probe.await? {
         return Ok(None);
     }
+
     let mut tails: BTreeMap<StreamId, Backpointers> = BTreeMap::new();
     // Below this position a silent unit may hold entries that no other tail shows (H39).
     let mut doubt = Position::FIRST;
@@ -136,6 +140,7 @@ async fn collect_tails(
         (tails.map(Some), description.map(|it| it.latest_record_ms))
     });
     let reported = join_all(reported).await;
+
     let mut latest = 0;
     for (unit, (reported, time_ms)) in layout.units.iter().zip(reported) {
         let is_closed_only = is_closed_only(layout, unit);
@@ -155,6 +160,7 @@ async fn collect_tails(
         let below = |(stream, last)| (stream, tail_below(last, start));
         add_tails(&mut tails, reported.into_iter().map(below));
     }
+
     tails
         .values_mut()
         .for_each(|tail| distrust_below(tail, doubt));
@@ -186,6 +192,7 @@ async fn bootstrap(
     if parts.is_empty() {
         parts.push(&[]);
     }
+
     for (page, part) in parts.iter().enumerate() {
         let is_last = page + 1 == parts.len();
         let request = SequencerRequest::Bootstrap(Box::new(BootstrapPage {
@@ -264,6 +271,7 @@ async fn recover_missing(log: &Log, layout: &Layout) {
         if closed.is_empty() {
             continue;
         }
+
         let chain = log.chain(layout, chain);
         let end = closed_end(layout);
         let mut recovered = Position::FIRST;
@@ -274,12 +282,14 @@ async fn recover_missing(log: &Log, layout: &Layout) {
             let Some(lacking) = gaps.into_iter().filter_map(Result::ok).min() else {
                 break;
             };
+
             let window = recovery_step(layout, lacking, tombstones).intersect(closed);
             let runs = spans::of_stripes(stripes, window);
             if runs.last().is_none_or(|last| last.end <= recovered) {
                 is_whole &= runs.is_empty();
                 break;
             }
+
             let mut unheld = UnheldPositions::default();
             match chain
                 .recover_prefix(&runs, WriteKind::Copy, end, &mut unheld)
@@ -297,6 +307,7 @@ async fn recover_missing(log: &Log, layout: &Layout) {
             }
         }
     }
+
     // From now on one unit of a chain answers for the closed segments, even if others are down.
     if is_whole && layout.segments.iter().any(Segment::is_parallel) {
         let watermark = layout.open_segment().start;

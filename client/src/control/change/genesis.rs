@@ -104,6 +104,7 @@ pub(crate) async fn init_with(
         activate(log, &decided, &BTreeSet::new()).await?;
         return Ok(decided);
     }
+
     let mut servers: BTreeMap<Address, ServerEntry> = BTreeMap::new();
     let layout_servers = genesis.layout_servers.iter();
     let sequencers = std::iter::once(&genesis.sequencer).chain(&genesis.standbys);
@@ -118,6 +119,7 @@ pub(crate) async fn init_with(
         let described = calls.describe_at(address, kind.into());
         (address, kind, described.await)
     }));
+
     let mut level = FeatureLevel::NEWEST;
     for (address, kind, description) in found.await {
         let description = description?;
@@ -143,10 +145,12 @@ pub(crate) async fn init_with(
         let server = described_server(&description, address);
         servers.insert(address.clone(), server);
     }
+
     let mut layout = first_layout(log, genesis, &servers, level);
     adjust(&mut layout);
     layout.validate()?;
     check_spread(&layout)?;
+
     let decided = DecidedLayout {
         layout,
         acceptances: vec![],

@@ -52,6 +52,7 @@ pub(crate) async fn find_full_copies(
         let asked = members.chain(listed).filter(|(unit, _)| stays(unit));
         questions.extend(asked.map(|(unit, complete_from)| (name, stripes, unit, complete_from)));
     }
+
     let answers = questions.into_iter().map(
         |((start, number), stripes, unit, complete_from)| async move {
             let mut known = old.units.iter().chain(&old.spares);
@@ -82,6 +83,7 @@ pub(crate) async fn add_partial_copies(
         let stored = Span::new(sealed.trimmed, sealed.end.max(sealed.trimmed));
         (!change.leaves(&unit.identity)).then_some((unit, stored))
     });
+
     let mut questions = vec![];
     for (name, stripes) in stripes_given_up(old, change, seals) {
         let segment = old.segment_of(name.0);
@@ -92,10 +94,12 @@ pub(crate) async fn add_partial_copies(
             }
         }
     }
+
     let answers = questions
         .iter()
         .map(|(_, stripes, unit)| measure_copy(log, unit, old.term.next(), *stripes));
     let answers = join_all(answers).await;
+
     // A unit serves one chain of a segment.
     let mut taken = BTreeSet::new();
     for ((name, stripes, unit), answer) in questions.into_iter().zip(answers) {
@@ -123,6 +127,7 @@ pub(crate) async fn find_first_gap(
     if !matches!(old.settings.mode, ClusterMode::Inconsistent { .. }) {
         return None;
     }
+
     let open = old.open_segment();
     let mut questions = vec![];
     for (number, chain) in open.chains.iter().enumerate() {
@@ -132,6 +137,7 @@ pub(crate) async fn find_first_gap(
         questions
             .extend(units.map(|it| first_missing(log, it, old.term.next(), open.stripes(number))));
     }
+
     let answers = join_all(questions).await;
     answers
         .into_iter()
@@ -183,6 +189,7 @@ async fn measure_copy(
             .last()
             .map_or((end, empty_pages + 1), |last| (last.end, 0));
     }
+
     let first = stripes.run_from(stripes.span.start);
     let has_any = first.is_some_and(|first| first.start < end);
     Ok(has_any.then_some(CopyExtent { watermark, end }))

@@ -75,6 +75,7 @@ pub(crate) async fn find_forgotten_layouts(
         let newest = pin!(NewestAnswer::fetch(&log.calls, &server.address));
         within_short_timeout(log, server, ServerKind::Layout, newest).await
     }));
+
     let mut silent = vec![];
     for (server, answer) in old.layout_servers.iter().zip(answers.await) {
         let Some(Ok(answer)) = answer else {
@@ -127,6 +128,7 @@ pub(crate) async fn send_history(
         });
     }
     drop(sender);
+
     let needed = servers.len() / 2 + 1;
     let mut got = 0;
     let mut why = vec![];
@@ -181,6 +183,7 @@ async fn catch_up_server(
     if before >= Some(term) {
         return Ok(());
     }
+
     send_layouts(log, server, before, decided).await;
     let known = newest_term(log, server, term).await?;
     if known >= Some(term) {
@@ -222,6 +225,7 @@ pub(crate) async fn send_layouts(
         }
         term = term.next();
     }
+
     let learn = LayoutRequest::Learn {
         decided: Box::new(upto.clone()),
     };

@@ -40,6 +40,7 @@ pub(crate) async fn find_missing(
         let Some(units) = units.filter(|units| may_have_lost(old, stripes, units)) else {
             continue;
         };
+
         let mut unheld = vec![stripes.span];
         let mut reporting = vec![];
         for unit in units {
@@ -56,12 +57,14 @@ pub(crate) async fn find_missing(
         if unheld.is_empty() {
             continue;
         }
+
         // A layout server that is down holds this up, while the cluster is sealed.
         let ends = join_all(reporting.into_iter().map(|unit| async move {
             let reported = last_reported_end(log, old, unit.identity).await;
             reported.unwrap_or_default().max(unit.end)
         }));
         let end = ends.await.into_iter().max().unwrap_or_default();
+
         let before: usize = missing.values().map(Vec::len).sum();
         if unheld.len() > 1 && before + unheld.len() > MISSING_MAX {
             unheld = vec![Span::new(unheld[0].start, unheld[unheld.len() - 1].end)];

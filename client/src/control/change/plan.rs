@@ -291,6 +291,7 @@ pub(crate) fn next(
     let start = open_start(old, change, seals)?;
     let open = open_chains(old, change, seals)?;
     let (segments, given_up) = plan_segments(old, change, seals, start, &open)?;
+
     let named: BTreeSet<Identity> = segments
         .iter()
         .flat_map(|segment| &segment.chains)
@@ -301,6 +302,7 @@ pub(crate) fn next(
         ..server.clone()
     };
     let units = named.iter().filter_map(|unit| known.get(unit));
+
     // A silent spare may have a copy of what is given up. As a removed unit it is compared (P6).
     let drops_silent = !given_up.is_empty() || !change.lost.is_empty();
     let spares: Vec<ServerEntry> = known
@@ -318,6 +320,7 @@ pub(crate) fn next(
         })
         .map(present)
         .collect();
+
     let lost = merge_lost(old, change, start, given_up)?;
     let level = old.level.max(change.level);
     let mut layout = Layout {
@@ -337,6 +340,7 @@ pub(crate) fn next(
         origin,
         ..old.clone()
     };
+
     if matches!(layout.settings.mode, ClusterMode::Inconsistent { below } if below <= start) {
         layout.settings.mode = ClusterMode::Mirror;
     }
@@ -344,6 +348,7 @@ pub(crate) fn next(
     if let Some(servers) = &change.layout_servers {
         layout.layout_servers.clone_from(servers);
     }
+
     let deciding = layout.layout_servers.iter_mut();
     let issuing = layout.standbys.iter_mut().chain([&mut layout.sequencer]);
     let units = layout.units.iter_mut().chain(&mut layout.spares);
@@ -356,6 +361,7 @@ pub(crate) fn next(
             server.address.clone_from(address);
         }
     }
+
     layout
         .validate()
         .map_err(|invalid| PlanError::Refused(invalid.why))?;
@@ -438,12 +444,14 @@ fn check_min_replicas(
         // The chain has stopped, and P3 refuses every other change that would get it going.
         return Ok(());
     }
+
     // No unit is emptied while a listed one is silent or damaged: it may hold the last good copy.
     let is_sound = |unit| seals.units.contains_key(unit) && !seals.damaged.contains(unit);
     let can_empty = new.units.iter().map(|unit| &unit.identity).all(is_sound);
     if change.gives_data_up() || new.replica_shortfall() <= change.returning && can_empty {
         return Ok(());
     }
+
     for (number, chain) in new.open_segment().chains.iter().enumerate() {
         let is_same = |other: &&Chain| other.units.iter().any(|unit| chain.units.contains(unit));
         let before = old.open_segment().chains.iter().find(is_same);
@@ -483,6 +491,7 @@ fn open_start(
         .chain([seals.reported_end])
         .chain(change.open_at)
         .fold(open, Position::max);
+
     let why = match (change.end, seals.counter) {
         (None, _) => return Ok(known),
         (Some(_), Some(_)) => {
@@ -528,6 +537,7 @@ fn open_chains(
         }
         Ok(unit.identity)
     };
+
     let mut chains: Vec<Vec<Identity>> = vec![];
     let mut kept: Vec<&Chain> = vec![];
     for (number, chain) in old.open_segment().chains.iter().enumerate() {
@@ -548,6 +558,7 @@ fn open_chains(
         chains.push(units);
         kept.push(chain);
     }
+
     for (at, unit) in &change.join {
         if *at >= old.open_segment().chains.len() || change.without.contains(at) {
             let why = format!("there is no chain {at} for {} to join", unit.name);
@@ -557,6 +568,7 @@ fn open_chains(
     for chain in &change.chains {
         chains.push(chain.iter().map(new).collect::<Result<_, _>>()?);
     }
+
     // A chain that takes no appends as it is gets spares with any change.
     let needed = usize::from(next_settings(old, change).needed());
     let is_stopped =
@@ -564,6 +576,7 @@ fn open_chains(
     if change.heal || kept.iter().any(is_stopped) && chains.iter().any(|it| it.len() < needed) {
         take_spares(old, change, seals, &mut chains);
     }
+
     let names = |units: &[Identity]| units.iter().map(|unit| unit_name(old, *unit)).collect();
     for (units, before) in chains.iter().zip(kept) {
         if units.is_empty() {
@@ -582,6 +595,7 @@ fn open_chains(
         return Err(PlanError::Refused(why));
     }
     check_machines(old, change, &chains)?;
+
     let writes = change.writes.unwrap_or(old.writes());
     let chains = chains.into_iter().map(|units| Chain {
         writes,
@@ -629,6 +643,7 @@ fn take_spares(
     let mut ready: Vec<&ServerEntry> = ready.filter(is_free).collect();
     let known = listable_units(old, change);
     let spread = change.spread.unwrap_or(old.settings.spread);
+
     let mut short: Vec<&mut Vec<Identity>> = chains.iter_mut().collect();
     while let Some((index, chain)) = short.iter_mut().enumerate().min_by_key(|(_, it)| it.len())
         && chain.len() < usize::from(next_settings(old, change).replicas)
@@ -685,6 +700,7 @@ fn plan_segments(
         .map(|spare| spare.identity)
         .collect();
     let ready: Vec<Identity> = spares.iter().filter(is_ready).copied().collect();
+
     let mut loses_open_data = false;
     let mut segments: Vec<Segment> = vec![];
     let mut given_up: Vec<Span> = vec![];
@@ -704,6 +720,7 @@ fn plan_segments(
                 loses_open_data |= remaining_units(old, change, seals, &part, number)?.loses_data;
             }
         }
+
         for part in cut_parts(before, span, &change.lost, &seals.partial_copies) {
             let mut segment = Segment {
                 start: part.span.start,
@@ -729,6 +746,7 @@ fn plan_segments(
                     given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
                 }
             }
+
             if is_abandoned(&segment, seals, open) {
                 segment.stripe_width = old.open_segment().stripe_width;
                 segment.chains = open.to_vec();
@@ -745,6 +763,7 @@ fn plan_segments(
             }
         }
     }
+
     match (loses_open_data, change.end) {
         // The data may reach beyond what is known, even if the open segment looks empty.
         (true, None) if seals.counter.is_none() => return Err(PlanError::EndUnknown(start)),
@@ -754,6 +773,7 @@ fn plan_segments(
         }
         _ => {}
     }
+
     segments.push(Segment {
         start,
         end: None,
@@ -900,6 +920,7 @@ fn assign_lost_chains(
         if !segment.chains[number].units.is_empty() {
             continue;
         }
+
         let named: BTreeSet<Identity> = segment
             .chains
             .iter()
@@ -912,6 +933,7 @@ fn assign_lost_chains(
             .iter()
             .filter(|spare| serving().all(|unit| unit != *spare));
         let free: Vec<&Identity> = serving().chain(ready).filter(is_free).collect();
+
         let same = open[number % open.len()].units.iter().filter(is_free);
         let mut replacements: Vec<Identity> = same.copied().collect();
         if replacements.is_empty() {
@@ -923,6 +945,7 @@ fn assign_lost_chains(
             .filter(|chain| chain.units.is_empty())
             .count();
         replacements.truncate(free.len().saturating_sub(later).max(1));
+
         if replacements.is_empty() {
             let span = segment.span();
             let why = format!(
@@ -930,6 +953,7 @@ fn assign_lost_chains(
             );
             return Err(PlanError::Refused(why));
         }
+
         segment.chains[number] = Chain {
             writes: segment.writes(),
             ..Chain::new(replacements)
@@ -1010,6 +1034,7 @@ fn remaining_units(
         .copied()
         .filter(|unit| answered(unit) && !change.leaves(unit))
         .collect();
+
     let vouches = |unit: &Identity| {
         let holds_all = is_closed && seals.full_copies.contains(&(segment.start, number, *unit));
         holds_all || is_complete(old, seals, segment, *unit)
@@ -1022,6 +1047,7 @@ fn remaining_units(
         && (change.trusts_once || next_settings(old, change).trust_restarted)
         && staying.len() >= 2
         && staying.iter().any(has_no_loss);
+
     let is_removed =
         |unit: &&Identity| change.leaves(unit) && answered(unit) && !change.force.contains(unit);
     if staying.len() == chain.units.len() || is_pair || staying.iter().any(vouches) {
@@ -1044,6 +1070,7 @@ fn remaining_units(
             ..RemainingUnits::default()
         });
     }
+
     let mut missing = chain.units.iter().filter(|unit| !staying.contains(unit));
     if part.is_declared || missing.clone().all(|unit| change.force.contains(unit)) {
         return Ok(RemainingUnits {
@@ -1052,6 +1079,7 @@ fn remaining_units(
             ..RemainingUnits::default()
         });
     }
+
     // If any member answered, the chain is under-replicated, not unreachable.
     if is_closed && !chain.units.iter().any(|unit| is_removed(&unit)) {
         let kept: Vec<Identity> = chain
@@ -1066,6 +1094,7 @@ fn remaining_units(
             loses_data: false,
         });
     }
+
     let names = |units: &mut dyn Iterator<Item = &Identity>| {
         units.map(|unit| unit_name(old, *unit)).collect::<Vec<_>>()
     };

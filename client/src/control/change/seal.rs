@@ -70,6 +70,7 @@ pub(crate) async fn raise_trim_points(
         .map(|(sealed, _)| sealed.trimmed)
         .max()
         .unwrap_or_default();
+
     let raised = seals.iter_mut().map(|(unit, seal)| async move {
         let Ok((sealed, _)) = seal else {
             return;

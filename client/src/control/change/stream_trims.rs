@@ -28,6 +28,7 @@ pub(crate) async fn share_trims(
     if joining.is_empty() {
         return Ok(Position::FIRST);
     }
+
     let mut fetches = vec![];
     for listed in &old.units {
         let Some(sealed) = sealed.get(&listed.identity) else {
@@ -47,6 +48,7 @@ pub(crate) async fn share_trims(
         .into_iter()
         .collect::<Result<_, ServerFailure>>()?;
     let highest: TrimTable = tables.values().flat_map(TrimTable::with_tails).collect();
+
     let mut sends = vec![];
     for unit in joining {
         // A restarted unit seldom lacks any, and then writes nothing.
@@ -61,6 +63,7 @@ pub(crate) async fn share_trims(
         .await
         .into_iter()
         .collect::<Result<(), _>>()?;
+
     Ok(highest
         .points()
         .map(|trim| trim.to)

@@ -74,6 +74,7 @@ fn units(old: &Layout, new: &Layout) -> Vec<String> {
         .filter(|unit| !is_known(unit))
         .map(|unit| unit.name.to_string())
         .collect();
+
     [
         phrase(&names_missing(&new.units, &old.units), "added"),
         phrase(&names_missing(&old.units, &all(new)), "removed"),
@@ -123,6 +124,7 @@ fn copies(old: &Layout, new: &Layout) -> Option<String> {
             listed.extend(chain.units.iter().filter(is_new));
         }
     }
+
     let names: Vec<String> = listed
         .iter()
         .filter_map(|unit: &&Identity| new.unit(**unit))
@@ -145,6 +147,7 @@ fn servers(old: &Layout, new: &Layout) -> Vec<String> {
         let names = names(&new.layout_servers).join(", ");
         words.push(format!("layout servers {names}"));
     }
+
     let sequencers =
         |layout: &Layout| [vec![layout.sequencer.clone()], layout.standbys.clone()].concat();
     let before = sequencers(old);
@@ -154,6 +157,7 @@ fn servers(old: &Layout, new: &Layout) -> Vec<String> {
         &names_missing(&before, &after),
         "no longer stands by",
     ));
+
     let was = |new: &ServerEntry| {
         let mut all = old.all_servers().chain(&old.removed);
         all.find(|old| old.identity == new.identity)

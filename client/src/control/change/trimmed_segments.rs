@@ -43,10 +43,12 @@ pub(crate) async fn drop_trimmed_segments(
     let Some(end) = find_end(log, layout).await else {
         return Ok(None);
     };
+
     if let Err(error) = prepare_open_units(log, layout, end).await {
         tracing::info!(%error, "trimmed segments stay in the layout");
         return Ok(None);
     }
+
     let change = LayoutEdit {
         drop_below: Some(end),
         cause: TermCause::SegmentsTrimmed,

@@ -176,6 +176,7 @@ pub fn begin_restore<'a>(
             }
             Err(error) => return Err(ChangeError::from(error).into()),
         };
+
         if !restored.is_awaited(&known.layout) {
             return Err(RestoreError::Taken);
         }
@@ -215,11 +216,13 @@ pub fn init_from_backup<'a>(
         if end == Position::FIRST {
             return Ok(Arc::new(init(log, genesis).await?));
         }
+
         begin_restore(log, genesis, backup.identity(), end).await?;
         let restored = BackupSegment {
             backup: backup.identity(),
             end,
         };
+
         if log.layout().await?.layout.term == Term::GENESIS {
             // Only entries of earlier terms can be copied, and restored ones count as entries of
             // term 0.
@@ -231,6 +234,7 @@ pub fn init_from_backup<'a>(
             )
             .await?;
         }
+
         let mut copy = BackupCopy {
             log,
             backup,
@@ -241,12 +245,14 @@ pub fn init_from_backup<'a>(
         };
         copy.run().await?;
         log.name_streams(&copy.backup.stream_names()).await;
+
         for _ in 0..TERMS {
             let newest = log.newest_layout().await?;
             let layout = &newest.layout;
             if !restored.is_awaited(layout) {
                 return Ok(newest);
             }
+
             let start = layout.segments[0].start;
             let list = copy_targets(layout).into_iter();
             let placeholders = layout
@@ -343,6 +349,7 @@ impl BackupCopy<'_> {
         let trimmed = self.backup.trimmed().min(self.end);
         let table = &self.backup.stream_trims(self.end);
         let trims: &Vec<_> = &table.with_tails().collect();
+
         let gaps = join_all(targets.iter().map(|target| async move {
             send_trims(&log.calls, target.unit, layout.term, trims).await?;
             if trimmed > Position::FIRST {
@@ -355,6 +362,7 @@ impl BackupCopy<'_> {
         .await
         .into_iter()
         .collect::<Result<Vec<_>, _>>()?;
+
         let at = gaps.into_iter().min().unwrap_or(trimmed).max(trimmed);
         let targets = &targets;
         let mut pushed = self
@@ -370,6 +378,7 @@ impl BackupCopy<'_> {
             self.steps += 1;
             (self.progress)(at.since(trimmed), self.end.since(trimmed));
         }
+
         if trimmed > Position::FIRST {
             let known = self
                 .backup

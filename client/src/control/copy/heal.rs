@@ -71,6 +71,7 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
         layout.spares.as_slice()
     };
     let stays = |unit: &Identity| !leaving.contains(unit) && !draining.contains(unit);
+
     let mut gaps = vec![];
     for segment in layout.segments.iter().filter(|s| s.end.is_some()) {
         let mut named: BTreeSet<Identity> = segment
@@ -85,6 +86,7 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
             if chain.unreachable || missing == 0 {
                 continue;
             }
+
             let wanted: Vec<&ServerEntry> = layout
                 .units_of(successor_of(open, chain, number))
                 .chain(spares)
@@ -95,6 +97,7 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
                 .units_of(chain)
                 .filter(|unit| stays(&unit.identity))
                 .collect();
+
             for _ in 0..missing {
                 let free = wanted
                     .iter()
@@ -174,6 +177,7 @@ fn find_unit_to_free(layout: &Layout, failed: &BTreeSet<Identity>) -> Option<Ide
     if !has_short_chain(layout) || has_spare {
         return None;
     }
+
     let replicas = usize::from(layout.settings.replicas);
     let open = &layout.open_segment().chains;
     let short = open.iter().min_by_key(|chain| chain.units.len())?;
@@ -187,6 +191,7 @@ fn find_unit_to_free(layout: &Layout, failed: &BTreeSet<Identity>) -> Option<Ide
             replicas
         }
     };
+
     find_dispensable(layout, failed, |_| replicas)
         .or_else(|| find_dispensable(layout, failed, fewest_copies))
 }
@@ -214,6 +219,7 @@ fn find_dispensable(
                     && held - 1 + gaps.iter().filter(here).count() >= held.min(enough(chain))
         })
     };
+
     layout
         .units
         .iter()
@@ -314,10 +320,12 @@ pub(crate) async fn heal_scope(
         newest = (*decided).clone();
         healed = (count_open_units(&newest.layout) > before).then_some(decided);
     }
+
     if let Some(decided) = drop_trimmed_segments(log, &newest.layout).await? {
         newest = (*decided).clone();
         healed = Some(decided);
     }
+
     let layout = &newest.layout;
     let failed = find_unnoticed_failures(log, layout).await;
     let mut list = find_survivors(log, layout, &failed).await;
@@ -327,6 +335,7 @@ pub(crate) async fn heal_scope(
         let used = find_used_spare(log, layout).await;
         leave.extend(used.or_else(|| find_unit_to_free(layout, &failed)));
     }
+
     for gap in gaps_without(layout, &failed.union(&leave).copied().collect()) {
         match copy_gap(log, &newest, &gap, scope_of(layout)).await {
             Ok(true) => list.push((gap.segment, gap.chain, gap.unit.identity)),
@@ -338,6 +347,7 @@ pub(crate) async fn heal_scope(
             }
         }
     }
+
     if !list.is_empty() {
         // From term to term each position keeps a unit that had it: the freed unit leaves in the
         // next one.
@@ -454,6 +464,7 @@ async fn admit_spare(
         incarnation: description.incarnation,
         ..spare.clone()
     };
+
     let start = layout.open_segment().start;
     for request in [
         UnitRequest::Seal,
@@ -492,6 +503,7 @@ async fn copy_all(
     let chain = &layout.segment_of(gap.segment).chains[gap.chain];
     let chain = log.chain(layout, chain);
     let trimmed = adopt_trim_point(log, layout, &chain, &gap.unit).await?;
+
     // The unit may hold entries that were decided otherwise since: if it served this range before
     // (H7), or got a copy before a loss (H61). Copying them again detects that: it keeps its entry,
     // and the copy fails.
@@ -508,12 +520,14 @@ async fn copy_all(
         let held = HeldEntries::Doubtful;
         copy_from(log, &chain, &gap.unit, stripes, span.start, held).await?;
     }
+
     // It may hold more behind the first position that it lacks.
     let above = if has_served || !spans::intersect(&layout.lost, &[gap.stripes.span]).is_empty() {
         HeldEntries::Doubtful
     } else {
         HeldEntries::Agreeing
     };
+
     let mut before = None;
     loop {
         let lacking = chain.watermark_of(&gap.unit, gap.stripes).await?;
@@ -526,6 +540,7 @@ async fn copy_all(
         before = Some(lacking);
         copy_from(log, &chain, &gap.unit, gap.stripes, lacking, above).await?;
     }
+
     // Last, since entries that were trimmed meanwhile were not copied either.
     copy_trimmed_streams(log, decided, &chain, &gap.unit).await
 }
@@ -548,6 +563,7 @@ fn copy_from<'a>(
         } else {
             SpaceClass::Essential
         };
+
         let mut throttle = CopyThrottle::new(log, chain);
         let mut step = read_step(chain, stripes, from, &[]).await?;
         while let Some(last) = step.last() {

@@ -199,6 +199,7 @@ impl MirrorCopier {
                 return Err(MirrorError::SameCluster);
             }
             SourceReader::check_role(source).map_err(MirrorError::Source)?;
+
             let source = &source.with_outdated_reads();
             // The records that let both clusters free space come behind those that filled them.
             let mirror = &mirror.with_outdated_reads().with_space(SpaceClass::Reserve);
@@ -209,6 +210,7 @@ impl MirrorCopier {
                 return Err(MirrorError::SerialWrites);
             }
             consistent_end(source).await.map_err(MirrorError::Source)?;
+
             let was_mirror = decided.layout.settings.is_mirror();
             let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
             let follows_primary = !theirs.layout.settings.is_mirror();
@@ -221,6 +223,7 @@ impl MirrorCopier {
             } else if !was_mirror {
                 mode = ClusterMode::Mirror;
             }
+
             let mut shared = find_shared(source, mirror, end).await?;
             if !was_mirror {
                 let why = "it follows another cluster";
@@ -242,11 +245,13 @@ impl MirrorCopier {
                     shared => shared?,
                 };
             }
+
             let mut backlog = None;
             if follows_primary && matches!(mode, ClusterMode::HandedOver { .. }) {
                 let end = source.end().await.map_err(MirrorError::Source)?.counter;
                 backlog = Some(HandOverBacklog { mode, end });
             }
+
             let mut copier = Self {
                 source: source.clone(),
                 mirror: mirror.clone(),
@@ -280,6 +285,7 @@ impl MirrorCopier {
         Box::pin(async move {
             // The last call may have failed at this step, and no further record may come.
             self.end_backlog().await?;
+
             let next = self.reader.next_batch().await;
             let batch = next.map_err(MirrorError::Source)?;
             let entries = &batch.entries;
@@ -299,6 +305,7 @@ impl MirrorCopier {
                 self.skip_trimmed().await?;
                 return Ok(vec![]);
             }
+
             let written = match &batch.trims {
                 None => self.write(entries).await,
                 Some(trims) => self.write_overtaken(&batch, trims).await,
@@ -310,6 +317,7 @@ impl MirrorCopier {
                     return Err(error);
                 }
             };
+
             let records = entries.iter().filter(|entry| entry.payload().is_some());
             let last = records.map(|entry| entry.position).rfind(|at| *at < end);
             self.shared = last.unwrap_or(self.shared);
@@ -398,6 +406,7 @@ impl MirrorCopier {
         );
         let (chain, _, stripe) = layout.slices(all).next().expect("a span is never empty");
         let chain = log.chain(layout, chain);
+
         // Below the open segment, an earlier copier wrote all of it before the term began.
         if stripe.start < layout.open_segment().start {
             return self
@@ -409,6 +418,7 @@ impl MirrorCopier {
         {
             return Err(why.into());
         }
+
         let entries = &entries[..stripe.len() as usize];
         let records: Vec<UnitContent> = entries.iter().filter_map(copied_record).collect();
         let junk: Vec<Position> = entries
@@ -417,6 +427,7 @@ impl MirrorCopier {
             .map(|entry| entry.position)
             .collect();
         let junk = spans::of_positions(&junk);
+
         let fence = ConfirmedEnd {
             end: stripe.end,
             term: layout.term,
@@ -426,6 +437,7 @@ impl MirrorCopier {
             .map(|unit| chain.push(unit, WriteKind::Follow, &records, fence));
         let pushed: Result<(), Interruption> = join_all(pushed).await.into_iter().collect();
         pushed?;
+
         let end = self
             .advance(layout, stripe, last_positions(entries))
             .await?;
@@ -471,6 +483,7 @@ impl MirrorCopier {
                     continue;
                 }
             }
+
             match self.write_unordered(layout, batch, &trims.table).await {
                 Ok(end) => return Ok(end),
                 Err(trouble) => {
@@ -493,11 +506,13 @@ impl MirrorCopier {
         for unit in &layout.units {
             send_trims(&log.calls, unit, layout.term, &trims).await?;
         }
+
         let all = Span::new(batch.entries[0].position, batch.tombstones.end);
         let fence = ConfirmedEnd {
             end: all.end,
             term: layout.term,
         };
+
         let open = layout.open_segment();
         let mut groups = group_by_chain(open, &batch.entries);
         let mut junk = vec![];
@@ -524,6 +539,7 @@ impl MirrorCopier {
             .await
             .into_iter()
             .collect::<Result<(), Interruption>>()?;
+
         let end = self
             .advance(layout, all, last_positions(&batch.entries))
             .await?;
@@ -575,11 +591,13 @@ impl MirrorCopier {
             .map(|(stream, last)| (stream, tail_below(last, to)))
             .filter(|(_, last)| *last != Backpointers::Known(vec![]))
             .collect();
+
         let why = "the source was trimmed further than the mirror had copied";
         let mut change = LayoutEdit {
             open_at: Some(to),
             ..LayoutEdit::default()
         };
+
         let mut backoff = log.backoff();
         loop {
             let decided = log.layout().await.map_err(MirrorError::Mirror)?;
@@ -592,6 +610,7 @@ impl MirrorCopier {
                 make_layout(log, layout.term, &change, why).await?;
                 continue;
             }
+
             let adopted = async {
                 for unit in &layout.units {
                     trim_unit(log, layout, unit, to, to).await?;
@@ -612,6 +631,7 @@ impl MirrorCopier {
                 }
             }
         }
+
         self.reader = SourceReader::new(&self.source, to);
         self.shared = to;
         Ok(())
@@ -651,10 +671,12 @@ impl MirrorTrimmer {
             if !decided.layout.settings.is_mirror() {
                 return Err(MirrorError::Promoted);
             }
+
             let source = &source.with_outdated_reads();
             let mirror = &mirror.with_outdated_reads();
             let names: Vec<String> = source.stream_names().await.into_values().collect();
             mirror.name_streams(&names).await;
+
             let own = highest_trims(mirror).await.map_err(MirrorError::Mirror)?;
             let orphans = find_orphans(source, mirror).await?;
             // Keep this order: the records below the end replace what was trimmed before.
@@ -666,6 +688,7 @@ impl MirrorTrimmer {
                 .points()
                 .filter(|it| trims.table.point_of(it.stream) == Position::FIRST)
                 .collect();
+
             let now = (start, trims);
             let copied = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
             let earlier = &*self.earlier.get_or_insert_with(|| now.clone());
@@ -675,6 +698,7 @@ impl MirrorTrimmer {
             else {
                 return Ok(());
             };
+
             // Also if some unit is trimmed that far: an earlier call may have reached only that
             // one.
             let is_new = |it: &StreamTrim| self.applied.is_raised_by(*it) || own.is_raised_by(*it);
@@ -801,6 +825,7 @@ pub fn promote<'a>(
                 taken => taken?,
             }
         }
+
         let promoted = end_mirror(mirror, before.layout.term).await?;
         // The source may have been promoted while this call stalled. It need not answer any more.
         if let Some(source) = source
@@ -833,6 +858,7 @@ async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, Mirror
         if !newest.layout.settings.is_mirror() {
             return Ok(Arc::new(newest));
         }
+
         let first = first_as_mirror(log, &newest, since).await;
         if first.map_err(MirrorError::Mirror)?.term > since {
             return Err(MirrorError::Superseded);
@@ -846,6 +872,7 @@ async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, Mirror
             end_inconsistency(log, &newest.layout).await?;
             continue;
         }
+
         make_layout(log, newest.layout.term, &change, "it was promoted").await?;
     }
     Err(ChangeError::Outranked.into())
@@ -857,6 +884,7 @@ pub(crate) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
     if !decided.layout.settings.is_mirror() {
         return Err(MirrorError::Promoted);
     }
+
     let began = first_as_mirror(mirror, &decided, Term::GENESIS)
         .await
         .map_err(MirrorError::Mirror)?;
@@ -869,6 +897,7 @@ pub(crate) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
     if theirs.layout.settings.is_mirror() && source.caller().cluster != began.cluster {
         check_successor(&theirs)?;
     }
+
     let mut copier = MirrorCopier::begin(source, mirror, false).await?;
     let mut behind = u64::MAX;
     loop {
@@ -878,6 +907,7 @@ pub(crate) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
         }
         behind = copied;
     }
+
     let why = "its mirror takes over";
     let theirs = change_mode(source, ClusterMode::Primary, handed_over, why).await?;
     check_successor(&theirs)?;
@@ -923,6 +953,7 @@ async fn find_shared(
         let start = first_difference(source, mirror, low, source_end).await?;
         return Err(MirrorError::Diverged(Span::new(start, end)));
     }
+
     let mut span = Span::new(end, end);
     let mut count = 1;
     let mut trims = TrimTable::default();
@@ -951,10 +982,12 @@ async fn find_shared(
                 }
             }
         }
+
         if count == COMPARED_MAX && ours.iter().all(|it| it.kind == EntryKind::Collected) {
             span.start = deleted_start(source, mirror, Span::new(trimmed, span.start)).await?;
         }
     }
+
     // Dead records do not contradict the source, but neither do they prove that it is the same log.
     if has_records {
         return Err(MirrorError::Incomparable);
@@ -1034,12 +1067,14 @@ async fn compare_with_trims(
     else {
         return Ok(compare_entries(theirs, ours));
     };
+
     if !trims.is_dead(position, streams) {
         *trims = highest_trims(source).await.map_err(MirrorError::Source)?;
     }
     if trims.is_dead(position, streams) {
         return Ok(Comparison::Collected);
     }
+
     // The source may have forgotten the streams (GC-10), even since it was read.
     let now = source.read(position).await.map_err(MirrorError::Source)?;
     if now.payload().is_some() || trims.keeps(position, streams) {
@@ -1125,6 +1160,7 @@ impl MirrorComparison {
                 return Err(MirrorError::Diverged(Span::one(ours.position)));
             }
         }
+
         self.tombstones = if ours.kind == EntryKind::Collected {
             self.tombstones + 1
         } else {

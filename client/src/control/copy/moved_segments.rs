@@ -72,6 +72,7 @@ pub(crate) fn move_segments<'a>(
         let targets = move_targets(layout, end);
         let trimmed = adopt_trim(log, layout, end).await?;
         compare_lost(log, layout, &targets, Span::new(trimmed, end)).await?;
+
         let open = log.chain(layout, &layout.open_segment().chains[0]);
         let mut throttle = CopyThrottle::new(log, &open);
         let mut step = vec![];
@@ -80,6 +81,7 @@ pub(crate) fn move_segments<'a>(
             if before.replace(lacking) == Some(lacking) {
                 return Err(ChangeError::Stuck(unit.name.to_string(), lacking));
             }
+
             let began = log.host().clock.now();
             let (chain, stripes) = layout.chain_of(lacking);
             let chain = log.chain(layout, chain);
@@ -89,6 +91,7 @@ pub(crate) fn move_segments<'a>(
                 .pause_after(log.host().clock.now().since(began))
                 .await;
         }
+
         // Again, since entries that were trimmed meanwhile were not copied either.
         adopt_trim(log, layout, end).await?;
         make_layout(log, layout.term, &move_edit(end), why).await

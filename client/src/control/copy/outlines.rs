@@ -39,6 +39,7 @@ pub(super) async fn find_difference(
                 &read_decided(log, layout, chain, stripes, &own).await?,
             );
         }
+
         let deleted = spans::union([&found.deleted]);
         let live = find_live(log, layout, (unit, term), deleted, &mut trims).await?;
         if let Some(first) = found.first.into_iter().chain(live).min() {
@@ -154,6 +155,7 @@ async fn find_live(
     };
     let chain = Chain::new(vec![unit.identity]);
     let chain = log.chain(&alone, &chain);
+
     while !rest.is_empty() {
         let (own, next) = chain.read_prefix(unit, &rest, READ_BYTES).await?;
         let first_live = |trims: &TrimTable| {

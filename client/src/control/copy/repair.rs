@@ -110,11 +110,13 @@ async fn repair_once(
         let later = make_layout(log, term, &LayoutEdit::default(), why).await?;
         decided = (*later).clone();
     }
+
     let layout = &decided.layout;
     (repaired.term, repaired.lost) = (layout.term, vec![]);
     let server = find_unit(layout, unit)?;
     let end = closed_end(layout);
     let listed = closed_chains(layout).filter(|(_, it, _)| it.units.contains(&server.identity));
+
     for (_, chain, stripes) in listed {
         let chain = log.chain(layout, chain);
         let mut from = Some(stripes.span.start);

@@ -141,6 +141,7 @@ pub(crate) fn reset_unit<'a>(
         if has_new_identity && !is_used && is_empty(&found) && found.term <= layout.term.next() {
             return Ok(EmptyUnit { unit, before: None });
         }
+
         let of = found.identity;
         // The directory of a machine is the cluster's own, also if it is an older copy.
         let is_own = found.former_identity == only || layout.machines.host_of(&unit).is_some();
@@ -151,6 +152,7 @@ pub(crate) fn reset_unit<'a>(
             let depth = only.map_or(SearchDepth::Whole, |_| SearchDepth::Return);
             check_copies(log, layout, &unit, depth).await?;
         }
+
         // An empty unit may have been sealed for a term that never came. If that comes after all,
         // it does not find the unit that it lists.
         let term = if is_empty(&found) {
@@ -194,6 +196,7 @@ pub(super) async fn find_removed(
     if known.progress.iter().any(|next| next.accepted.is_some()) {
         return Err(ResetError::TermInProgress(layout.term.next()));
     }
+
     let found = log
         .calls
         .describe_at(address, Some(ServerKind::LogUnit))
@@ -221,6 +224,7 @@ pub(super) async fn check_copies(
             "a listed unit has failed or restarted".to_owned(),
         ));
     }
+
     let held = SoleCopies::find(log, &unit.address, depth)
         .await
         .map_err(|trouble| not_compared(trouble.to_string()))?;
@@ -228,6 +232,7 @@ pub(super) async fn check_copies(
         let at = held.describe_positions();
         return Err(ResetError::HasSoleCopies(unit.name.clone(), at));
     }
+
     // The comparison may have taken hours, and holds for the same term and the same sound units.
     let after = sound_units(log, layout).await;
     if log.shared.layouts.read().await?.decided.layout.term > layout.term {

@@ -73,16 +73,19 @@ pub(crate) async fn rewind_and_list(
     if !layout.removed.contains(removed) || !(is_same || is_rewound) || is_empty(&found) {
         return Ok(None);
     }
+
     let history = recent_layouts(log, layout)
         .await
         .map_err(Interruption::from)?;
     let Some(vacancy) = Vacancy::find(&history, removed.identity) else {
         return Ok(None);
     };
+
     let mut unit = described_server(&found, &removed.address);
     if is_same {
         check_copies(log, layout, &unit, SearchDepth::Rewind(vacancy.left_at)).await?;
     }
+
     // A client that was about to list it may have sealed it for the next term.
     let term = layout.term.max(found.term);
     // Writers of its last term could still add to what is compared.
@@ -113,6 +116,7 @@ pub(crate) async fn rewind_and_list(
     .await?;
     let kept = Span::new(Position::FIRST, vacancy.left_at);
     let differs_at = find_difference(log, layout, (&unit, term), kept).await?;
+
     if is_same {
         if let Some(to) = differs_at {
             // A listed unit that has just found damage looks the same, and may need this copy.
@@ -233,6 +237,7 @@ impl Vacancy {
         if history[..=age].iter().any(|it| it.settings.is_mirror()) {
             return None;
         }
+
         let newest = &history[0];
         let own = history[age].unit(unit)?;
         let name_of = |layout: &Layout, unit: &Identity| Some(layout.unit(*unit)?.name.clone());

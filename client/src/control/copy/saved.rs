@@ -136,6 +136,7 @@ impl RestoreStep {
             let limit = step.end.plus(STEP_TOMBSTONES_MAX);
             while entries.next_if(|it| step.add(segment, it, limit)).is_some() {}
             at = step.end;
+
             for chain in &mut step.chains {
                 // The transport searches the buffers of a stream for each packet, so one copy for
                 // all replicas is much cheaper than a buffer for each record.

@@ -96,6 +96,7 @@ pub fn reappend_records<'a>(
                 "position {position} may hold one of the records, and no log unit can read it; try `milonga cluster repair`, or `milonga cluster declare-lost`"
             )));
         }
+
         let mut count = 0;
         for mut rest in held.spans() {
             while !rest.is_empty() {
@@ -219,6 +220,7 @@ impl SoleCopies {
         if is_empty(description) {
             return Ok(());
         }
+
         self.end = log.with_outdated_reads().end().await?.counter;
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
@@ -312,6 +314,7 @@ impl SoleCopies {
                 if scope == ComparisonScope::Unreadable {
                     records.retain(|position, _| *position < self.end);
                 }
+
                 let mut rest = &below_end[..];
                 while !rest.is_empty() {
                     let entries =
@@ -339,6 +342,7 @@ impl SoleCopies {
                         }
                     }
                 }
+
                 above = start;
                 // Dead records do not show that the log has those below them.
                 let has_records = records.len() < count;
@@ -347,12 +351,14 @@ impl SoleCopies {
                 if scope == ComparisonScope::Newest && is_complete {
                     break;
                 }
+
                 if scope == ComparisonScope::Unreadable {
                     self.unreadable = records.keys().next().copied();
                 }
                 let missing = records.into_iter();
                 self.missing
                     .extend(missing.map(|(position, own)| (own.stamp, position)));
+
                 // Each unreadable stripe takes a deadline, and one is enough to keep the unit.
                 if self.unreadable.is_some() {
                     break;
@@ -466,6 +472,7 @@ async fn read_front(
         }
         timeout = (timeout * 2).min(backoff.remaining()).max(log.options.call);
     };
+
     let last = found.last().map(|found| found.span().end);
     rest.start = last.unwrap_or(rest.end);
     Ok(found)
@@ -502,10 +509,12 @@ async fn may_be_unreadable(
     {
         return Ok(true);
     }
+
     let mut unfit = BTreeSet::new();
     if yields {
         check_no_copy_waits(log, stored, &mut unfit).await?;
     }
+
     for (_, chain, stripes) in closed_chains(layout) {
         if count_sound(chain) > 1 {
             continue;
@@ -542,6 +551,7 @@ async fn check_no_copy_waits(
     if open.any(|chain| chain.units.len() < layout.settings.needed().into()) {
         return Ok(());
     }
+
     for gap in gaps(layout) {
         let is_last = layout.segment_of(gap.segment).chains[gap.chain].units.len() == 1;
         let is_stored = !gap.stripes.span.intersect(stored).is_empty();
@@ -675,6 +685,7 @@ async fn ends_without_witness(log: &Log, history: &[Layout], unit: Identity) -> 
             .filter(|now| now.identity != unit);
         now.is_some_and(|now| now.incarnation == then.incarnation && sound.contains(&now.identity))
     };
+
     let mut ends = BTreeSet::new();
     for then in &history[1..] {
         for (chain, stripes) in then.chains() {
@@ -686,6 +697,7 @@ async fn ends_without_witness(log: &Log, history: &[Layout], unit: Identity) -> 
             return ends;
         }
     }
+
     // It was removed in an earlier term, or has another log: one that was initialised with the same
     // certificates.
     ends.insert(Position(u64::MAX));

@@ -74,11 +74,13 @@ async fn find_forgotten(
                 .map(|it| it.position),
         );
     }
+
     if !collected.is_empty() {
         // A record that was declared lost became junk, which is collected, too.
         let newest = source.newest_layout().await?;
         collected.retain(|position| newest.layout.lost_around(*position).is_none());
     }
+
     let dead = records
         .iter()
         .filter(|(last, _)| collected.binary_search(last).is_ok());
@@ -232,12 +234,14 @@ impl SourceReader {
             tombstones: Span::new(after, after),
             trims: None,
         };
+
         let Some(first) = batch.entries.iter().find(|it| is_tombstone(it)) else {
             return Ok(Some(batch));
         };
         if batch.entries.iter().all(is_tombstone) {
             batch.tombstones.end = self.tombstones_end(after).await?;
         }
+
         let decided = self.source.layout().await?;
         if Some(decided.layout.term) != self.term {
             return Ok(None);
@@ -271,6 +275,7 @@ impl SourceReader {
                 fetches.push(async move { (unit.incarnation, fetch.await) });
             }
         }
+
         let mut table = TrimTable::default();
         let mut cursors = BTreeMap::new();
         for (unit, fetched) in join_all(fetches).await {
@@ -278,6 +283,7 @@ impl SourceReader {
             table.extend(trims.into_iter().filter(|(trim, _)| trim.to > span.start));
             cursors.insert(unit, next);
         }
+
         if table != TrimTable::default() || self.end <= span.start {
             self.end = lasting_end(&self.source).await?;
         }
@@ -288,6 +294,7 @@ impl SourceReader {
             );
             return Err(Unavailable::Protocol(why).into());
         }
+
         self.cursors = cursors;
         Ok(SourceTrims {
             table,

@@ -43,12 +43,14 @@ pub(super) async fn read_step(
         (!cut.is_empty()).then_some(cut)
     });
     let usual_end = runs.take(SPANS_MAX).last().map_or(start, |last| last.end);
+
     // Positions below the watermark need not be resolved.
     let watermark = chain.watermark(stripes).await?;
     let open = spans::of_stripes(stripes, Span::new(start.max(watermark), usual_end));
     if !open.is_empty() {
         chain.resolve_or_recover(&open, end).await?;
     }
+
     let growth = step_growth(chain.layout, start, spans::count(&tombstones_in(before)));
     let step_end = watermark.clamp(usual_end, usual_end.plus(growth));
     let mut step = spans::of_stripes(stripes, Span::new(start, step_end));
@@ -57,6 +59,7 @@ pub(super) async fn read_step(
     if open.is_empty() || !found.iter().any(|it| matches!(it, UnitContent::Unknown(_))) {
         return Ok(found);
     }
+
     // Resolving passes the tombstones of the head, also if the tail has lost its own.
     chain.recover(&open, WriteKind::Copy, end).await?;
     chain.read(chain.tail(), step, STEP_BYTES).await
@@ -106,10 +109,12 @@ async fn check_room(
     if !step.iter().any(is_record) {
         return Ok(());
     }
+
     let description = chain.calls.describe(unit, ServerKind::LogUnit).await?;
     if description.refused_space < Some(space) {
         return Ok(());
     }
+
     // No trim reaches a spare, so only this frees the records that have died since their copy.
     chain.relay_trims(chain.tail(), unit).await?;
     let records = step.iter().filter(|it| is_record(it));
@@ -145,6 +150,7 @@ async fn check_tombstones(
                 }
             }
         }
+
         if !replaced.is_empty() {
             let (trims, _) = fetch_trims(chain.calls, unit, chain.layout.term, 0).await?;
             let trims = TrimTable::from_iter(trims);

@@ -41,6 +41,7 @@ pub fn check_appendable(log: &Log) -> BoxFuture<'_, Result<(), AppendObstacle>> 
         log.end().await?;
         let decided = log.layout().await?;
         let layout = &decided.layout;
+
         let units: Vec<_> = layout
             .open_segment()
             .chains
@@ -76,6 +77,7 @@ fn check_chains(
             return Err(AppendObstacle::TooFewUnits { working, needed });
         }
     }
+
     match answers
         .iter()
         .find(|unit| unit.refused_space >= Some(space))

@@ -91,6 +91,7 @@ async fn probe_suspect(
             }
         })
         .collect();
+
     let mut results = vec![ProbeResult::Missing; layout.layout_servers.len()];
     while majority_verdict(&results) == DeathVerdict::Undecided
         && !log.is_newer_than(layout.term)

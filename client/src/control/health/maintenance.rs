@@ -86,6 +86,7 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
         if !has_short_chain(layout) {
             continue;
         }
+
         let tried = &waiting;
         let restarted = join_all(layout.removed.iter().map(|unit| async move {
             let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
@@ -96,6 +97,7 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
             (has_restarted || is_on_serving_machine(log, layout, unit).await)
                 .then_some((unit, now.identity))
         }));
+
         for (unit, identity) in restarted.await.into_iter().flatten() {
             let began = log.host().clock.now();
             // Both conditions may change at any moment, so the next round checks them again.
@@ -203,12 +205,14 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn) {
     let began = clock.now();
     let longest = log.options.return_after.saturating_mul(1 << RETURNS_MAX);
     let limit = longest.saturating_mul(2).saturating_add(TIME_MAX);
+
     while pause <= PAUSE_MAX && clock.now().since(began) < limit {
         pause_in_term(log, term, pause).await;
         if log.is_newer_than(term) {
             term = known_term();
             pause = PAUSE_MIN;
         }
+
         let scope = |layout: &Layout| scope_of(log, layout, own_return);
         let healed = heal_scope(log, "the cluster was under-replicated", &scope).await;
         let returns = return_removed(log, &mut answering_since).await;
@@ -216,6 +220,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn) {
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
             return;
         }
+
         pause = match healed {
             _ if returns => log.options.return_after.clamp(PAUSE_MIN, CHECK_PAUSE_MAX),
             Ok(Some(_)) => PAUSE_MIN,
@@ -239,6 +244,7 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
     relist_spares(log, layout).await;
     let answering = removed_that_answer(log, layout).await;
     answering_since.retain(|identity, _| answering.iter().any(|unit| unit.identity == *identity));
+
     for unit in &answering {
         let since = *answering_since.entry(unit.identity).or_insert(now);
         if now.since(since) < log.options.return_after {
@@ -251,6 +257,7 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
         if now.since(since) < needed {
             continue;
         }
+
         if may_hold_missed_data(log, layout, unit).await {
             tracing::warn!(unit = %unit.name, "a removed unit is not emptied while the cluster misses data that it may hold");
         } else if let Err(error) = return_unit(log, unit).await {
@@ -296,6 +303,7 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
     let newest = layout.term.0;
     let terms = newest.saturating_sub(TERMS)..=newest;
     let terms = join_all(terms.map(|term| log.shared.layouts.decided_at(Term(term)))).await;
+
     let stay = (log.options.return_after * STAYS).as_millis();
     let mut returned = None;
     let mut count = 0;
@@ -331,6 +339,7 @@ async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> boo
         return false;
     };
     let layout = &known.decided.layout;
+
     let mut any = false;
     for unit in removed_that_answer(log, layout).await {
         if !log
@@ -359,6 +368,7 @@ pub(crate) async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &Serv
     if description.is_some_and(|now| now.identity == unit.identity && is_empty(&now)) {
         return false;
     }
+
     let units = layout.units.iter();
     let descriptions = join_all(units.map(|unit| describe_sound(log, unit))).await;
     let trimmed = descriptions.iter().flatten().map(|now| now.trimmed).max();
@@ -386,6 +396,7 @@ async fn reset_and_list(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError
         // Another client has listed it, or an operator has dismissed it.
         return Ok(());
     }
+
     let change = LayoutEdit {
         spares: vec![reset.unit],
         // The layout may still list it as a spare, under its old identity.

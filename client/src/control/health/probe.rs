@@ -102,6 +102,7 @@ impl ClusterProbe {
             all(&existing, ServerKind::LogUnit),
             all(&layout.spares, ServerKind::LogUnit),
         );
+
         let trimmed = highest_trim_point(&units).unwrap_or_default();
         Self {
             has_trimmed_segments: trimmed_segments_end(layout, trimmed).is_some(),

@@ -92,6 +92,7 @@ fn check_listing<'a>(
         }
         return Ok(spare);
     }
+
     let listed = layout.unit(unit.identity).ok_or(NotReady::NotListed)?;
     if unit.state != ServerState::Serving || unit.term != layout.term {
         return Err(NotReady::NotServing(format!(

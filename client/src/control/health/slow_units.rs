@@ -41,6 +41,7 @@ pub fn replace_slow_units(log: &Log) -> BoxFuture<'_, ()> {
                 chains.clear();
                 continue;
             };
+
             let layout = &known.layout;
             let open = &layout.open_segment().chains;
             chains.resize_with(open.len(), ChainSpeed::default);
@@ -76,6 +77,7 @@ impl ChainSpeed {
         if std::mem::replace(&mut self.end, end) == end && self.slow_rounds.is_empty() {
             return None;
         }
+
         let times = join_all(layout.units_of(chain).map(|unit| async move {
             Some((unit.identity, time_write(log, layout, unit).await?))
         }))
@@ -97,6 +99,7 @@ impl ChainSpeed {
                     .insert(*unit, before.get(unit).unwrap_or(&0) + 1);
             }
         }
+
         let (&unit, _) = self
             .slow_rounds
             .iter()
@@ -145,6 +148,7 @@ async fn replace(log: &Log, layout: &Layout, number: usize, slow: &ServerEntry, 
         let names = others.iter().chain([spare]).map(|unit| &unit.name);
         spread.uncovered(names) <= layout.uncovered(chain)
     };
+
     let why = format!(
         "{} takes {} ms for a durable write",
         slow.name,
@@ -153,6 +157,7 @@ async fn replace(log: &Log, layout: &Layout, number: usize, slow: &ServerEntry, 
     let Some(spare) = fast.await.into_iter().flatten().find(keeps_places) else {
         return tracing::warn!(why, "no spare can replace a slow unit");
     };
+
     let change = LayoutEdit {
         // Its seal would take so long that another caretaker would finish the term, and keep it.
         unsealed: [slow.identity].into(),

@@ -66,6 +66,7 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
         log.suspect(failure).await;
         return Ok(());
     }
+
     if let Some(Refusal::StaleTerm { .. }) = failure.refusal() {
         // A client that seals a term is about to decide it, which takes a moment.
         for step in 0..DECISION_STEPS {
@@ -76,6 +77,7 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
             }
         }
     }
+
     let suspect = failure.server().filter(|_| {
         let refusal = failure.refusal();
         refusal.is_none_or(|refusal| matches!(refusal, Refusal::DiskFailed { .. }))

@@ -115,6 +115,7 @@ impl HealthSurvey {
                     continue;
                 }
             };
+
             survey.unfinished_term |= description.term > layout.term;
             survey.servers_returned |= is_needed && description.incarnation != server.incarnation;
             if !is_needed && has_returned(layout, server, &description) {
@@ -122,6 +123,7 @@ impl HealthSurvey {
             }
             survey.descriptions.insert(server.identity, *description);
         }
+
         // Only units that a later term can seal: others would seem to return in every term.
         let back = join_all(back.into_iter().map(|(server, kind)| async move {
             let verdict = decide_if_dead(log, layout, server, kind).await;
@@ -264,6 +266,7 @@ impl HealthSurvey {
             .iter()
             .chain([&layout.sequencer])
             .filter_map(described);
+
         if change.trusts_once || change.gives_data_up() {
             Some(LayoutDoubt::RiskAccepted)
         } else if !has_witness && !is_trusted {
@@ -313,6 +316,7 @@ impl HealthSurvey {
         if layout.lost.iter().any(|lost| Some(lost.end) > trimmed) {
             return 0;
         }
+
         let all = layout
             .units
             .iter()
@@ -366,6 +370,7 @@ impl HealthSurvey {
         if let Some(name) = self.unconfirmed.iter().find(|name| !leaves(name)) {
             return Err(ChangeError::Unconfirmed(name.to_string()));
         }
+
         for chain in &layout.open_segment().chains {
             // Units that are removed or given up need not come back.
             let is_leaving = |unit: &Identity| change.leaves(unit) || change.force.contains(unit);
@@ -379,6 +384,7 @@ impl HealthSurvey {
                 return Err(PlanError::NoCompleteUnit { chain, missing }.into());
             }
         }
+
         let mut sequencers = change.sequencers_after(layout);
         if sequencers
             .clone()
@@ -389,6 +395,7 @@ impl HealthSurvey {
                 .map(|server| format!("{} is down", server.name));
             return Err(ChangeError::NoSequencer(names.collect()));
         }
+
         self.missing_units(layout, change)
             .map_or(Ok(()), |error| Err(error.into()))
     }
@@ -440,6 +447,7 @@ async fn check_server(
             .filter(|description| description.identity == server.identity);
         description.map(Box::new)
     };
+
     let soon = if is_suspect {
         None
     } else {
@@ -461,6 +469,7 @@ async fn check_server(
             Either::Right((asked, description)) => (answers(description.await), asked),
         },
     };
+
     match (found, verdict) {
         (_, DeathVerdict::Dead) => ServerHealth::Failed,
         (Some(description), _) => ServerHealth::Reachable(description),

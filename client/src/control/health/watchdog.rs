@@ -97,6 +97,7 @@ impl ClusterWatchdog {
         let Some(probe) = probe else {
             return CheckOutcome::NoLayout;
         };
+
         maintain(&self.log);
         let now = self.log.host().clock.now();
         let waits =
@@ -116,6 +117,7 @@ impl ClusterWatchdog {
             self.repair(probe.damaged()).await;
             return CheckOutcome::Serving;
         }
+
         if !self.failed.as_ref().is_some_and(waits) {
             self.start_term_unless_begun(&probe).await;
         }

@@ -70,6 +70,7 @@ impl<'a> Assignment<'a> {
             chain
         });
         let chains = chains.collect();
+
         let mut open: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (number, site) in sites.iter().enumerate() {
             if site.standing == Standing::Open {
@@ -103,6 +104,7 @@ impl<'a> Assignment<'a> {
                 self.remove(number, worst);
             }
         }
+
         for number in 0..self.chains.len() {
             while self.chains[number].len() < replicas
                 && let Some(best) = self.best_for(&self.chains[number], None)

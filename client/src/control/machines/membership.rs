@@ -167,9 +167,11 @@ pub fn admit_machine<'a>(
                 Some(used) => return Err(MembershipError::TokenUsed(used.machine.clone())),
                 None => {}
             }
+
             let name = choose_name(&table, request)?;
             check_vacant(log, &table, &name, &request.address).await?;
             list_as_joining(&mut table, &name, &request.address)?;
+
             let at_ms = log.host().clock.wall_ms();
             forget_old_tokens(&mut table.used_tokens, at_ms);
             table.used_tokens.push(UsedToken {
@@ -194,6 +196,7 @@ fn choose_name(table: &MachineTable, request: &JoinRequest) -> Result<ServerName
         let is_in_zone = with_zone(machine.name.bare()).is_ok_and(|it| it == machine.name);
         machine.address == request.address && is_in_zone && machine.state != MachineState::Removing
     });
+
     let number = |it: &MachineEntry| it.name.bare().strip_prefix("node-")?.parse::<u32>().ok();
     let highest = table.entries.iter().filter_map(number).max().unwrap_or(0);
     let name = match (&request.name, predecessor) {
@@ -232,12 +235,14 @@ fn list_as_joining(
     if members >= MACHINES_MAX {
         return Err(MembershipError::Full);
     }
+
     let is_removed = |machine: &MachineEntry| machine.state == MachineState::Removed;
     if table.entries.len() - members > REMEMBERED
         && let Some(oldest) = table.entries.iter().position(is_removed)
     {
         table.entries.remove(oldest);
     }
+
     table.entries.push(MachineEntry {
         name: name.clone(),
         address: address.clone(),
@@ -314,6 +319,7 @@ pub fn relocate_machine<'a>(
             address: address.clone(),
             state: MachineState::Active,
         };
+
         // Servers that have lost their directories stay behind, like failed ones.
         let found = join_all(all.map(|listed| async move {
             let (_, server) = listed.name.on_machine().filter(|it| it.0 == *name)?;
@@ -324,6 +330,7 @@ pub fn relocate_machine<'a>(
         if addresses.is_empty() {
             return Ok(false);
         }
+
         let (moved, request) = relocate(log, &addresses).await?;
         apply_request(&moved, &request, &format!("{name} is at {address}")).await?;
         Ok(true)
@@ -379,6 +386,7 @@ pub fn plan_machine_state<'a>(
         let serving = survey(log, &layout).await;
         check_state(&layout, name, state, serving.contains_key(name))?;
         layout.machines.set_state(name, state);
+
         let is_up =
             |it: &&MachineEntry| it.state == MachineState::Active && serving.contains_key(&it.name);
         let up = layout.machines.members().filter(is_up).count();
@@ -386,6 +394,7 @@ pub fn plan_machine_state<'a>(
             presence: serving.into_keys().map(|it| (it, Presence::Up)).collect(),
             ..MachineFacts::default()
         };
+
         let step = next_step(&layout, &facts).unwrap_or_default();
         Ok(MembershipPreview {
             copies: step.joins,
@@ -440,8 +449,10 @@ pub fn set_machine_state<'a>(
             if present == Some(state) || is_gone && state == MachineState::Removing {
                 return Ok(());
             }
+
             let serves = describe_machine(log, find_machine(layout, name.as_str())?).await;
             check_state(layout, name, state, serves.is_ok())?;
+
             let mut table = layout.machines.clone();
             table.set_state(name, state);
             change.propose(layout, table).await?;
@@ -485,6 +496,7 @@ impl<'a> TableChange<'a> {
             Ok(_) => ChangeError::Outranked,
             Err(error) => error,
         };
+
         if self.backoff.is_over() {
             return Err(ChangeRequestError::from(error).into());
         }

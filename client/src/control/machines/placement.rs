@@ -97,6 +97,7 @@ pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<Placeme
             machine.state = MachineState::Active;
         }
     }
+
     let planner = Planner::new(layout, facts, &step.table);
     if planner.has_silent_unit() || planner.awaits_unit() {
         planner.restart_chains(&mut step);
@@ -161,6 +162,7 @@ impl<'a> Planner<'a> {
         let entries = table.entries.iter();
         let mut all: Vec<_> = entries.map(|it| (it.name.clone(), standing(it))).collect();
         let mut numbers: BTreeMap<_, _> = all.iter().map(|it| it.0.clone()).zip(0..).collect();
+
         let mut homes = BTreeMap::new();
         for server in layout.all_servers().chain(&layout.removed) {
             let machine = server.name.on_machine().map(|(machine, _)| machine);
@@ -172,6 +174,7 @@ impl<'a> Planner<'a> {
             });
             homes.insert(server.identity, number);
         }
+
         let sites = number_places(&all);
         let mut disks = sites.clone();
         for (disk, (name, _)) in disks.iter_mut().zip(&all) {
@@ -309,6 +312,7 @@ impl<'a> Planner<'a> {
         if full.is_empty() || grows || count_open(&self.disks) < replicas {
             return false;
         }
+
         let sites_of =
             |(_, chain): &(usize, &Chain)| chain.units.iter().map(|it| self.homes[it]).collect();
         let first = others.is_empty().then(Vec::new);
@@ -333,6 +337,7 @@ impl<'a> Planner<'a> {
             replicas = possible;
             step.replicas = Some(replicas as u16);
         }
+
         let draining: BTreeSet<Identity> = layout.machines.draining.iter().copied().collect();
         let mut target = self.assignment(&self.disks, |unit| !draining.contains(unit));
         // A draining unit stays after all if its chain has lost another one.
@@ -342,6 +347,7 @@ impl<'a> Planner<'a> {
             }
         }
         target.resize(replicas);
+
         // One round of moves at a time, and none while copies are missing.
         let has_grown = step.replicas.is_some() || step.table != layout.machines;
         if has_grown || is_fully_replicated(layout) {
@@ -366,6 +372,7 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+
         step.chains = self.named(&target.chains[self.open_chains().len()..]);
         next_draining.extend(self.superseded_units());
         step.leave = self.drained_units(&next_draining, replicas);
@@ -414,6 +421,7 @@ impl<'a> Planner<'a> {
         if !step.joins.is_empty() || !step.chains.is_empty() || step.table != layout.machines {
             return;
         }
+
         let gaps = gaps(layout);
         for spare in layout.spares.iter().map(|spare| &spare.identity) {
             let is_idle = gaps.iter().all(|gap| gap.unit.identity != *spare);
@@ -421,6 +429,7 @@ impl<'a> Planner<'a> {
                 step.leave.insert(*spare);
             }
         }
+
         if has_short_chain(layout) {
             return;
         }
@@ -459,6 +468,7 @@ impl<'a> Planner<'a> {
             _ if usize::from(self.layout.settings.replicas) >= USUAL_COPIES => voters.len(),
             _ => 1,
         };
+
         let mut target = Assignment::new(&self.sites, std::iter::once(present.clone()));
         target.resize(count);
         target.balance();
@@ -473,6 +483,7 @@ impl<'a> Planner<'a> {
         if sites.len() != count {
             sites.clone_from(&present);
         }
+
         let mut kept = vec![];
         for (voter, site) in voters.iter().zip(&present) {
             if sites.contains(site) && !self.facts.wiped.contains(&voter.identity) {
@@ -497,10 +508,12 @@ impl<'a> Planner<'a> {
             let mut others = present.iter().copied().chain(0..self.machines);
             voters.extend(others.find(|site| *site != only && is_open(site)));
         }
+
         let new = voters
             .iter()
             .filter(|it| is_open(it) && !present.contains(it));
         step.standbys = new.map(|site| self.names[*site].clone()).collect();
+
         for sequencer in listed() {
             let machine = layout
                 .machines
@@ -511,6 +524,7 @@ impl<'a> Planner<'a> {
             step.relocate
                 .extend(moved.map(|address| (sequencer.identity, address)));
         }
+
         let Some(successor) = voters.iter().find(|site| is_open(site)) else {
             return;
         };
@@ -543,6 +557,7 @@ impl<'a> Planner<'a> {
                 step.leave.extend(units);
             }
         }
+
         if is_whole {
             step.leave
                 .extend(removed().filter(|it| self.facts.wiped.contains(it)));

@@ -98,6 +98,7 @@ impl Placer {
             *self = Self::default();
             return is_busy;
         }
+
         let serving = survey(log, layout).await;
         let facts = self.note(log, layout, &serving);
         let Some(step) = next_step(layout, &facts) else {
@@ -109,6 +110,7 @@ impl Placer {
             }
             return is_busy || !self.away_since.is_empty();
         };
+
         if self.last_step.take().is_some_and(|last| last == step) {
             // Its term had no effect. Each one pauses appends, so the next attempt waits.
             log.pause(REPEAT_PAUSE).await;
@@ -166,6 +168,7 @@ impl Placer {
             };
             facts.presence.insert(name.clone(), presence);
         }
+
         let host_of = |server: &ServerEntry| serving.get(&server.name.on_machine()?.0);
         for voter in &layout.layout_servers {
             if host_of(voter).is_some_and(|machine| machine.voter != Some(voter.identity)) {
@@ -177,6 +180,7 @@ impl Placer {
                 facts.wiped.insert(unit.identity);
             }
         }
+
         let removed_since = std::mem::take(&mut self.removed_since);
         let missed = layout
             .units
@@ -227,6 +231,7 @@ impl Placer {
             if found.blank || may_be_listed || self.kept_at.contains_key(&unit.identity) {
                 continue;
             }
+
             let reset = reset_unit(log, &unit.address, Some(unit.identity), false);
             let error = match clock.within(RESET_WITHIN, reset).await {
                 Ok(Ok(_)) => continue,
@@ -358,6 +363,7 @@ async fn carry_out(
         sequencer: step.sequencer,
         ..LayoutEdit::default()
     };
+
     let mut promised = BTreeMap::new();
     for (chain, machine) in &step.joins {
         let unit = servers.open_unit(machine).await?;
@@ -372,6 +378,7 @@ async fn carry_out(
         room.map_err(|failure| StepError::Unit(machine.clone(), failure))?;
         edit.join.push((*chain, unit));
     }
+
     for machines in &step.chains {
         let mut chain = vec![];
         for machine in machines {
@@ -382,6 +389,7 @@ async fn carry_out(
     for machine in &step.spares {
         edit.spares.push(servers.open_unit(machine).await?);
     }
+
     for machine in &step.standbys {
         edit.standbys
             .push(servers.find(machine, MachineServer::Sequencer).await?);
@@ -394,6 +402,7 @@ async fn carry_out(
         }
         edit.layout_servers = Some(voters);
     }
+
     let made = make_layout(log, layout.term, &edit, &why).await;
     made.map(drop).map_err(StepError::Term)
 }

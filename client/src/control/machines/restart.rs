@@ -73,6 +73,7 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
                 }
                 None => return Err(HandOverError::Needed),
             };
+
             if backoff.is_over() {
                 return Err(error);
             }
@@ -98,6 +99,7 @@ async fn silent_servers(log: &Log, layout: &Layout, machine: &ServerName) -> BTr
         .chain(standbys)
         .chain(units)
         .filter(|(it, _)| !it.name.is_on(machine));
+
     let silent = others.map(|(server, kind)| async move {
         let description = describe_soon(log, server, kind).await;
         description.is_none().then_some(server.identity)
@@ -120,6 +122,7 @@ pub(super) fn plan_hand_over(
     if layout.layout_servers.iter().filter(goes_on).count() < layout.majority() {
         return None;
     }
+
     let is_own = |unit: &&ServerEntry| unit.name.is_on(machine) && !is_closed_only(layout, unit);
     let leave: BTreeSet<Identity> = layout
         .units
@@ -134,6 +137,7 @@ pub(super) fn plan_hand_over(
             return None;
         }
     }
+
     let mut sequencer = None;
     if layout.sequencer.name.is_on(machine) {
         sequencer = Some(layout.standbys.iter().find(goes_on)?.name.clone());
@@ -166,6 +170,7 @@ pub fn check_machine_ready(log: &Log) -> BoxFuture<'_, Result<(), NotReady>> {
             MachineState::Removed => return Err(NotReady::NotListed),
             MachineState::Active | MachineState::Draining | MachineState::Removing => {}
         }
+
         let listed = layout.layout_servers.iter().chain([&layout.sequencer]);
         for server in listed.chain(&layout.units).filter(is_own) {
             let Some((_, which)) = server.name.on_machine() else {

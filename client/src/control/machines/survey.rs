@@ -88,6 +88,7 @@ pub(super) async fn survey(log: &Log, layout: &Layout) -> BTreeMap<ServerName, S
         {
             return None;
         }
+
         let units = description.units.iter().map(|it| MachineServer::Unit(*it));
         let unlisted = units.filter(|unit| !listed.contains(&unit.name_on(&entry.name)));
         let unlisted = join_all(unlisted.map(|unit| describe_server(log, entry, unit))).await;
@@ -100,6 +101,7 @@ pub(super) async fn survey(log: &Log, layout: &Layout) -> BTreeMap<ServerName, S
             let described = describe_server(log, entry, MachineServer::Layout).await;
             voter = Some(described.ok()?.0.identity);
         }
+
         let machine = ServingMachine {
             entry: entry.clone(),
             unlisted: unlisted.into_iter().collect::<Result<_, _>>().ok()?,

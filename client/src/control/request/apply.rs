@@ -51,6 +51,7 @@ pub(crate) fn plan<'a>(
         let layout = &newest.layout;
         let change = translate(log, layout, request).await?;
         let shown = preview_change(log, layout, request, &change).await?;
+
         // The change itself learns this from its seals.
         let sequencers = shown
             .reach
@@ -82,6 +83,7 @@ pub(crate) fn apply_request<'a>(
             }
             _ => {}
         }
+
         let mut checks = 0;
         let mut last = None;
         let mut targets = None;
@@ -98,6 +100,7 @@ pub(crate) fn apply_request<'a>(
                 reconfigure(log, why, None).await?;
                 return check_start(request, newest);
             };
+
             let change = match translate(log, old, request).await {
                 Ok(change) => change,
                 Err(refused) => {
@@ -112,6 +115,7 @@ pub(crate) fn apply_request<'a>(
             if is_already_set(&change, old) {
                 return Ok(newest);
             }
+
             let made = match preview_change(log, old, request, &change).await {
                 Ok(_) => make_layout(log, old.term, &change, why)
                     .await
@@ -125,6 +129,7 @@ pub(crate) fn apply_request<'a>(
                 Ok(_) => continue,
                 Err(error) => error,
             };
+
             // Changes by other clients make servers slow, and layouts outdated: a refusal is
             // checked again before it is returned.
             let is_outdated = log.newest_layout().await?.layout.term > old.term;
@@ -139,6 +144,7 @@ pub(crate) fn apply_request<'a>(
             {
                 return Err(error);
             }
+
             checks += u32::from(!is_outdated);
             last = Some(error);
             tried = Some((change, Arc::clone(&newest)));
@@ -306,8 +312,10 @@ async fn preview_change(
         }
         _ => (vec![change.clone()], BTreeSet::new()),
     };
+
     let shown = preview(layout, &changes, &leaving, &descriptions)
         .map_err(|error| explain_refusal(layout, change, error))?;
+
     // A silent unit that closed segments need cannot be removed: a term would change nothing.
     let closed_only = layout.units.iter().find(|unit| {
         change.leaves(&unit.identity)
@@ -337,6 +345,7 @@ fn check_spread(
     ) {
         return Ok(());
     }
+
     let chains = |layout: &Layout| layout.open_segment().chains.clone();
     // Both requests keep the numbers of chains.
     let before = chains(old)
@@ -347,6 +356,7 @@ fn check_spread(
     let Some((worse, _)) = both.find(|(chain, before)| new.uncovered(chain) > *before) else {
         return Ok(());
     };
+
     let units: Vec<&str> = new
         .units_of(&worse)
         .map(|unit| unit.name.as_str())
@@ -367,6 +377,7 @@ fn explain_refusal(layout: &Layout, change: &LayoutEdit, error: PlanError) -> Ch
             error => ChangeRequestError::Change(error.into()),
         };
     };
+
     let leaves = |name: &&String| {
         layout
             .units
@@ -382,6 +393,7 @@ fn explain_refusal(layout: &Layout, change: &LayoutEdit, error: PlanError) -> Ch
     if leaving.is_empty() {
         return ChangeRequestError::Change(error.into());
     }
+
     let back = if silent.is_empty() {
         "another unit that holds the same".to_owned()
     } else {
@@ -465,6 +477,7 @@ fn next_step(
             ..LayoutEdit::default()
         }));
     }
+
     let is_held_by_leaving = |gap: &MissingCopy| {
         let chain = &layout.segment_of(gap.segment).chains[gap.chain];
         chain.units.iter().any(|unit| is_leaving(&unit))
@@ -474,6 +487,7 @@ fn next_step(
     if !gaps.is_empty() {
         return Ok(DrainStep::Copy(gaps));
     }
+
     let replicas = usize::from(layout.settings.replicas);
     for (_, chain, stripes) in closed_chains(layout) {
         let others = chain.units.iter().filter(|unit| !is_leaving(unit)).count();
@@ -488,6 +502,7 @@ fn next_step(
             )));
         }
     }
+
     Ok(DrainStep::Leave(LayoutEdit {
         leave: leaving.clone(),
         ..LayoutEdit::default()
@@ -520,6 +535,7 @@ async fn drain(
     preview_change(log, &newest.layout, request, &change).await?;
     let leaving = change.leave;
     let target = drain_target(&newest.layout, &leaving);
+
     'steps: for _ in 0..DRAIN_STEPS {
         let newest = log.newest_layout().await?;
         let layout = &newest.layout;

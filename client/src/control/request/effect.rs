@@ -69,6 +69,7 @@ pub(crate) fn took_effect(change: &LayoutEdit, old: &Layout, new: &Layout) -> bo
             && (change.may_return || !may_return)
             && (serves(old, unit) || new.unit(*unit).is_none())
     };
+
     let mut leaving = change.leave.iter().chain(change.replace.keys());
     let has_place = |unit: &ServerEntry| {
         serves(new, &unit.identity) || change.spares.contains(unit) && is_spare(&unit.identity)
@@ -91,6 +92,7 @@ pub(crate) fn took_effect(change: &LayoutEdit, old: &Layout, new: &Layout) -> bo
         let covers = |lost: &Span| lost.start <= span.start && span.end <= lost.end;
         span.is_empty() || new.lost.iter().any(covers)
     };
+
     new.term > old.term
         && leaving.all(is_dropped)
         && change.arrivals().all(has_place)

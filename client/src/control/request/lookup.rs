@@ -67,6 +67,7 @@ impl<'a> ServerLookup<'a> {
             }
             joining.push(server);
         }
+
         if joining.is_empty() {
             let why = "a chain needs at least one unit; try `add chain U1,U2`";
             return Err(Invalid(why.to_owned()));
@@ -234,6 +235,7 @@ impl<'a> ServerLookup<'a> {
                     why,
                 },
             })?;
+
         check_kind(address, &description, kind)?;
         if let Some(known) = self
             .layout
@@ -256,6 +258,7 @@ impl<'a> ServerLookup<'a> {
                 known.name, known.address, known.name
             )));
         }
+
         // It may belong to another cluster with the same certificates, or to the past of this one.
         let serves = [ServerState::Serving, ServerState::Full].contains(&description.state);
         let is_empty = is_empty(&description);
@@ -266,6 +269,7 @@ impl<'a> ServerLookup<'a> {
                 description.name, description.term
             )));
         }
+
         let server = described_server(&description, &parsed);
         if kind == ServerKind::Layout
             && description.state != ServerState::Blank
@@ -277,6 +281,7 @@ impl<'a> ServerLookup<'a> {
                 description.name
             )));
         }
+
         if kind == ServerKind::LogUnit && !description.blank && !is_empty {
             return Err(Precondition(format!(
                 "{} ({address}) is not blank: it holds positions below {}; expected an empty one; \

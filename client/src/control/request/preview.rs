@@ -102,15 +102,18 @@ pub(crate) fn preview(
         given.extend(change.list.iter().copied());
         Ok(())
     };
+
     for change in changes {
         make(&mut layout, change)?;
     }
+
     let copies = gaps_without(&layout, leaving);
     let mut terms = changes.len() as u64 + u64::from(!copies.is_empty());
     let mut copies: Vec<NeededCopy> = copies
         .into_iter()
         .map(|gap| estimate_copy(old, gap, descriptions))
         .collect();
+
     if !leaving.is_empty() {
         let gaps = copies.iter().map(|copy| &copy.gap);
         let list = gaps.map(|gap| (gap.segment, gap.chain, gap.unit.identity));
@@ -126,6 +129,7 @@ pub(crate) fn preview(
         make(&mut layout, &removed)?;
         terms += 1;
     }
+
     for end in changes.iter().filter_map(|change| change.move_below) {
         for (unit, stripes) in move_targets(old, end) {
             let gap = MissingCopy {
@@ -138,6 +142,7 @@ pub(crate) fn preview(
             copies.push(estimate_copy(old, gap, descriptions));
         }
     }
+
     let lost = layout.lost;
     layout.lost = spans::union([&old.lost, &lost]);
     Ok(ChangePreview {

@@ -42,6 +42,7 @@ pub fn relocate<'a>(
         .collect::<Result<_, _>>()?;
         let found: Vec<(ServerDescription, Address)> =
             found.into_iter().zip(addresses.iter().cloned()).collect();
+
         let layout = newest_known_layout(log, &found).await?;
         let mut moved = BTreeMap::new();
         let mut servers = vec![];
@@ -50,6 +51,7 @@ pub fn relocate<'a>(
             .map(|(description, address)| find_listed(&layout, description, address))
             .collect::<Result<_, _>>()?;
         refuse_copies(log, &found, &listed).await?;
+
         for ((_, address), listed) in found.iter().zip(listed) {
             moved.insert(
                 listed.address.clone(),
@@ -57,6 +59,7 @@ pub fn relocate<'a>(
             );
             servers.push((listed.name.clone(), address.clone()));
         }
+
         let host = log.host();
         let net = RelocatedNetwork {
             net: Arc::clone(&host.net),
@@ -66,6 +69,7 @@ pub fn relocate<'a>(
             net: Arc::new(net),
             ..host.clone()
         };
+
         let deciding = layout
             .layout_servers
             .into_iter()

@@ -52,6 +52,7 @@ pub(crate) async fn translate(
         }
         request => request,
     };
+
     match request {
         ChangeRequest::Rebuild => {}
         ChangeRequest::Upgrade => {
@@ -130,6 +131,7 @@ pub(crate) async fn translate(
         ChangeRequest::TrustRestarted(trusted) => change.trust_restarted = Some(*trusted),
         ChangeRequest::Spread(rule) => change.spread = Some(spread(*rule, layout)?),
     }
+
     check_sole_copies(log, layout, &change).await?;
     Ok(change)
 }
@@ -170,6 +172,7 @@ fn replicas(replicas: u16, layout: &Layout) -> Result<u16, ChangeRequestError> {
             "{replicas} replicas; expected 1 to {REPLICAS_MAX}; try `replicas=3`"
         )));
     }
+
     let spread = layout.settings.spread;
     if replicas < spread.places() {
         let regions = spread.regions.min(replicas as u8);
@@ -179,6 +182,7 @@ fn replicas(replicas: u16, layout: &Layout) -> Result<u16, ChangeRequestError> {
             "chains of {replicas} units cannot cover `{spread}`; run `milonga cluster set spread={weaker}` first"
         )));
     }
+
     if layout.has_machines() {
         let machines = layout.machines.members().count();
         if usize::from(replicas) <= machines {
@@ -188,6 +192,7 @@ fn replicas(replicas: u16, layout: &Layout) -> Result<u16, ChangeRequestError> {
             "{replicas} copies need as many machines, and there are {machines}; add more with `milonga node token` first"
         )));
     }
+
     let needed = usize::from(replicas) * layout.open_segment().chains.len();
     let there = layout.units.len() + layout.spares.len();
     if replicas > layout.settings.replicas && needed > there {
@@ -289,6 +294,7 @@ fn evict(
         change.force.clone_from(&change.leave);
         return Ok(());
     }
+
     let leaving = servers.leaving_unit(unit)?;
     // P3 protects what a spare does not hold.
     if let Some((number, [_])) = servers.chain_of(leaving)
@@ -317,6 +323,7 @@ async fn replace(
     }
     let in_place = std::slice::from_ref(&leaving.name);
     let joining = servers.find_joining(new, in_place).await?;
+
     if servers.chain_of(leaving).is_some() {
         change.replace.insert(leaving.identity, joining);
     } else {
@@ -361,6 +368,7 @@ async fn lose_chains(
     } else {
         change.without = servers.check_chains(chains)?;
     }
+
     let lost = change
         .without
         .iter()
@@ -419,11 +427,13 @@ async fn layout_servers(
             named.len()
         )));
     }
+
     let present = servers.layout.layout_servers.iter();
     let leaving: Vec<ServerName> = present
         .filter(|it| !named.iter().any(|named| is_named(it, named)))
         .map(|it| it.name.clone())
         .collect();
+
     let mut set: Vec<ServerEntry> = vec![];
     for named in named {
         let server = match find_server(&servers.layout.layout_servers, named) {
