@@ -346,7 +346,12 @@ mod tests {
     async fn only_differing_replicas_mark_the_log_as_diverged() {
         let cluster = miniature::Cluster::new(1, 3, 1, 1);
         let (host, caller) = cluster.connect(Role::Control);
-        let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        let log = Log::new(
+            host,
+            caller,
+            vec![cluster.address()],
+            milonga_client::Options::default(),
+        );
         log.append("right").await.unwrap();
         let is_marked_soon = async || {
             let reports = &cluster.report_lists()[0];

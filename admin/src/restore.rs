@@ -5,8 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use milonga_client::control::Genesis;
-use milonga_client::control::transfer;
-use milonga_client::control::transfer::{RestoreError, SavedLog};
+use milonga_client::control::transfer::{self, RestoreError, SavedLog};
 use milonga_client::{AppendError, Log, Position};
 use milonga_objects::cursors::{CursorCondition, CursorUpdate};
 use milonga_objects::retention::{

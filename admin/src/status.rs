@@ -8,9 +8,8 @@ mod space;
 use std::fmt;
 use std::time::Duration;
 
-use milonga_client::control::caretaking;
 use milonga_client::control::caretaking::{
-    ClusterProbe, ProbedServer, UpgradeObstacles, probe_all,
+    self, ClusterProbe, ProbedServer, UpgradeObstacles, probe_all,
 };
 use milonga_client::{Log, Unavailable};
 use milonga_wire::{

@@ -21,8 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use milonga_client::control::caretaking::NotReady;
-use milonga_client::control::membership;
-use milonga_client::control::membership::MembershipError;
+use milonga_client::control::membership::{self, MembershipError};
 use milonga_client::{Log, SpaceClass, Unavailable};
 use milonga_host::{Clock, Host, Moment, Service, join_all};
 use milonga_layout::LayoutService;

@@ -2,8 +2,7 @@
 
 use std::ops::Deref;
 
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::LayoutEdit;
+use milonga_client::control::caretaking::{self, LayoutEdit};
 use milonga_client::{Log, Options};
 use milonga_wire::{Layout, Role};
 

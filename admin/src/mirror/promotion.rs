@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use milonga_client::control::transfer;
-use milonga_client::control::transfer::MirrorError;
+use milonga_client::control::transfer::{self, MirrorError};
 use milonga_client::{Log, Position, Span, Term, Unavailable};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::{RetentionError, RetentionPolicy};

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use indicatif::BinaryBytes;
 use milonga_admin::status::{crowded_chains, segments};
 use milonga_client::Log;
-use milonga_client::control::{self, ChangePreview, ChangeRequest};
+use milonga_client::control::{ChangePreview, ChangeRequest};
 use milonga_wire::{Layout, Position, ServerEntry, Span, WriteMode};
 
 use super::context::CommandContext;

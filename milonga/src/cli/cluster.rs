@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use milonga_admin::history;
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::relocate;
-use milonga_client::control::{self, InitError};
+use milonga_client::control::InitError;
+use milonga_client::control::caretaking::{self, relocate};
 use milonga_objects::is_bound_to_position;
 use milonga_wire::Address;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use indicatif::BinaryBytes;
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::ChangeRequest;
 use milonga_client::verify::VerifyOptions;
 use milonga_client::{Log, Span, Term};
 use milonga_objects::{Map, Objects};

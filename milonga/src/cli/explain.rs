@@ -4,7 +4,7 @@ use clap::Subcommand;
 use milonga_admin::history::{self, format_millis, format_seconds};
 use milonga_admin::status::{ClusterStatus, segments};
 use milonga_client::control::caretaking;
-use milonga_client::{Entry, EntryKind, Log, control};
+use milonga_client::{Entry, EntryKind, Log};
 use milonga_explorer::{Event, Explorer, RequestDecoder};
 use milonga_objects::{AbortReason, ObjectPart, TransactionOutcome, kind_of_record};
 use milonga_store::Store;

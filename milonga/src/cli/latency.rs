@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use milonga_client::control::caretaking;
-use milonga_client::{Log, Unavailable, control};
+use milonga_client::{Log, Unavailable};
 use milonga_host::join_all;
 use milonga_wire::{ServerEntry, ServerKind};
 use serde::Serialize;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use indicatif::BinaryBytes;
 use milonga_admin::status::{MachineRow, machine_rows};
 use milonga_client::control::membership::{MembershipError, MembershipPreview};
-use milonga_client::control::{self};
 use milonga_client::control::{caretaking, membership};
 use milonga_client::{Log, ServerFailure};
 use milonga_host::join_all;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use indicatif::BinaryBytes;
-use milonga_client::control;
 use milonga_host::clock::millis;
 use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::retention::{

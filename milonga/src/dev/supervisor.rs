@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_client::control::ChangeRequest;
 use milonga_client::control::caretaking::ClusterProbe;
 use milonga_client::control::transfer::pending_restore;
-use milonga_client::{ClusterConfig, Log, control};
+use milonga_client::{ClusterConfig, Log};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
 use milonga_wire::{Layout, ServerState, Term, WriteMode};

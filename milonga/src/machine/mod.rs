@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_client::control::membership;
-use milonga_client::{Log, Options, control};
+use milonga_client::{Log, Options};
 use milonga_host::CredentialFiles;
 use milonga_host::sync::Mutex;
 use milonga_layout::LayoutConfig;

@@ -1,8 +1,7 @@
 //! Tests of retention, on a cluster in memory.
 
 use milonga_client::control::ChangeRequest;
-use milonga_client::control::transfer;
-use milonga_client::control::transfer::MirrorCopier;
+use milonga_client::control::transfer::{self, MirrorCopier};
 use milonga_client::{Log, Options};
 use milonga_wire::{Request, Role, Span, Term, UnitRequest};
 use miniature::Slot;

@@ -313,15 +313,7 @@ impl Client {
             PlayError::Unavailable(_) | PlayError::Lost(_) | PlayError::Undecided { .. } => {
                 tracing::info!(%why, "trouble");
             }
-            PlayError::Trimmed(_)
-            | PlayError::Operation { .. }
-            | PlayError::Withheld(_)
-            | PlayError::Removed
-            | PlayError::Unopened(_)
-            | PlayError::ValueTrimmed(_)
-            | PlayError::InLog(_)
-            | PlayError::ValuesTooLarge { .. }
-            | PlayError::Snapshot { .. } => {
+            _ => {
                 let _ = writeln!(std::io::stderr(), "error: client {}: {why}", self.number);
                 std::process::exit(1);
             }
@@ -424,6 +416,7 @@ impl Client {
             Ok(_) => {}
             Err(SnapshotError::Play(why)) => self.handle_error(&why),
             Err(SnapshotError::Update(error)) => drop(self.not_updated(error, false).await),
+            Err(other) => panic!("{other}"),
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use milonga_client::{ClusterConfig, Options};
+use milonga_client::ClusterConfig;
 use milonga_host::{Clock, Random};
 use milonga_objects::Keys;
 use milonga_wire::Position;

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::LayoutEdit;
+use milonga_client::control::caretaking::{self, LayoutEdit};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Layout, Role, ServerEntry, WriteMode};

@@ -6,8 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::transfer;
-use milonga_client::control::transfer::{MirrorComparison, MirrorCopier, MirrorError};
+use milonga_client::control::transfer::{self, MirrorComparison, MirrorCopier, MirrorError};
 use milonga_client::{Entry, Log, Options, Position, Span};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::Role;

@@ -7,8 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_client::control::ChangeRequest;
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::LayoutEdit;
+use milonga_client::control::caretaking::{self, LayoutEdit};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Role, TermCause};

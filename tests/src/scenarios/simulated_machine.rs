@@ -8,8 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use milonga_certs::CertificatePair;
-use milonga_client::control::membership;
-use milonga_client::control::membership::MembershipError;
+use milonga_client::control::membership::{self, MembershipError};
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, MemoryDisk, Random, Service};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use milonga_client::control;
 use milonga_frontend_server::login::{Principal, Rights};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::users::Operation::{Describe, Read};

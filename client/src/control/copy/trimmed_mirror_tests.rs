@@ -15,7 +15,6 @@ use crate::control::copy::mirror::{
 };
 use crate::control::copy::source::SourceReader;
 use crate::control::tests::dead;
-use crate::control::*;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::{Log, TrimError, Unavailable};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_client::{Entry, EntryKind, Log, Unavailable, control};
+use milonga_client::{Entry, EntryKind, Log, Unavailable};
 use milonga_frontend_server::entries::PrintedEntry;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;

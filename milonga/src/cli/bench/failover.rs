@@ -15,9 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::ChangeTimings;
-use milonga_client::control::{self};
+use milonga_client::control::caretaking::{self, ChangeTimings};
 use milonga_client::{AppendError, Log, Position, Span};
 use milonga_host::{Clock, Moment, Random, join_all};
 use milonga_wire::WriteMode;

@@ -34,10 +34,7 @@ impl SendTarget {
         let record = TopicRecord::new(key, value);
         self.0.send(txn, &record).map_err(|error| match error {
             SendError::Play(error) => error,
-            _ => {
-                let why = error.to_string();
-                PlayError::Unavailable(Unavailable::Protocol(why))
-            }
+            other => PlayError::Unavailable(Unavailable::Protocol(other.to_string())),
         })
     }
 }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use milonga_client::{
     AppendError, Log, Position, Producer, RecordOutcome, ResumeError, ResumedInput, SavedAppend,
-    control,
 };
 use milonga_frontend_server::entries::check_not_internal;
 use milonga_wire::StreamId;

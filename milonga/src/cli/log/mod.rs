@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use indicatif::BinaryBytes;
-use milonga_client::control;
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::{ClusterProbe, ProbedServer};
+use milonga_client::control::caretaking::{self, ClusterProbe, ProbedServer};
 use milonga_frontend_server::entries::{INTERNAL_STREAMS, kind_name};
 use milonga_objects::Objects;
 use milonga_wire::{Backpointers, Position, StreamId};

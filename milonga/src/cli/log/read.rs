@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{FutureExt, maybe_done};
 use milonga_admin::history::format_millis;
-use milonga_client::{End, Entry, EntryKind, Follower, Log, control};
+use milonga_client::{End, Entry, EntryKind, Follower, Log};
 use milonga_explorer::{Event, Outcome as ChangeOutcome, RequestDecoder};
 use milonga_frontend_server::entries::{
     PrintedEntry, belongs_to, check_start, is_secret, kind_name, lacks_name,

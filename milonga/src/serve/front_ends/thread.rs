@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use milonga_client::{ClusterConfig, Log, Options};
+use milonga_client::{ClusterConfig, Log};
 use milonga_host::{BoxFuture, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
 use tokio::sync::oneshot;

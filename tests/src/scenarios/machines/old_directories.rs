@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use milonga_client::control::caretaking;
-use milonga_client::control::caretaking::LayoutEdit;
+use milonga_client::control::caretaking::{self, LayoutEdit};
 use milonga_host::BoxFuture;
 
 use super::Operator;

@@ -253,7 +253,9 @@ async fn lose_page(cluster: &Cluster, front: Frontend, number: usize) -> Fronten
     drop((partition, front));
     cluster.damage("u-00", lost.0);
     let request = ChangeRequest::DeclareLost(Span::one(lost));
-    apply_request(&connect_as(cluster, Role::Admin), &request, "test")
+    connect_as(cluster, Role::Admin)
+        .control()
+        .apply(&request, "test")
         .await
         .unwrap();
     let front = front_end(cluster, 1).await;

@@ -282,7 +282,7 @@ async fn a_topic_is_promised_no_more_copies_than_the_log_guarantees() {
     let admin = connect_as(&cluster, Role::Admin);
     let guarantee = async |copies| {
         let request = ChangeRequest::MinReplicas(copies);
-        apply_request(&admin, &request, "test").await.unwrap();
+        admin.control().apply(&request, "test").await.unwrap();
     };
     guarantee(2).await;
     let front = front_end(&cluster, 1).await;

@@ -283,7 +283,7 @@ async fn a_large_batch_is_given_up_if_a_later_part_is_declared_lost() {
     cluster.damage("u-00", lost.0);
     let request = ChangeRequest::DeclareLost(Span::one(lost));
     let admin = connect_as(&cluster, Role::Admin);
-    apply_request(&admin, &request, "test").await.unwrap();
+    admin.control().apply(&request, "test").await.unwrap();
 
     let front = front_end(&cluster, 1).await;
     front.cleaner().clean_up_at(0).await.unwrap();
