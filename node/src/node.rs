@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_host::{Host, Service, TaskPanic};
+use milonga_host::{BoxFuture, Host, Service, TaskPanic};
 use milonga_layout::LayoutService;
 use milonga_wire::{Caller, MachineDescription};
 
@@ -101,54 +101,63 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError`], if a machine cannot enter its cluster, or its front ends cannot start.
-    pub async fn run(&self, on_ready: &(dyn Fn() + Sync)) -> Result<Ending, NodeError> {
-        let work = async {
-            let RunningRoles::Machine(machine) = &self.roles else {
-                return pending().await;
+    pub fn run<'a>(
+        &'a self,
+        on_ready: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Ending, NodeError>> {
+        Box::pin(async move {
+            let work = async {
+                let RunningRoles::Machine(machine) = &self.roles else {
+                    return pending().await;
+                };
+                tokio::select! {
+                    biased;
+                    () = machine.layout_server().until_set_aside() => Ok(Ending::SetAside),
+                    served = machine.serve(on_ready) => served.map(|()| Ending::Removed),
+                }
             };
+
             tokio::select! {
                 biased;
-                () = machine.layout_server().until_set_aside() => Ok(Ending::SetAside),
-                served = machine.serve(on_ready) => served.map(|()| Ending::Removed),
+                panic = self.host.tasks.until_panic() => Ok(Ending::Panic(panic)),
+                ended = Box::pin(work) => ended,
             }
-        };
-
-        tokio::select! {
-            biased;
-            panic = self.host.tasks.until_panic() => Ok(Ending::Panic(panic)),
-            ended = Box::pin(work) => ended,
-        }
+        })
     }
 
     /// The check of `/readyz`. It may ask other servers.
     ///
     /// # Errors
     /// The reason why the node is not ready, for operators.
-    pub async fn check_ready(&self) -> Result<(), String> {
-        match &self.roles {
-            RunningRoles::Single(server) => server.check_ready().await,
-            RunningRoles::Machine(machine) => machine.check_ready().await,
-        }
+    pub fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            match &self.roles {
+                RunningRoles::Single(server) => server.check_ready().await,
+                RunningRoles::Machine(machine) => machine.check_ready().await,
+            }
+        })
     }
 
     /// Stops gracefully: hands the work of a machine over, and finishes accepted requests. Returns
     /// true after a hand-over. The port must stay open meanwhile.
-    pub async fn drain(&self) -> bool {
-        let clock = &self.host.clock;
-        let (is_handed_over, finished) = match &self.roles {
-            RunningRoles::Single(server) => {
-                (false, clock.within(SERVER_DRAIN, server.finish()).await)
-            }
-            RunningRoles::Machine(machine) => (
-                machine.hand_over().await,
-                clock.within(MACHINE_DRAIN, machine.finish()).await,
-            ),
-        };
+    pub fn drain(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let clock = &self.host.clock;
+            let (is_handed_over, finished) = match &self.roles {
+                RunningRoles::Single(server) => {
+                    (false, clock.within(SERVER_DRAIN, server.finish()).await)
+                }
+                RunningRoles::Machine(machine) => (
+                    machine.hand_over().await,
+                    clock.within(MACHINE_DRAIN, machine.finish()).await,
+                ),
+            };
 
-        if finished.is_err() {
-            tracing::warn!("stopped before all requests were answered");
-        }
-        is_handed_over
+            if finished.is_err() {
+                tracing::warn!("stopped before all requests were answered");
+            }
+            is_handed_over
+        })
     }
 
     /// The time for which the port should wait for its connections after a drain.

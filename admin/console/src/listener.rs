@@ -1,6 +1,5 @@
 //! The console on its port: it observes the cluster, serves browsers, and drains.
 
-use std::convert::identity;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,13 +70,15 @@ impl ConsoleServer {
     }
 
     /// Serves browsers until `stop`, and then finishes the requests in flight.
-    pub async fn run(self, stop: impl Future<Output = ()>) {
-        let routes = http::for_local_names(router(&self.console), &self.listener);
-        tokio::select! {
-            biased;
-            () = keep_observing(self.watcher, &self.console) => {}
-            () = http::serve(self.listener, routes, identity, stop, &self.console.clock) => {}
-        }
+    pub fn run(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let routes = http::for_local_names(router(&self.console), &self.listener);
+            tokio::select! {
+                biased;
+                () = keep_observing(self.watcher, &self.console) => {}
+                () = http::serve_router(self.listener, routes, stop, &self.console.clock) => {}
+            }
+        })
     }
 }
 

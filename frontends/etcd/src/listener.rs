@@ -7,6 +7,7 @@ use milonga_client::Log;
 use milonga_frontend_server::http;
 use milonga_frontend_server::listener::ClientListener;
 use milonga_frontend_server::registry::{FrontEndRow, keep_listed};
+use milonga_host::BoxFuture;
 use milonga_objects::{Objects, OpenError};
 
 use self::authority_mask::with_masked_authority;
@@ -72,29 +73,31 @@ impl EtcdServer {
     ///
     /// # Errors
     /// [`KeyspaceRemoved`].
-    pub async fn run(
+    pub fn run(
         self,
         others: Router,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), KeyspaceRemoved> {
-        let listed = keep_listed(Objects::new(&self.log), || {
-            FrontEndRow::new("etcd", &self.url)
-        });
-        let mut routes = self.frontend.routes(others);
-        routes.others = http::for_local_names(routes.others, &self.listener);
-        let stop = async {
-            stop.await;
-            self.frontend.end_waiting_calls();
-        };
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<(), KeyspaceRemoved>> {
+        Box::pin(async move {
+            let listed = keep_listed(Objects::new(&self.log), || {
+                FrontEndRow::new("etcd", &self.url)
+            });
+            let mut routes = self.frontend.routes(others);
+            routes.others = http::for_local_names(routes.others, &self.listener);
+            let stop = async {
+                stop.await;
+                self.frontend.end_waiting_calls();
+            };
 
-        let clock = &self.log.host().clock;
-        let served = http::serve(self.listener, routes, with_masked_authority, stop, clock);
-        tokio::select! {
-            biased;
-            () = self.frontend.removed() => Err(KeyspaceRemoved(self.keyspace)),
-            () = listed => Ok(()),
-            () = self.frontend.retention().run() => Ok(()),
-            () = served => Ok(()),
-        }
+            let clock = &self.log.host().clock;
+            let served = http::serve(self.listener, routes, with_masked_authority, stop, clock);
+            tokio::select! {
+                biased;
+                () = self.frontend.removed() => Err(KeyspaceRemoved(self.keyspace)),
+                () = listed => Ok(()),
+                () = self.frontend.retention().run() => Ok(()),
+                () = served => Ok(()),
+            }
+        })
     }
 }

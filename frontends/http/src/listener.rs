@@ -1,12 +1,11 @@
 //! The API on a port of its own: it serves clients, is listed in the cluster, and drains.
 
-use std::convert::identity;
-
 use milonga_client::Log;
 use milonga_frontend_server::http;
 use milonga_frontend_server::listener::ClientListener;
 use milonga_frontend_server::registry::{FrontEndRow, keep_listed};
 use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_host::BoxFuture;
 use milonga_objects::Objects;
 
 use crate::protocol::error::ApiError;
@@ -36,23 +35,25 @@ impl HttpServer {
     }
 
     /// Serves clients until `stop`, and then finishes the requests in flight.
-    pub async fn run(self, stop: impl Future<Output = ()>) {
-        let clock = &self.log.host().clock;
-        let listed = keep_listed(Objects::new(&self.log), || {
-            FrontEndRow::new("http", &self.url)
-        });
-        let api = log_routes(
-            &self.log,
-            &RequestMemory::new(self.listener.message_bytes(), clock),
-            self.listener.login_options().clone(),
-        )
-        .fallback(|| async { ApiError::NoPath });
-        let routes = http::for_local_names(api, &self.listener);
+    pub fn run(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let clock = &self.log.host().clock;
+            let listed = keep_listed(Objects::new(&self.log), || {
+                FrontEndRow::new("http", &self.url)
+            });
+            let api = log_routes(
+                &self.log,
+                &RequestMemory::new(self.listener.message_bytes(), clock),
+                self.listener.login_options().clone(),
+            )
+            .fallback(|| async { ApiError::NoPath });
+            let routes = http::for_local_names(api, &self.listener);
 
-        tokio::select! {
-            biased;
-            () = listed => {}
-            () = http::serve(self.listener, routes, identity, stop, clock) => {}
-        }
+            tokio::select! {
+                biased;
+                () = listed => {}
+                () = http::serve_router(self.listener, routes, stop, clock) => {}
+            }
+        })
     }
 }

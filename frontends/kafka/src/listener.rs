@@ -3,6 +3,7 @@
 use milonga_client::Log;
 use milonga_frontend_server::listener::{ClientListener, serve_while_trusted};
 use milonga_frontend_server::registry::{FrontEndRow, keep_listed, largest_lags};
+use milonga_host::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::{BrokerAddress, Frontend, FrontendOptions, StartError};
@@ -55,27 +56,32 @@ impl KafkaServer {
     ///
     /// # Errors
     /// [`NamespaceRemoved`].
-    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), NamespaceRemoved> {
-        let frontend = self.frontend;
-        let listed = keep_listed(frontend.objects().clone(), || FrontEndRow {
-            lag: largest_lags(frontend.group_lag()),
-            ..FrontEndRow::new("kafka", &self.address)
-        });
-        let ended = CancellationToken::new();
-        // The process may go on, and would acknowledge records of removed topics.
-        let _close_connections = ended.clone().drop_guard();
+    pub fn run(
+        self,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<(), NamespaceRemoved>> {
+        Box::pin(async move {
+            let frontend = self.frontend;
+            let listed = keep_listed(frontend.objects().clone(), || FrontEndRow {
+                lag: largest_lags(frontend.group_lag()),
+                ..FrontEndRow::new("kafka", &self.address)
+            });
+            let ended = CancellationToken::new();
+            // The process may go on, and would acknowledge records of removed topics.
+            let _close_connections = ended.clone().drop_guard();
 
-        tokio::select! {
-            biased;
-            () = frontend.removed() => return Err(NamespaceRemoved),
-            never = serve(self.listener, frontend.clone(), ended) => never,
-            () = frontend.run_retention() => {}
-            () = listed => {}
-            () = stop => {}
-        }
+            tokio::select! {
+                biased;
+                () = frontend.removed() => return Err(NamespaceRemoved),
+                never = serve(self.listener, frontend.clone(), ended) => never,
+                () = frontend.run_retention() => {}
+                () = listed => {}
+                () = stop => {}
+            }
 
-        frontend.hand_over().await;
-        Ok(())
+            frontend.hand_over().await;
+            Ok(())
+        })
     }
 }
 

@@ -17,7 +17,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
-use milonga_host::Clock;
+use milonga_host::{BoxFuture, Clock};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -127,6 +127,16 @@ pub async fn serve<R, S>(
     drop(listener);
     draining.cancel();
     let _ = clock.within(DRAIN, connections.count()).await;
+}
+
+/// Like [`serve`], for plain routes. Not generic, so that their HTTP server is compiled once.
+pub fn serve_router<'a>(
+    listener: ClientListener,
+    routes: Router,
+    stop: BoxFuture<'a, ()>,
+    clock: &'a Clock,
+) -> BoxFuture<'a, ()> {
+    Box::pin(serve(listener, routes, std::convert::identity, stop, clock))
 }
 
 /// Confines a panic, which has been reported, to one connection.

@@ -7,7 +7,7 @@ use axum::Router;
 use milonga_client::Log;
 use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_frontend_server::request_memory::{self, RequestMemory};
-use milonga_host::{Host, Moment};
+use milonga_host::{BoxFuture, Host, Moment};
 use milonga_objects::OpenError;
 use milonga_objects::retention::RetentionTask;
 use milonga_store::keys::keyspace::Keyspace;
@@ -79,68 +79,70 @@ impl Frontend {
     ///
     /// # Errors
     /// [`OpenError`].
-    pub async fn open_for_port(
-        log: &Log,
-        name: &str,
+    pub fn open_for_port<'a>(
+        log: &'a Log,
+        name: &'a str,
         info: FrontendInfo,
         options: LoginOptions,
         request_bytes: usize,
-    ) -> Result<Self, OpenError> {
-        let replica = Replica::open(log, name, &info).await?;
-        let served = ServedData::Keyspace(replica.view().stream());
-        let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
-        logins.policy().await?;
+    ) -> BoxFuture<'a, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let replica = Replica::open(log, name, &info).await?;
+            let served = ServedData::Keyspace(replica.view().stream());
+            let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
+            logins.policy().await?;
 
-        let quota = Quota::new(&replica, info.limits.quota_bytes);
-        let keys = Keys::new(&replica, &quota, info.limits.operations_max);
-        let members = Members::new(&replica, &info);
-        let leases = Leases::new(&replica, &quota, &members);
-        let health = Health::new(&replica, &quota);
-        let stopping = CancellationToken::new();
-        let front = Self {
-            compactor: Compactor::new(&replica),
-            locks: Locks::new(&replica, &keys, &leases, &stopping),
-            maintenance: Maintenance::new(&replica, &quota, &health),
-            snapshots: Snapshots::new(&replica),
-            auth: Auth::new(&replica, &logins),
-            logins,
-            keyspace: name.into(),
-            request_memory: RequestMemory::new(request_bytes, &log.host().clock),
-            limits: DecodeLimits::new(info.limits.operations_max),
-            replica,
-            quota,
-            keys,
-            members,
-            leases,
-            health,
-            stopping,
-        };
+            let quota = Quota::new(&replica, info.limits.quota_bytes);
+            let keys = Keys::new(&replica, &quota, info.limits.operations_max);
+            let members = Members::new(&replica, &info);
+            let leases = Leases::new(&replica, &quota, &members);
+            let health = Health::new(&replica, &quota);
+            let stopping = CancellationToken::new();
+            let front = Self {
+                compactor: Compactor::new(&replica),
+                locks: Locks::new(&replica, &keys, &leases, &stopping),
+                maintenance: Maintenance::new(&replica, &quota, &health),
+                snapshots: Snapshots::new(&replica),
+                auth: Auth::new(&replica, &logins),
+                logins,
+                keyspace: name.into(),
+                request_memory: RequestMemory::new(request_bytes, &log.host().clock),
+                limits: DecodeLimits::new(info.limits.operations_max),
+                replica,
+                quota,
+                keys,
+                members,
+                leases,
+                health,
+                stopping,
+            };
 
-        log.host().tasks.spawn_essential(
-            "periodic checks",
-            run_periodic_checks(
-                log.host().clone(),
-                Arc::downgrade(&front.leases),
-                Arc::downgrade(&front.quota),
-            ),
-        );
-        log.host().tasks.spawn_essential(
-            "compaction",
-            drop_compacted_history(
-                log.host().clone(),
+            log.host().tasks.spawn_essential(
+                "periodic checks",
+                run_periodic_checks(
+                    log.host().clone(),
+                    Arc::downgrade(&front.leases),
+                    Arc::downgrade(&front.quota),
+                ),
+            );
+            log.host().tasks.spawn_essential(
+                "compaction",
+                drop_compacted_history(
+                    log.host().clone(),
+                    Arc::downgrade(&front.replica),
+                    Arc::downgrade(&front.quota),
+                ),
+            );
+            log.host().tasks.spawn(report_gauges(
+                log.host().clock.clone(),
                 Arc::downgrade(&front.replica),
                 Arc::downgrade(&front.quota),
-            ),
-        );
-        log.host().tasks.spawn(report_gauges(
-            log.host().clock.clone(),
-            Arc::downgrade(&front.replica),
-            Arc::downgrade(&front.quota),
-        ));
-        if let Some(age) = info.history_max {
-            front.compactor.compact_at_age(age);
-        }
-        Ok(front)
+            ));
+            if let Some(age) = info.history_max {
+                front.compactor.compact_at_age(age);
+            }
+            Ok(front)
+        })
     }
 
     /// All methods that this front end offers, for HTTP/1.1 and HTTP/2. A listener adds an

@@ -10,8 +10,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use milonga_frontend_server::login::Peer;
 use milonga_frontend_server::roles::RefusedClient;
-use milonga_host::Clock;
 use milonga_host::clock::DeadlineElapsed;
+use milonga_host::{BoxFuture, Clock};
 use milonga_objects::PlayError;
 use milonga_store::topics::codec::Malformed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -94,20 +94,22 @@ impl From<PlayError> for ConnectionError {
 }
 
 /// Serves the client at the address `host` until it ends the connection, or is locked out.
-pub(super) async fn serve_requests(
-    services: &Services,
-    peer: &Peer,
-    reader: Box<dyn AsyncRead + Send + Unpin + '_>,
-    writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
-    host: &str,
-) -> Result<(), ConnectionError> {
-    let login = ConnectionLogin::begin(services, peer).await?;
-    let ended = login.until_ended();
-    tokio::select! {
-        biased;
-        why = ended => Err(why),
-        served = Box::pin(serve_frames(services, login, reader, writer, host)) => served,
-    }
+pub(super) fn serve_requests<'a>(
+    services: &'a Services,
+    peer: &'a Peer,
+    reader: Box<dyn AsyncRead + Send + Unpin + 'a>,
+    writer: Box<dyn AsyncWrite + Send + Unpin + 'a>,
+    host: &'a str,
+) -> BoxFuture<'a, Result<(), ConnectionError>> {
+    Box::pin(async move {
+        let login = ConnectionLogin::begin(services, peer).await?;
+        let ended = login.until_ended();
+        tokio::select! {
+            biased;
+            why = ended => Err(why),
+            served = Box::pin(serve_frames(services, login, reader, writer, host)) => served,
+        }
+    })
 }
 
 async fn serve_frames(

@@ -34,12 +34,14 @@ impl Frontend {
     ///
     /// # Errors
     /// [`StartError`].
-    pub async fn open(log: &Log, options: FrontendOptions) -> Result<Self, StartError> {
-        let services = Services::start(log, options).await?;
-        metrics::describe();
-        Ok(Self {
-            services,
-            peer: Arc::new(Peer::LOCAL),
+    pub fn open(log: &Log, options: FrontendOptions) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(async move {
+            let services = Services::start(log, options).await?;
+            metrics::describe();
+            Ok(Self {
+                services,
+                peer: Arc::new(Peer::LOCAL),
+            })
         })
     }
 
@@ -66,13 +68,13 @@ impl Frontend {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'a,
     {
         let (reader, writer) = tokio::io::split(stream);
-        Box::pin(serve_requests(
+        serve_requests(
             &self.services,
             &self.peer,
             Box::new(reader),
             Box::new(writer),
             host,
-        ))
+        )
     }
 
     /// The background work that writes snapshots of the catalogue, the transactions and the share

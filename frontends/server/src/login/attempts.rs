@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::sync::Mutex;
-use milonga_host::{Clock, Host, Moment, run_blocking};
+use milonga_host::{BoxFuture, Clock, Host, Moment, run_blocking};
 use milonga_objects::users::{
     AccessPolicy, HashBytes, PasswordHash, ScramHash, ScramMechanism, User, UsersState, UsersUpdate,
 };
@@ -149,41 +149,44 @@ impl Logins {
     ///
     /// # Errors
     /// [`LoginError`].
-    pub async fn check_password(
-        &self,
-        name: &str,
-        password: &[u8],
+    pub fn check_password<'a>(
+        &'a self,
+        name: &'a str,
+        password: &'a [u8],
         address: IpAddr,
-    ) -> Result<Principal, LoginError> {
-        let pace = &self.pace;
-        let attempt = async {
-            let of_name = pace.turn_of_name(name, address).await?;
-            let known = self.users.read_within(super::POLICY_AGE_MAX, |it| {
-                it.policy().users().get(name).cloned()
-            });
-            if let Some(user) = known.await?.filter(|it| pace.remembers(name, it, password)) {
+    ) -> BoxFuture<'a, Result<Principal, LoginError>> {
+        Box::pin(async move {
+            let pace = &self.pace;
+            let attempt = async {
+                let of_name = pace.turn_of_name(name, address).await?;
+                let known = self.users.read_within(super::POLICY_AGE_MAX, |it| {
+                    it.policy().users().get(name).cloned()
+                });
+                if let Some(user) = known.await?.filter(|it| pace.remembers(name, it, password)) {
+                    of_name.pass();
+                    return Ok(password_login(name, &user));
+                }
+
+                let of_address = pace.turn_of_address(address).await?;
+                let user = self.policy().await?.users().get(name).cloned();
+
+                // Unknown names are hashed too, so that timing does not reveal which users exist.
+                let hash = user
+                    .as_ref()
+                    .and_then(|user| user.password.first().cloned());
+                let hash = hash.unwrap_or_else(|| {
+                    PasswordHash::Scram(self.decoy(vec![], ScramMechanism::Sha256))
+                });
+                let is_right = pace.verify(hash, password.to_vec()).await && !password.is_empty();
+                let user = user.filter(|_| is_right).ok_or(LoginError::Invalid)?;
+
+                pace.remember(name, &user, password);
                 of_name.pass();
-                return Ok(password_login(name, &user));
-            }
-
-            let of_address = pace.turn_of_address(address).await?;
-            let user = self.policy().await?.users().get(name).cloned();
-
-            // Unknown names are hashed too, so that timing does not reveal which users exist.
-            let hash = user
-                .as_ref()
-                .and_then(|user| user.password.first().cloned());
-            let hash = hash
-                .unwrap_or_else(|| PasswordHash::Scram(self.decoy(vec![], ScramMechanism::Sha256)));
-            let is_right = pace.verify(hash, password.to_vec()).await && !password.is_empty();
-            let user = user.filter(|_| is_right).ok_or(LoginError::Invalid)?;
-
-            pace.remember(name, &user, password);
-            of_name.pass();
-            of_address.pass();
-            Ok(password_login(name, &user))
-        };
-        self.conclude(name, address, Box::pin(attempt)).await
+                of_address.pass();
+                Ok(password_login(name, &user))
+            };
+            self.conclude(name, address, Box::pin(attempt)).await
+        })
     }
 
     /// The hash with which a login by SCRAM begins. A name without one gets a decoy.

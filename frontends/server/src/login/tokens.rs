@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
 use milonga_objects::users::{TokenDigest, UsersState, UsersUpdate};
 use ring::digest::{SHA256, digest};
@@ -37,44 +38,49 @@ impl Logins {
     ///
     /// # Errors
     /// [`LoginError::Invalid`] if the password has changed meanwhile, or was not the proof.
-    pub async fn issue_token(&self, principal: &Principal) -> Result<String, LoginError> {
-        let Principal::User(UserLogin {
-            name,
-            password_set: Some(password_set),
-            ..
-        }) = principal
-        else {
-            return Err(LoginError::Invalid);
-        };
+    pub fn issue_token<'a>(
+        &'a self,
+        principal: &'a Principal,
+    ) -> BoxFuture<'a, Result<String, LoginError>> {
+        Box::pin(async move {
+            let Principal::User(UserLogin {
+                name,
+                password_set: Some(password_set),
+                ..
+            }) = principal
+            else {
+                return Err(LoginError::Invalid);
+            };
 
-        let token = URL_SAFE_NO_PAD.encode([self.random().id(), self.random().id()].concat());
-        let digest = digest_of(token.as_bytes());
-        let begin = UsersUpdate::BeginSession(digest, name.to_string(), *password_set);
-        let sessions = &self.sessions;
+            let token = URL_SAFE_NO_PAD.encode([self.random().id(), self.random().id()].concat());
+            let digest = digest_of(token.as_bytes());
+            let begin = UsersUpdate::BeginSession(digest, name.to_string(), *password_set);
+            let sessions = &self.sessions;
 
-        // Without an earlier mark, the new session would be due for renewal.
-        sessions.observe().await?;
-        let refused = match sessions.write(&begin).await {
-            Err(error) if is_disk_full(&error) => error,
-            outcome => return outcome.map(|()| token),
-        };
+            // Without an earlier mark, the new session would be due for renewal.
+            sessions.observe().await?;
+            let refused = match sessions.write(&begin).await {
+                Err(error) if is_disk_full(&error) => error,
+                outcome => return outcome.map(|()| token),
+            };
 
-        let _turn = self.reserve_turn.lock().await;
-        let shared = sessions.budget.lock().shared_token(name);
-        if let Some(shared) = shared {
-            match self.check_token(shared.as_bytes()).await {
-                Ok(owner) if owner == *principal => return Ok(shared),
-                Ok(_) | Err(LoginError::Invalid) => {}
-                Err(error) => return Err(error),
+            let _turn = self.reserve_turn.lock().await;
+            let shared = sessions.budget.lock().shared_token(name);
+            if let Some(shared) = shared {
+                match self.check_token(shared.as_bytes()).await {
+                    Ok(owner) if owner == *principal => return Ok(shared),
+                    Ok(_) | Err(LoginError::Invalid) => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
 
-        sessions
-            .budget
-            .lock()
-            .share_token(name, token.clone(), digest);
-        Box::pin(sessions.write_in_reserve((name, &digest), &begin, refused)).await?;
-        Ok(token)
+            sessions
+                .budget
+                .lock()
+                .share_token(name, token.clone(), digest);
+            Box::pin(sessions.write_in_reserve((name, &digest), &begin, refused)).await?;
+            Ok(token)
+        })
     }
 
     /// The user of a token. It usually sends no request. Not rate-limited, since tokens cannot be
