@@ -155,7 +155,7 @@ impl Faults {
                 };
                 let of_wires = disk.is_empty() || random.below(3) > 0;
                 let harm = *pick(&random, if of_wires { wires } else { &disk });
-                let harmed = harm.begin(cluster, disks, server).await?;
+                let harmed = harm.begin(cluster, disks, server)?;
                 self.note(format!("server {}: {role}", harm.name()), name);
                 self.pause(&clock, away * 2).await;
                 harmed.end(cluster, disks, server).await?;

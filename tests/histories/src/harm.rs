@@ -58,7 +58,7 @@ impl Harm {
         }
     }
 
-    pub(super) async fn begin(
+    pub(super) fn begin(
         self,
         cluster: &Cluster,
         disks: &Disks,
@@ -81,7 +81,7 @@ impl Harm {
             Self::FailedDisk => strace = Some(inject(server, "error=EIO")?),
             Self::LyingDisk => strace = Some(inject(server, "retval=0")?),
             Self::FullDisk => disks.fill(&server.name)?,
-            Self::PowerCut => disks.cut_power(cluster, &server.name).await?,
+            Self::PowerCut => disks.cut_power(cluster, &server.name)?,
         }
         Ok(ActiveFault { harm: self, strace })
     }
@@ -108,7 +108,7 @@ impl ActiveFault {
     pub(super) async fn end(self, cluster: &Cluster, disks: &Disks, server: &Server) -> Result<()> {
         run("nft", &["flush chain inet histories lost"])?;
         if self.harm == Harm::LyingDisk {
-            disks.cut_power(cluster, &server.name).await?;
+            disks.cut_power(cluster, &server.name)?;
         }
         if let Some(mut strace) = self.strace {
             // On SIGTERM, strace detaches from the server first. It may have ended already.

@@ -97,8 +97,7 @@ struct RunArgs {
     #[arg(long)]
     calm: bool,
     /// Also injects packet loss, disk failures, full and lying disks, power failures and wrong
-    /// clocks. Needs root and the packages iproute2, nftables, strace, e2fsprogs, xfsprogs and
-    /// faketime.
+    /// clocks. Needs root and the packages iproute2, nftables, strace, e2fsprogs and faketime.
     #[arg(long, conflicts_with = "calm")]
     harm: bool,
     /// Stops all servers at least N times, and starts them in any order, up to two minutes apart.

@@ -8,14 +8,13 @@ use anyhow::{Context, Result, bail};
 const ALONE: &str = "MILONGA_HISTORIES_ALONE";
 
 /// Required programs: each with arguments that always succeed, and its package.
-const NEEDED: [(&str, &[&str], &str); 7] = [
+const NEEDED: [(&str, &[&str], &str); 6] = [
     (
         "unshare",
         &["--net", "--mount", "true"],
         "util-linux, and root",
     ),
     ("mkfs.ext4", &["-V"], "e2fsprogs"),
-    ("xfs_io", &["-V"], "xfsprogs"),
     ("faketime", &["-f", "+1d", "true"], "faketime"),
     ("ip", &["link"], "iproute2"),
     ("nft", &["--version"], "nftables"),

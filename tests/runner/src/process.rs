@@ -34,6 +34,17 @@ pub fn output_of(command: &mut Command) -> Result<String> {
     Ok(out.into_owned())
 }
 
+/// Repeats `attempt` until it succeeds, for at least half a minute.
+pub(crate) fn retry<T>(attempt: impl Fn() -> Result<T>) -> Result<T> {
+    for _ in 0..POLLS_MAX / 10 {
+        if let Ok(value) = attempt() {
+            return Ok(value);
+        }
+        std::thread::sleep(POLL_PAUSE);
+    }
+    attempt()
+}
+
 /// A child process. A drop kills it.
 pub struct Process {
     child: Child,
