@@ -1,11 +1,12 @@
-//! A cluster whose servers are spread over network namespaces: one machine for each, or several.
+//! Separate servers in network namespaces, for tests that cut off a single server or choose the
+//! first layout. `milonga start` allows neither.
 
-use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use milonga_client::Log;
 use milonga_host::sync::MutexGuard;
+use runner::Process;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -29,20 +30,11 @@ pub(crate) struct Placed {
 /// Servers on the nodes of a network.
 pub(crate) struct Machines {
     /// Dropped first, so that processes end before their namespaces.
-    children: Vec<Child>,
+    children: Vec<Process>,
     pub(crate) net: Net,
     home: TempDir,
     servers: Vec<Placed>,
     _alone: MutexGuard<'static, ()>,
-}
-
-impl Drop for Machines {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
 }
 
 impl Machines {
@@ -61,8 +53,7 @@ impl Machines {
         };
         machines.certify();
         for server in machines.servers.clone() {
-            let child = machines.serve(&server);
-            machines.children.push(child);
+            machines.serve(&server);
         }
         Some(machines)
     }
@@ -91,7 +82,7 @@ impl Machines {
         }
     }
 
-    fn serve(&self, server: &Placed) -> Child {
+    fn serve(&mut self, server: &Placed) {
         let role = server.role;
         let name = server.name.as_str();
         let address = self.address(server);
@@ -112,19 +103,18 @@ impl Machines {
             command.args(["--caretaker-cert", &self.text("certs/caretaker.pem")]);
             command.args(["--caretaker-key", &self.text("certs/caretaker.key")]);
         }
-        let (child, line) = self.spawn(server.node, command);
-        assert!(line.contains(&address), "{name}: {line:?}");
-        child
+        self.spawn(server.node, command, &address);
     }
 
-    /// Starts a process on `node`. Returns its first line, too.
-    fn spawn(&self, node: &str, mut command: Command) -> (Child, String) {
-        command.stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = self.net.inside(node, || command.spawn().unwrap());
-        let mut line = String::new();
-        let stdout = child.stdout.take().unwrap();
-        BufReader::new(stdout).read_line(&mut line).unwrap();
-        (child, line)
+    /// Starts a process on `node`, and waits until it listens on `address`.
+    fn spawn(&mut self, node: &str, mut command: Command, address: &str) {
+        let log = self.file(&format!("{}.log", self.children.len()));
+        let spawn = || Process::spawn(&mut command, &log).unwrap();
+        let mut child = self.net.inside(node, spawn);
+
+        let line = child.await_line().unwrap();
+        assert!(line.contains(address), "{node}: {line:?}");
+        self.children.push(child);
     }
 
     /// Starts a front end for etcd's clients on each of `nodes`. It listens there on `address`.
@@ -133,9 +123,7 @@ impl Machines {
             let mut command = milonga();
             command.arg("--cluster").arg(self.file("control.toml"));
             command.args(["etcd", "--listen", address]);
-            let (child, line) = self.spawn(node, command);
-            self.children.push(child);
-            assert!(line.contains(address), "{node}: {line:?}");
+            self.spawn(node, command, address);
         }
     }
 
