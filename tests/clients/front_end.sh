@@ -5,8 +5,14 @@
 # whole machine dies. With separate servers, a sequencer or a log unit dies along, and starts again at once.
 set -euo pipefail
 
-port=PORT_$2 member=$2
-[ "$SERVERS" = separate ] || member=$((($2 - 1) % 2 + 1))
+port=PORT_$2 member=$((($2 - 1) % 2 + 1))
+if [ "$SERVERS" = separate ]; then
+    protocols=(etcd kafka) servers=(unit-1 sequencer-1)
+    [ "$1" = kill ] || exec "$RUNNER" start "front-end-$2" -- "${protocols[$2 / 3]}" --listen "127.0.0.1:${!port}"
+    "$RUNNER" kill "front-end-$2"
+    "$RUNNER" kill "${servers[$2 % 2]}"
+    exec "$RUNNER" start "${servers[$2 % 2]}"
+fi
 [ "$1" = start ] || exec "$RUNNER" kill "$member"
 
 # Only for the port: a machine that keeps dying serves at once, but waits minutes for its place in the chains.

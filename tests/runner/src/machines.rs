@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result};
 
+use crate::network::Network;
 use crate::process::{Process, command_of, output_of};
 
 /// The port for other machines and native clients.
@@ -25,6 +26,10 @@ pub struct Machines {
     pub open_files_max: Option<u32>,
     /// The first three numbers of their addresses.
     pub network: String,
+    /// Puts each on the node of its number instead.
+    pub namespaces: Option<Network>,
+    /// More flags for the start that begins the cluster, such as `--restore`.
+    pub founding_flags: Vec<String>,
     home: PathBuf,
     processes: BTreeMap<usize, Process>,
     /// The flags that [`Machines::form`] has given each, for later starts.
@@ -57,6 +62,8 @@ impl Machines {
             program: program.to_owned(),
             open_files_max: None,
             network,
+            namespaces: None,
+            founding_flags: vec![],
             home: home.to_owned(),
             processes: BTreeMap::new(),
             flags: vec![],
@@ -71,7 +78,10 @@ impl Machines {
 
     /// The address of any port of a machine.
     pub fn port(&self, number: usize, port: u16) -> String {
-        format!("{}.{number}:{port}", self.network)
+        match self.namespaces {
+            Some(_) => format!("{}:{port}", Network::host(number)),
+            None => format!("{}.{number}:{port}", self.network),
+        }
     }
 
     /// The directory of a machine.
@@ -81,16 +91,18 @@ impl Machines {
 
     /// The command that starts the directory `number` at the address of the machine `at`.
     pub fn command(&self, number: usize, at: usize) -> Command {
-        let mut command = command_of(&self.program);
-        if let Some(limit) = self.open_files_max {
-            command = command_of("sh");
-            command.args([
-                "-c",
-                &format!(r#"ulimit -n {limit} && exec "$0" "$@""#),
-                &self.program,
-            ]);
+        let mut words = vec![];
+        if let Some(network) = &self.namespaces {
+            let namespace = format!("--net={}", network.namespace(at).display());
+            words.extend(["nsenter".to_owned(), namespace]);
         }
+        if let Some(limit) = self.open_files_max {
+            words.extend(["prlimit".to_owned(), format!("--nofile={limit}")]);
+        }
+        words.push(self.program.clone());
 
+        let mut command = command_of(&words[0]);
+        command.args(&words[1..]);
         command
             .args(["start", "--listen", &self.address(at), "--dir"])
             .arg(self.dir(number));
@@ -122,7 +134,11 @@ impl Machines {
     /// If a machine or a command fails.
     pub fn form(&mut self, flags: Vec<Vec<String>>) -> Result<()> {
         self.flags = flags;
-        self.launch(1, 1, &["--new-cluster"])?.await_ready()?;
+        let founding = self.founding_flags.clone();
+        let mut first = vec!["--new-cluster"];
+        first.extend(founding.iter().map(String::as_str));
+        self.launch(1, 1, &first)?.await_ready()?;
+
         for number in 2..=self.flags.len() {
             let token = self.operate(&["node", "token"])?;
             self.launch(number, number, &["--join", token.trim()])?;

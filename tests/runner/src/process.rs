@@ -68,6 +68,11 @@ impl Process {
         })
     }
 
+    /// Its id.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Its first line of output, once that is complete. Each command that serves prints one when it
     /// is ready.
     ///
