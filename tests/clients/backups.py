@@ -115,8 +115,8 @@ class Load:
     """Step N writes two keys, and then commits a record in each partition together with a group's offset."""
 
     def __init__(self, cluster):
-        self.etcd = Etcd(cluster.add_front_end("etcd")).wait_until_ready()
-        self.kafka = Kafka(cluster.add_front_end("kafka"))
+        self.etcd = Etcd(*cluster.serving("etcd")).wait_until_ready()
+        self.kafka = Kafka(*cluster.serving("kafka"))
         self.consumer = self.kafka.consumer({"group.id": "billing"})
         # The times before and after each step.
         self.steps, self.stopping = [], threading.Event()
@@ -222,9 +222,9 @@ def follow_under_faults(home, store, cluster):
         running.result()
         second.kill()
         failures = first.metric("failures_total")
-        cluster.kill(["unit-1"])
+        cluster.kill(cluster.servers("logunit"))
         wait_until(lambda: first.metric("failures_total") > failures, 180, "a failed round")
-        cluster.restart(["unit-1"])
+        cluster.restart(cluster.servers("logunit"))
         cluster.wait_until_healthy()
         first.catch_up()
         first.process.terminate()
@@ -243,7 +243,7 @@ def check_repair(store, cluster):
 
 
 def restored_steps(*flags):
-    with Cluster(PROGRAM, chains=2, flags=["--restore", BACKUP, *flags]) as cluster:
+    with Cluster(PROGRAM, machines=4, etcd=1, kafka=1, founding=["--restore", BACKUP, *flags]) as cluster:
         load = Load(cluster)
         steps = load.check()
         # The transaction that was open neither blocks the next one, nor becomes a part of it.
@@ -276,7 +276,7 @@ def main():
         # As in an image without root certificates.
         os.environ.update(SSL_CERT_FILE="/dev/null", SSL_CERT_DIR=f"{home}/none")
         store.request("PUT", "backups")
-        with Cluster(PROGRAM) as cluster:
+        with Cluster(PROGRAM, machines=1, etcd=1, kafka=1) as cluster:
             check_refusals(Path(home), cluster)
             cluster.run("log", "append", "a record to damage " * 10)
             cluster.run("cluster", "backup", BACKUP)

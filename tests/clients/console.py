@@ -11,10 +11,8 @@ import subprocess
 from pathlib import Path
 
 from console_shop import MARKUP, PRIVATE, Shop
-from harness import wait_until
 from harness.browser import LAPTOP, PHONE, Viewer, chromium
-from harness.cluster import Cluster, free_port, is_open, spawn
-from harness.machines import scratch_folder
+from harness.cluster import Cluster
 from playwright.sync_api import expect
 
 PASSWORD = "a long pass phrase"
@@ -251,36 +249,22 @@ class ConsoleChecks:
                 assert status == (200 if path in filtered else 403) and PRIVATE not in text, (path, status, text)
 
     def check_machine_with_tls(self):
-        with scratch_folder("console") as folder, open(folder / "machine.log", "w") as log:
-            port = free_port()
-            flags = [
-                "--listen",
-                f"127.0.0.1:{free_port()}",
-                "--console",
-                f"127.0.0.1:{port}",
-                "--console-option",
-                "tls",
-            ]
-            machine = spawn([self.cluster.program, "start", "--dir", folder / "data", *flags], stdout=log, stderr=log)
-            try:
-                wait_until(lambda: is_open(port), 120, "the machine")
-                add_user([self.cluster.program, "--cluster", folder / "data/milonga.toml"], "ann", "admin")
-                with Viewer(self.browser, f"https://127.0.0.1:{port}/", ignore_https_errors=True) as viewer:
-                    viewer.open("cluster")
-                    viewer.page.keyboard.type("ann")
-                    viewer.page.keyboard.press("Tab")
-                    viewer.page.keyboard.type(f"{PASSWORD}\n")
-                    viewer.sees("Machines", "node-1")
-                    self.inspect(viewer, "laptop-machine")
-                    assert [it["secure"] for it in viewer.context.cookies()] == [True]
-                    for section in ("Timeline", "Topics", "Groups", "Keys", "Leases", "Locks", "Streams"):
-                        viewer.click(section)
-                        expect(viewer.main.get_by_role("alert")).to_have_count(0)
-                    viewer.click("Log out", "button")
-                    viewer.sees("Log in")
-            finally:
-                machine.kill()
-                machine.wait()
+        flags = ["--console-option=tls"]
+        with Cluster(self.cluster.program, machines=1, separate=False, flags=flags, console=1) as machine:
+            add_user(machine.command(), "ann", "admin")
+            with Viewer(self.browser, f"https://{machine.front_ends[0].address}/", ignore_https_errors=True) as viewer:
+                viewer.open("cluster")
+                viewer.page.keyboard.type("ann")
+                viewer.page.keyboard.press("Tab")
+                viewer.page.keyboard.type(f"{PASSWORD}\n")
+                viewer.sees("Machines", "node-1")
+                self.inspect(viewer, "laptop-machine")
+                assert [it["secure"] for it in viewer.context.cookies()] == [True]
+                for section in ("Timeline", "Topics", "Groups", "Keys", "Leases", "Locks", "Streams"):
+                    viewer.click(section)
+                    expect(viewer.main.get_by_role("alert")).to_have_count(0)
+                viewer.click("Log out", "button")
+                viewer.sees("Log in")
 
     def check_outage(self):
         """The cluster's own switch closes the open console. A session then outlasts the log."""
@@ -311,7 +295,8 @@ def main():
     parser.add_argument("--screenshots", type=Path, metavar="DIR")
     parser.add_argument("--only", nargs="+", choices=checks, default=checks)
     options = parser.parse_args()
-    with chromium() as browser, Cluster(options.program, replicas=2) as cluster:
+    # Separate servers, since the outage kills the layout server alone.
+    with chromium() as browser, Cluster(options.program, machines=2, separate=True) as cluster:
         console = ConsoleChecks(browser, cluster, options.screenshots)
         for name in options.only:
             getattr(console, f"check_{name}")()

@@ -27,7 +27,7 @@ def key_of(number):
 
 def fill(cluster, partitions, keys):
     """Writes all data, and returns a position for each value of a counter."""
-    etcd = Etcd(cluster.add_front_end("etcd")).wait_until_ready()
+    etcd = Etcd(*cluster.serving("etcd")).wait_until_ready()
 
     def put_from(start):
         numbers = range(start, min(keys, start + KEYS_PER_TRANSACTION))
@@ -35,7 +35,7 @@ def fill(cluster, partitions, keys):
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(put_from, range(0, keys, KEYS_PER_TRANSACTION)))
-    kafka = Kafka(cluster.add_front_end("kafka"))
+    kafka = Kafka(*cluster.serving("kafka"))
     kafka.create("wide", partitions)
     producer = kafka.producer()
     for partition in range(partitions):
@@ -119,9 +119,10 @@ def main():
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--memory-mib", type=int, default=1024, help="the limit of the console's peak")
     options = parser.parse_args()
-    with chromium() as browser, Cluster(options.program) as cluster:
+    with chromium() as browser, Cluster(options.program, machines=1, etcd=1, kafka=1) as cluster:
         positions = fill(cluster, options.partitions, options.keys)
         cluster.program = options.console_program or options.program
+        # A process of its own, since its memory is measured.
         console = cluster.add_front_end("console")
         with Viewer(browser, f"http://{console.address}/") as viewer:
             browse(viewer, console, options, positions)

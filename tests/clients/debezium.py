@@ -71,7 +71,7 @@ def postgresql(logs, port):
 
 class ConnectCluster:
     def __init__(self, cluster, kafka):
-        self.workers, self.classes = {}, cluster.dir / "classes"
+        self.workers, self.classes = {}, cluster.home / "classes"
         compile_java("FileSink", JARS, self.classes)
         (services := self.classes / "META-INF/services").mkdir(parents=True)
         (services / "org.apache.kafka.connect.sink.SinkConnector").write_text("FileSink")
@@ -80,7 +80,7 @@ class ConnectCluster:
                 self.workers[address] = self.start_worker(cluster, kafka, address)
 
     def start_worker(self, cluster, kafka, address):
-        config = cluster.logs / f"worker-{len(self.workers)}.properties"
+        config = cluster.home / f"worker-{len(self.workers)}.properties"
         config.write_text(f"""
             bootstrap.servers={kafka.settings["bootstrap.servers"]}
             listeners=http://{address}
@@ -190,8 +190,8 @@ def insert(number):
     sql.execute("".join(f"insert into {table} values ({number});" for table in TABLES))
 
 
-with Cluster(MILONGA, replicas=3, layout_servers=3) as cluster, postgresql(cluster.logs, port := free_port()) as sql:
-    kafka = Kafka(*[cluster.add_front_end("kafka") for _ in range(2)])
+with Cluster(MILONGA, kafka=2) as cluster, postgresql(cluster.home, port := free_port()) as sql:
+    kafka = Kafka(*cluster.front_ends)
     connect = ConnectCluster(cluster, kafka)
     audit = PipelineAudit(kafka, TOPICS, 1, insert, connect.check_alive)
     sql.execute("".join(f"create table {table} (number int primary key);" for table in TABLES))
@@ -201,7 +201,7 @@ with Cluster(MILONGA, replicas=3, layout_servers=3) as cluster, postgresql(clust
     wait_until(
         lambda: connect.check_alive() or {*TOPICS} <= {*kafka.admin.list_topics(timeout=60).topics}, 240, "topics"
     )
-    sink = FileSink(connect, cluster.dir / "sink.txt")
+    sink = FileSink(connect, cluster.home / "sink.txt")
     audit.read_from_start()
     audit.drain()
     wait_until(lambda: copies_in_one_transaction(kafka, audit), 120, "a transaction over all topics")

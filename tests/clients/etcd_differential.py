@@ -1,6 +1,6 @@
 """Sends the same random requests to Milonga and to etcd 3.7.4 over gRPC, and compares the answers.
 
-    etcd_differential.py MILONGA ETCD [--seed N] [--rounds N] [--first-port PORT]
+    etcd_differential.py MILONGA ETCD [--seed N] [--rounds N]
 
 It starts both servers. A round opens a watch stream, and sends requests of all kinds. Any difference that KNOWN does not
 explain fails the run. The same seed gives the same requests. The last round manages users, and sends requests as them.
@@ -13,13 +13,13 @@ import queue
 import random
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from pathlib import Path
 
 import grpc
 from aetcd.rpc import rpc_pb2 as pb
+
+from harness.cluster import Cluster, free_port
 
 # The differences that stay. docs/etcd.md lists each of them, too.
 KNOWN = {
@@ -506,19 +506,13 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--rounds", type=int, default=60, help="each has about 50 requests")
     parser.add_argument("--user-steps", type=int, default=1000, help="requests in the round on users")
-    parser.add_argument("--first-port", type=int, help="the first of four ports; by default, free ones are chosen")
     options = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
     print(f"seed {options.seed}")
-    if options.first_port:
-        ports = range(options.first_port, options.first_port + 4)
-    else:
-        ports = subprocess.check_output([Path(__file__).with_name("free_ports.sh"), "4"], text=True).split()
-    ours, theirs, kafka, log = (f"127.0.0.1:{port}" for port in ports)
     with contextlib.ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        milonga = [options.milonga, "start", "--dir", folder / "milonga", "--new-cluster", "--listen", log]
-        stack.enter_context(running([*milonga, "--etcd", ours, "--kafka", kafka], folder / "milonga.log"))
+        cluster = stack.enter_context(Cluster(options.milonga, machines=1, etcd=1))
+        folder, port = cluster.home, free_port()
+        theirs = f"127.0.0.1:{port}"
         etcd = [
             options.etcd,
             "--data-dir",
@@ -529,7 +523,7 @@ def main():
         ]
         etcd += ["--listen-client-urls", f"http://{theirs}", "--advertise-client-urls", f"http://{theirs}"]
         stack.enter_context(running(etcd, folder / "etcd.log"))
-        comparison = Comparison(Server(ports[0]), Server(ports[1]), options.seed)
+        comparison = Comparison(Server(cluster.front_ends[0].port), Server(port), options.seed)
         stack.callback(comparison.ours.channel.close)
         stack.callback(comparison.theirs.channel.close)
         comparison.expect_equal("gRPC's health check", comparison.ours.health(), comparison.theirs.health())

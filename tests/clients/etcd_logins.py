@@ -68,8 +68,8 @@ def serving(command, port):
             process.kill()
 
 
-with Cluster(MILONGA) as cluster:
-    first, second = (cluster.add_front_end("etcd").address for _ in range(2))
+with Cluster(MILONGA, etcd=2) as cluster:
+    first, second = (front_end.address for front_end in cluster.front_ends)
     set_up(first)
     subprocess.run([PROGRAMS / "etcd_logins", first, second], check=True, timeout=180)
     shown = check_rights(second)
@@ -93,7 +93,7 @@ with Cluster(MILONGA) as cluster:
     assert "other users" in cluster.attempt(*importing).stderr
     with serving(cluster.command(*importing, "--without-users"), port) as address:
         assert "bob" not in check_rights(address)[0]
-    with Cluster(MILONGA) as new, serving(new.command(*importing), port) as address:
+    with Cluster(MILONGA, machines=1) as new, serving(new.command(*importing), port) as address:
         assert check_rights(address) == shown
         etcdctl(address, "bob:of-bob", "user get bob")
         etcdctl(address, ROOT, "auth disable")

@@ -20,7 +20,7 @@ MILONGA, JARS, NAMING = sys.argv[1:]
 class CopyJob:
     def __init__(self, cluster, kafka):
         self.kafka, self.producer = kafka, kafka.producer()
-        self.folder, self.log = cluster.dir / "flink", cluster.logs / "flink.log"
+        self.folder, self.log = cluster.home / "flink", cluster.home / "flink.log"
         compile_java("FlinkCopy", JARS, self.folder)
         self.start()
 
@@ -62,8 +62,8 @@ def count_uncommitted(kafka):
     return len(written) - len(list(kafka.read("output", 1)))
 
 
-with Cluster(MILONGA, replicas=3, layout_servers=3) as cluster:
-    kafka = Kafka(*[cluster.add_front_end("kafka") for _ in range(2)])
+with Cluster(MILONGA, kafka=2) as cluster:
+    kafka = Kafka(*cluster.front_ends)
     kafka.create("input", 1)
     kafka.create("output", PARTITIONS)
     job = CopyJob(cluster, kafka)

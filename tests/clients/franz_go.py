@@ -53,13 +53,14 @@ class GoTests:
         assert names["SKIP"] == skipped, f"skipped: {names['SKIP']}"
 
 
-with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
+with Cluster(sys.argv[1]) as cluster:
+    # Processes of their own, since no broker may stay down along with a server.
     kafka = Kafka(*[cluster.add_front_end("kafka") for _ in range(3)])
-    undisturbed = GoTests(kafka, cluster.logs / "all.txt", ".")
+    undisturbed = GoTests(kafka, cluster.home / "all.txt", ".")
     undisturbed.process.wait()
 
     probe, producer = NumberedTopic(kafka, "probe", 32, 100), kafka.producer()
-    tests = GoTests(kafka, cluster.logs / "chains.txt", CHAINS)
+    tests = GoTests(kafka, cluster.home / "chains.txt", CHAINS)
     wait_until(lambda: "phase 1a done" in tests.output.read_text(), 120, "running consumers")
     # The tests take a broker that stays down for some seconds as a failure, so front ends return at once.
     for front_end in cluster.front_ends:

@@ -93,8 +93,8 @@ def free(cluster, kafka, neighbours, topic, size):
 
 
 def main(cluster):
-    kafka = Kafka(cluster.add_front_end("kafka"))
-    neighbours = Neighbours(kafka, cluster.add_front_end("etcd"))
+    kafka = Kafka(*cluster.serving("kafka"))
+    neighbours = Neighbours(kafka, *cluster.serving("etcd"))
     cluster.run("log", "append", "--stream", "audit", "kept")
 
     first = fill(kafka, neighbours, "flood-1")
@@ -105,11 +105,10 @@ def main(cluster):
 
     second = fill(kafka, neighbours, "flood-2")
     assert second > 0.7 * first, "the space has not come back"
-    units = cluster.servers("logunit")
-    cluster.kill(units)
-    cluster.restart(units)
-    for front_end in cluster.front_ends:
-        front_end.restart()
+    victims = dict.fromkeys(cluster.servers("logunit") + [it.name for it in cluster.front_ends])
+    cluster.kill(victims)
+    cluster.launch(victims)
+    Etcd(neighbours.etcd_front_end).wait_until_ready()
     neighbours.connect()
     free(cluster, kafka, neighbours, "flood-2", second)
 
@@ -121,5 +120,5 @@ def main(cluster):
 
 
 require_disks()
-with Cluster(sys.argv[1], replicas=2, disk_bytes=DISK_BYTES) as started:
+with Cluster(sys.argv[1], etcd=1, kafka=1, disk_bytes=DISK_BYTES) as started:
     main(started)

@@ -69,13 +69,13 @@ class Audit:
 class Group:
     def __init__(self, name, assignor, clients, is_static):
         self.name, self.assignor, self.clients, self.is_static = name, assignor, clients, is_static
-        self.audit = Audit(cluster.logs / f"{name}.events")
+        self.audit = Audit(cluster.home / f"{name}.events")
         self.members = [self.start(slot, "classic") for slot in range(len(clients))]
 
     def start(self, slot, protocol):
         command, assignor = [sys.executable, HERE / "migrating_consumer.py"], self.assignor
         if self.clients[slot] == "java":
-            command = java(f"{cluster.dir}:{sys.argv[2]}", "MigratingConsumer")
+            command = java(f"{cluster.home}:{sys.argv[2]}", "MigratingConsumer")
             assignor = f"org.apache.kafka.clients.consumer.{JAVA_ASSIGNORS[assignor]}"
         command += [topic.name, f"bootstrap.servers={kafka.settings['bootstrap.servers']}", f"group.id={self.name}"]
         command += [f"group.protocol={protocol}", "enable.auto.commit=false", "auto.offset.reset=earliest"]
@@ -83,7 +83,7 @@ class Group:
             command += [f"partition.assignment.strategy={assignor}", "heartbeat.interval.ms=1000"]
         if self.is_static:
             command.append(f"group.instance.id=instance-{slot}")
-        with open(self.audit.path, "a") as events, open(cluster.logs / f"{self.name}-{slot}.log", "a") as log:
+        with open(self.audit.path, "a") as events, open(cluster.home / f"{self.name}-{slot}.log", "a") as log:
             return spawn(command, stdout=events, stderr=log)
 
     def stop(self, slot):
@@ -96,7 +96,7 @@ class Group:
 
     def describe(self):
         # A new client, since librdkafka keeps asking a coordinator that was killed.
-        admin = Kafka(*(each for each in front_ends if each.process.poll() is None)).admin
+        admin = Kafka(*(each for each in front_ends if each.name in cluster.processes())).admin
         try:
             return admin.describe_consumer_groups([self.name], request_timeout=5)[self.name].result()
         except KafkaException:
@@ -125,10 +125,10 @@ def wait_under_load(protocol, event):
     print(f"all groups are {protocol} after {event}", flush=True)
 
 
-with Cluster(sys.argv[1]) as cluster:
-    compiler = ["javac", "-cp", f"{sys.argv[2]}/*", "-d", cluster.dir, HERE / "MigratingConsumer.java"]
+with Cluster(sys.argv[1], kafka=2) as cluster:
+    compiler = ["javac", "-cp", f"{sys.argv[2]}/*", "-d", cluster.home, HERE / "MigratingConsumer.java"]
     subprocess.run(compiler, check=True, timeout=120)
-    front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
+    front_ends = cluster.front_ends
     kafka = Kafka(*front_ends)
     topic, producer = NumberedTopic(kafka, "numbers", PARTITIONS, 30), kafka.producer()
     groups = [Group(*row) for row in GROUPS]

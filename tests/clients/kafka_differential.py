@@ -15,9 +15,8 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 from harness.apache_kafka import single_broker
-from harness.cluster import Cluster
+from harness.cluster import Cluster, scratch_folder
 from harness.kafka_wire import load_specifications
-from harness.machines import scratch_folder
 from kafka_rounds.classic import ClassicRound, ClassicTimeoutRound
 from kafka_rounds.comparison import Comparison, Diverged, prepare_kafka
 from kafka_rounds.consumer import ConsumerRound
@@ -96,9 +95,9 @@ def main():
     options = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
     print(f"seed {options.seed}")
-    with scratch_folder("differential") as folder, Cluster(options.milonga) as cluster:
+    with scratch_folder("differential") as folder, Cluster(options.milonga, machines=1, kafka=1) as cluster:
         with single_broker(options.jars, folder, KAFKA_SETTINGS) as kafka:
-            compare(options, (cluster.add_front_end("kafka").address, kafka), folder)
+            compare(options, (cluster.front_ends[0].address, kafka), folder)
 
 
 if __name__ == "__main__":

@@ -89,18 +89,19 @@ def hit_front_end(cluster, fault, seconds):
     front_end = random.choice(cluster.front_ends)
     print(f"{fault} of {front_end.name} for {seconds} s", flush=True)
     if fault == "pause":
-        pause(front_end.process.pid, seconds)
+        pause(cluster.pid(front_end.name), seconds)
     else:
         front_end.kill()
         time.sleep(seconds)
         front_end.start()
+    cluster.wait_until_healthy()
 
 
 def hit_server(cluster, fault, role):
-    name = cluster.status()[role]["name"] if role == "sequencer" else random.choice(list(cluster.servers(role)))
+    name = cluster.sequencer() if role == "sequencer" else random.choice(cluster.servers(role))
     print(f"{fault} of {name}", flush=True)
     if fault == "pause":
-        pause(cluster.servers()[name]["pid"], 4)
+        pause(cluster.pid(name), 4)
     else:
         cluster.kill([name])
         cluster.restart([name])
@@ -166,13 +167,13 @@ def create_topics(kafka):
 
 
 def main(program, jars, seconds, seed=None):
-    with Cluster(program, replicas=3, layout_servers=3) as cluster:
-        kafka = Kafka(*(cluster.add_front_end("kafka") for _ in range(2)))
+    with Cluster(program, kafka=2) as cluster:
+        kafka = Kafka(*cluster.front_ends)
         seed = seed or str(random.getrandbits(32))
         print(f"seed of the faults: {seed}", flush=True)
         random.seed(seed)
         create_topics(kafka)
-        clients = Clients(kafka, cluster.logs, jars)
+        clients = Clients(kafka, cluster.home, jars)
         clients.wait_for("confirmed")
         until = time.monotonic() + float(seconds)
         while True:
@@ -182,8 +183,7 @@ def main(program, jars, seconds, seed=None):
             # The checks excuse a zombie as long as it lives.
             clients.restart(zombie)
         check_when_finished(kafka, clients)
-        for front_end in cluster.front_ends:
-            front_end.check_alive()
+        cluster.check_alive()
 
 
 if __name__ == "__main__":

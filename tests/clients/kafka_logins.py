@@ -5,6 +5,7 @@ Kafka's tools manage users, ACLs and quotas.
 kafka_logins.py MILONGA JAR_FOLDER FRANZ_PROGRAM
 """
 
+import contextlib
 import http.server
 import io
 import json
@@ -25,7 +26,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from kafka.net.sasl.oauth import AbstractTokenProvider
 
 from harness import wait_until
-from harness.cluster import Cluster
+from harness.cluster import Cluster, scratch_folder
 from harness.java_tools import Tools
 from harness.kafka import Kafka, check_delivery, flush
 
@@ -75,7 +76,7 @@ class Issuer(http.server.BaseHTTPRequestHandler):
 
 def authority():
     """Returns the file by which clients trust the front end, if that has TLS."""
-    return str(cluster.home / "issuer.pem") if "--tls-cert" in front_end.flags else ""
+    return str(issuer_folder / "issuer.pem") if "--tls-cert" in front_end.flags else ""
 
 
 def protocol():
@@ -193,8 +194,7 @@ def logins(earlier_runs=0):
 
 def logins_over_tls():
     """The port shows the issuer's certificate. All later steps use TLS, too."""
-    front_end.flags += ("--tls-cert", cluster.home / "issuer.pem", "--tls-key", cluster.home / "issuer.key")
-    front_end.restart()
+    front_end.restart("--tls-cert", issuer_folder / "issuer.pem", "--tls-key", issuer_folder / "issuer.key")
     logins(earlier_runs=1)
 
 
@@ -248,12 +248,18 @@ def revocation():
     expect(FAILED, librdkafka, "PLAIN", PASSWORD)
 
 
-with Cluster(sys.argv[1]) as cluster:
+with contextlib.ExitStack() as stack:
+    issuer_folder = stack.enter_context(scratch_folder("issuer"))
+    options = [f"oauth-jwks={Issuer.start(issuer_folder)}", "oauth-issuer=issuer", "oauth-audience=milonga"]
+    options += ["require-login", f"reauthenticate-after={SESSION_SECONDS}s"]
+
+    cluster = stack.enter_context(Cluster(sys.argv[1], machines=1, kafka=1))
     cluster.attempt("user", "add", "admin", "--password-stdin", stdin=PASSWORD).check_returncode()
     cluster.run("user", "grant", "admin", "admin")
-    oauth = ["--oauth-jwks", Issuer.start(cluster.home), "--oauth-issuer", "issuer", "--oauth-audience", "milonga"]
-    flags = ["--require-login", "--reauthenticate-after", f"{SESSION_SECONDS}s", "--log", "debug"]
-    front_end = cluster.add_front_end("kafka", *flags, *oauth)
+    [front_end] = cluster.front_ends
+    prefix = "--" if cluster.is_separate else "--kafka-option="
+    front_end.restart("--log", "debug", *(prefix + option for option in options))
+
     token_file = cluster.home / "token"
     allowed = [
         f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.{it}"
@@ -263,7 +269,7 @@ with Cluster(sys.argv[1]) as cluster:
     for step in create_user, logins, logins_over_tls, algorithms, key_rotation, sessions, quotas, revocation:
         step()
     tools.java.stdin.close()
-    log = (cluster.logs / f"{front_end.name}.log").read_text()
+    log = (cluster.home / f"{front_end.name}.log").read_text()
     assert "log in" in log and "it has another audience" in log
     # All tokens begin alike.
     assert PASSWORD not in log and "eyJ" not in log

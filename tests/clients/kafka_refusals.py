@@ -10,9 +10,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 from harness.apache_kafka import single_broker
-from harness.cluster import Cluster, free_port
+from harness.cluster import Cluster, free_port, scratch_folder
 from harness.kafka_wire import Connection, load_specifications
-from harness.machines import scratch_folder
 from kafka_rounds.comparison import Comparison, prepare_kafka
 from kafka_rounds.known import KAFKA_SETTINGS
 from kafka_rounds.refusals import ALLOW, DENY, PASSWORD, REFUSALS, RefusalRound, log_in
@@ -88,8 +87,8 @@ def compare():
 
 
 specifications = load_specifications(sys.argv[2])
-with scratch_folder("refusals") as folder, Cluster(sys.argv[1]) as cluster:
-    milonga, kafka_sasl = cluster.add_front_end("kafka").address, f"127.0.0.1:{free_port()}"
+with scratch_folder("refusals") as folder, Cluster(sys.argv[1], machines=1, kafka=1) as cluster:
+    milonga, kafka_sasl = cluster.front_ends[0].address, f"127.0.0.1:{free_port()}"
     with single_broker(sys.argv[2], folder, kafka_settings(), [f"SASL_PLAINTEXT://{kafka_sasl}"]) as kafka:
         prepare_kafka(specifications, kafka)
         compare()

@@ -41,13 +41,13 @@ class WordCount:
     def check_refusal(self):
         self.start("streams")
         assert self.application.wait(120) == 1
-        log = (self.cluster.logs / "application.log").read_text()
+        log = (self.cluster.home / "application.log").read_text()
         assert "The cluster does not support the STREAMS group protocol" in log, log[-3000:]
 
     def start(self, protocol="classic"):
         java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{sys.argv[2]}/*", Path(__file__).parent / "WordCount.java"]
-        arguments = [self.kafka.settings["bootstrap.servers"], self.cluster.dir / "application", protocol]
-        with open(self.cluster.logs / "application.log", "a") as log:
+        arguments = [self.kafka.settings["bootstrap.servers"], self.cluster.home / "application", protocol]
+        with open(self.cluster.home / "application.log", "a") as log:
             self.application = spawn(java + arguments, stdout=log, stderr=log)
 
     def kill(self):
@@ -74,9 +74,8 @@ class WordCount:
         time.sleep(random.random())
 
 
-with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
-    front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
-    kafka = Kafka(*front_ends)
+with Cluster(sys.argv[1], kafka=2) as cluster:
+    kafka = Kafka(*cluster.front_ends)
     for topic in "words", "counts":
         kafka.create(topic, PARTITIONS)
     job = WordCount(cluster, kafka)

@@ -201,15 +201,14 @@ def with_kills(tools, kafka, cluster):
     wait_until(lambda: tools.alerts() == [], 120, "the end of the alerts")
 
 
-with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
-    front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
-    kafka = Kafka(*front_ends)
+with Cluster(sys.argv[1], kafka=2) as cluster:
+    kafka = Kafka(*cluster.front_ends)
     tools = AlertTools(sys.argv[2], kafka.settings["bootstrap.servers"])
     topics(tools)
     settings(tools)
     tools.run(CONFIGS, "--alter --topic orders --add-config retention.ms=-1")
     records(tools, kafka)
-    placement(tools, cluster.dir)
+    placement(tools, cluster.home)
     groups(tools, kafka)
     transactions(tools, kafka)
     with_kills(tools, kafka, cluster)

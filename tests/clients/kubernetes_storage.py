@@ -27,8 +27,7 @@ def has_ended(process, seconds):
 
 
 def kill_servers_during(tests, cluster):
-    names = list(cluster.servers())
-    for kills, name in enumerate(itertools.cycle(names)):
+    for kills, name in enumerate(itertools.cycle(cluster.servers())):
         if has_ended(tests, SECONDS_BETWEEN_KILLS):
             return kills
         cluster.kill([name])
@@ -43,9 +42,9 @@ def main():
     parser.add_argument("--kills", action="store_true")
     options = parser.parse_args()
     flags, expected = ([SKIP_WITH_KILLS], TESTS - 1) if options.kills else ([], TESTS)
-    with Cluster(options.milonga, replicas=3, layout_servers=3) as cluster:
-        variables = os.environ | {"MILONGA": options.milonga, "MILONGA_CLUSTER": str(cluster.dir / "milonga.toml")}
-        output = cluster.logs / "tests.log"
+    with Cluster(options.milonga) as cluster:
+        variables = os.environ | {"MILONGA": options.milonga, "MILONGA_CLUSTER": str(cluster.cluster_file())}
+        output = cluster.home / "tests.log"
         with open(output, "w") as log:
             tests = spawn(
                 [options.tests, "-test.v", "-test.timeout=15m", *flags], env=variables, stdout=log, stderr=log

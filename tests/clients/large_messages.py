@@ -78,9 +78,11 @@ def kills(front_end, kafka):
     producer, values = kafka.producer(CLIENT), []
     for stored in MIB, 8 * MIB, LARGEST:
         values.append(random.randbytes(LARGEST))
-        goal, deadline = front_end.cluster.counter("write_bytes") + stored, time.monotonic() + TIMEOUT_SECONDS
+        # Copies for a machine that has returned must not count.
+        cluster.wait_until_healthy()
+        goal, deadline = cluster.counter("write_bytes") + cluster.replicas * stored, time.monotonic() + TIMEOUT_SECONDS
         producer.produce("kills", values[-1], on_delivery=check_delivery)
-        while front_end.cluster.counter("write_bytes") < goal:
+        while cluster.counter("write_bytes") < goal:
             assert time.monotonic() < deadline, "the batch is not written"
             producer.poll(0.005)
         front_end.restart()
@@ -88,8 +90,9 @@ def kills(front_end, kafka):
     check_values(front_end, "kills", values)
 
 
-with Cluster(sys.argv[1], chains=2) as cluster:
-    started = cluster.add_front_end("kafka")
+# Four machines have more than one chain.
+with Cluster(sys.argv[1], machines=4, kafka=1) as cluster:
+    [started] = cluster.front_ends
     for check in full_batches, limits, transactions, kills:
         print(check.__name__, flush=True)
         check(started, Kafka(started))

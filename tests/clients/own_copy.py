@@ -8,11 +8,10 @@ joins whose disk is too small for the records, and must not fill it. Needs root.
 
 import contextlib
 import os
-import subprocess
 import time
 
-from harness import MB, wait_until
-from harness.disk import Disk, require_disks
+from harness import MB, runner, wait_until
+from harness.disk import require_disks
 from harness.etcd import Etcd, grpc, prefix_range
 from harness.machines import front_ends
 from scaling import run_on_machines
@@ -25,8 +24,9 @@ def own_copy(cluster, machines):
     with contextlib.ExitStack() as mounts:
         *founders, small = machines
         for machine in machines:
-            disk = Disk(cluster.folder / cluster.name(machine), SMALL_DISK_BYTES if machine is small else DISK_BYTES)
-            mounts.callback(subprocess.run, ["umount", "--lazy", disk.path])
+            disk = cluster.directory(machine)
+            runner("disk", disk, "create", SMALL_DISK_BYTES if machine is small else DISK_BYTES)
+            mounts.callback(runner, "disk", disk, "unmount")
         cluster.form(founders)
         cluster.wait_until_healthy()
         overlap_failures(cluster, *founders)
@@ -39,16 +39,16 @@ def overlap_failures(cluster, dead, survivor, returning):
     for number in range(VALUES):
         client.put({b"bulk/%d" % number: os.urandom(VALUE_BYTES)})
 
-    cluster.processes.pop(returning).kill()
+    cluster.end("kill", returning)
     wait_until(lambda: takes_write(impatient), 60, "a write without one machine")
-    cluster.processes.pop(dead).kill()
+    cluster.end("kill", dead)
 
     began = time.monotonic()
     cluster.launch(returning)
     wait_until(lambda: takes_write(impatient), 120, "a write after the return")
     print(f"writes went on {time.monotonic() - began:.1f} s after the start")
 
-    units = [path.name for path in (cluster.folder / cluster.name(returning)).glob("unit-*")]
+    units = [path.name for path in cluster.directory(returning).glob("unit-*")]
     assert units == ["unit-1"], units
     cluster.wait_until_ready(returning)
     assert client.range(**prefix_range(b"bulk/"), count_only=True).count == VALUES

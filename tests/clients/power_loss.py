@@ -8,9 +8,10 @@ import argparse
 import collections
 import itertools
 import logging
+import os
 import random
 import shutil
-import socket
+import signal
 import tempfile
 import time
 from pathlib import Path
@@ -20,6 +21,7 @@ from confluent_kafka.admin import NewTopic
 
 from harness import wait_until
 from harness.apache_kafka import format_broker
+from harness.cluster import is_open
 from harness.kafka import SHORT_TIMEOUTS, Kafka
 from harness.machines import PORTS, MachineCluster, front_ends
 from harness.network import Network, require_namespaces
@@ -38,8 +40,8 @@ SETTINGS = {
 TOLERANCE_SECONDS = 6
 FAULTS = {
     "power": lambda machine, _broker: machine.cut_power(),
-    "kill": lambda _machine, broker: broker.kill(),
-    "stop": lambda _machine, broker: broker.terminate(),
+    "kill": lambda _machine, broker: os.kill(broker, signal.SIGKILL),
+    "stop": lambda _machine, broker: os.kill(broker, signal.SIGTERM),
 }
 
 
@@ -52,13 +54,13 @@ class ApacheKafka:
         self.jars = jars
 
     def start(self, machines, folder):
-        """Returns the process of each machine that serves Kafka's protocol."""
+        """Returns the process id of each machine's broker."""
         controllers = {machine.number: f"{machine.host}:9093" for machine in machines}
         settings = {"min.insync.replicas": 2}
         commands = [
             format_broker(self.jars, folder, it.number, f"{it.host}:{PORT}", controllers, settings) for it in machines
         ]
-        return [serve(machine, folder, command) for machine, command in zip(machines, commands)]
+        return [serve(machine, folder, command).pid for machine, command in zip(machines, commands)]
 
 
 class Milonga:
@@ -68,10 +70,10 @@ class Milonga:
         self.program = program
 
     def start(self, machines, folder):
-        """Returns the process of each machine that serves Kafka's protocol."""
+        """Returns the process id of each machine's broker."""
         cluster = MachineCluster(self.program, folder)
         cluster.form(machines)
-        return [cluster.processes[machine] for machine in machines]
+        return [cluster.pids(machine)[0] for machine in machines]
 
 
 class TimedProducer:
@@ -109,11 +111,6 @@ def connect(machines):
     return Kafka(*front_ends(machines, "kafka"))
 
 
-def is_listening(machine):
-    with socket.socket() as probe:
-        return probe.connect_ex((machine.host, PORT)) == 0
-
-
 def leading_hosts(kafka):
     metadata = kafka.admin.list_topics(timeout=60)
     partitions = metadata.topics[TOPIC].partitions.values() if TOPIC in metadata.topics else []
@@ -121,7 +118,7 @@ def leading_hosts(kafka):
 
 
 def create_topic(machines):
-    wait_until(lambda: all(map(is_listening, machines)), 180, "the brokers")
+    wait_until(lambda: all(is_open(PORT, machine.host) for machine in machines), 180, "the brokers")
     kafka = connect(machines)
     wait_until(lambda: len(kafka.admin.list_topics(timeout=60).brokers) == len(machines), 60, "the list of brokers")
     kafka.admin.create_topics([NewTopic(TOPIC, PARTITIONS, len(machines))])[TOPIC].result()
@@ -152,8 +149,8 @@ def measure(system, fault, folder):
     folder.mkdir()
     with Network() as network:
         *machines, client = (network.add_machine() for _ in range(4))
-        brokers = system.start(machines, folder)
         with client.inside():
+            brokers = system.start(machines, folder)
             create_topic(machines)
             servers = ",".join(f"{machine.host}:{PORT}" for machine in machines)
             groups = {

@@ -16,9 +16,10 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "soak"))
 
 from etcd_load import EtcdLoad
 from harness import MB, wait_until
+from harness.cluster import scratch_folder
 from harness.etcd import Etcd
 from harness.kafka import SHORT_TIMEOUTS, Kafka
-from harness.machines import PORTS, MachineCluster, front_ends, scratch_folder
+from harness.machines import PORTS, MachineCluster, front_ends
 from harness.network import Network, require_namespaces
 from kafka_load import KafkaLoad
 from workers import Workers
@@ -91,7 +92,7 @@ class Scenario:
     def remove(self, machine):
         """Cuts its power afterwards, since the cluster must not need it any more."""
         self.cluster.remove(machine)
-        if machine in self.cluster.processes:
+        if machine in self.cluster.started:
             self.cluster.cut_power(machine)
         self.check_healthy(f"{self.cluster.name(machine)} is removed")
 
@@ -99,10 +100,9 @@ class Scenario:
         cluster = self.cluster
         with machine.udp_blocked(direction, PORTS["milonga"]):
             cluster.launch(machine, "--join", cluster.token())
-            process = cluster.processes.pop(machine)
-            wait_until(lambda: process.poll() is not None, REFUSAL_SECONDS_MAX, "the end of a blocked join")
+            code = int(cluster.end("wait", machine, REFUSAL_SECONDS_MAX))
         error = cluster.log(machine).read_text().splitlines()[-1]
-        assert process.returncode != 0 and not cluster.is_ready(machine), error
+        assert code != 0 and "ready" not in cluster.log(machine).with_suffix(".out").read_text(), error
         assert error.startswith("error:") and "UDP" in error and f":{PORTS['milonga']}" in error, error
         self.check_progress(f"UDP {direction} {cluster.name(machine)} is blocked: {error}")
 

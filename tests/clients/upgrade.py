@@ -7,7 +7,6 @@ read may go back. Needs root. `deploy/upgrade.sh` leaves the program of the last
 """
 
 import os
-import subprocess
 import sys
 
 from scaling import Scenario, run_on_machines
@@ -41,8 +40,7 @@ def upgrade(cluster, machines):
 
 
 def check_refused(cluster, reason, *arguments):
-    command = cluster.command(cluster.members[0], *arguments)
-    done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    done = cluster.attempt(*arguments)
     assert done.returncode != 0 and reason in done.stderr, done
     print(done.stderr, end="")
 

@@ -62,7 +62,7 @@ def committed_offset(kafka):
 
 
 def main(cluster):
-    front_end = cluster.add_front_end("kafka")
+    [front_end] = cluster.front_ends
     kafka = Kafka(front_end)
     kafka.create("wide", PARTITIONS)
     producer, since = begin_commit(front_end, 1), time.monotonic()
@@ -102,5 +102,6 @@ def main(cluster):
 if len(sys.argv) > 2:
     transact(*sys.argv[1:])
 else:
-    with Cluster(sys.argv[1], chains=2) as started:
+    # Four machines have more than one chain.
+    with Cluster(sys.argv[1], machines=4, kafka=1) as started:
         main(started)

@@ -24,30 +24,24 @@ class Faults:
             self.random.shuffle(self.pending)
             if may_hit_all:
                 self.pending.append((self.cut_all_power,))
-        self.check_alive()
+        self.cluster.check_alive()
         fault, *arguments = self.pending.pop()
         fault(*arguments)
         self.cluster.wait_until_healthy(300, self.workers.sleep)
 
-    def check_alive(self):
-        ended = [name for name, server in self.cluster.servers().items() if not server["pid"]]
-        assert not ended, f"{ended} ended without being killed"
-        for front_end in self.cluster.front_ends:
-            front_end.check_alive()
-
     def stay_down(self, fault, name):
         seconds = self.random.choice(DOWN_SECONDS)
         self.workers.say(f"{fault} of {name}, for {seconds} s")
-        self.workers.count(f"faults: {fault} of {name.split('-')[0]}")
+        self.workers.count(f"faults: {fault} of {'machine' if name.isdigit() else name.split('-')[0]}")
         self.workers.sleep(seconds)
 
     def hit(self, fault, stop, name):
         stop([name])
         self.stay_down(fault, name)
-        self.cluster.restart([name])
+        self.cluster.launch([name])
 
     def choose(self, role):
-        return self.random.choice(list(self.cluster.servers(role))[1:])
+        return self.random.choice(self.cluster.servers(role)[1:])
 
     def kill_server(self, role):
         self.hit("kill", self.cluster.kill, self.choose(role))
@@ -57,20 +51,17 @@ class Faults:
 
     def kill_sequencer(self):
         """Kills the active one, whichever that is: the death of a standby would test nothing."""
-        self.hit("kill", self.cluster.kill, self.cluster.status()["sequencer"]["name"])
+        # The first machine is spared, so it hands the role over.
+        if self.cluster.sequencer() == "1":
+            standby = self.random.choice(self.cluster.status()["standbys"])
+            self.cluster.run("cluster", "set", f"sequencer={standby['address']}")
+        self.hit("kill", self.cluster.kill, self.cluster.sequencer())
 
     def kill_front_end(self, protocol):
-        front_end = [it for it in self.cluster.front_ends if it.protocol == protocol][-1]
-        front_end.kill()
-        self.stay_down("kill", front_end.name)
-        front_end.start()
+        self.hit("kill", self.cluster.kill, self.cluster.serving(protocol)[-1].name)
 
     def cut_all_power(self):
-        self.cluster.cut_power(self.cluster.servers())
-        self.cluster.stop()
-        for front_end in self.cluster.front_ends:
-            front_end.kill()
+        names = list(self.cluster.processes())
+        self.cluster.cut_power(names)
         self.stay_down("power cut", "everything")
-        self.cluster.start()
-        for front_end in self.cluster.front_ends:
-            front_end.start()
+        self.cluster.launch(names)

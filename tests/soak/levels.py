@@ -20,17 +20,14 @@ class Levels:
 
     def sample(self):
         """Notes the highest value among the processes of each kind."""
-        servers = self.cluster.servers().values()
-        processes = [(server["role"], server["pid"]) for server in servers]
-        processes += [(front_end.protocol, front_end.process.pid) for front_end in self.cluster.front_ends]
+        protocols = {it.name: it.protocol for it in self.cluster.front_ends}
         values = collections.defaultdict(list)
         # Those that are down at the moment are left out.
-        for server in servers:
-            if server["dir"]:
-                with contextlib.suppress(OSError):
-                    values[f"disk of {server['role']}"].append(self.cluster.stored_bytes(server["name"]))
-        for kind, pid in processes:
+        for name, pid, role, _ in self.cluster.processes().values():
+            kind = protocols[name] if role == "front-end" else role
             with contextlib.suppress(OSError):
+                if name in self.cluster.disks:
+                    values[f"disk of {kind}"].append(self.cluster.stored_bytes(name))
                 # The kernel drops and loads the pages of the program as it likes.
                 values[f"memory of {kind}"].append(memory_bytes(pid, "RssAnon"))
         for name, found in values.items():

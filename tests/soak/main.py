@@ -34,8 +34,8 @@ def parse_arguments():
     parser.add_argument("program", help="path of `milonga`")
     parser.add_argument("--seconds", type=int, default=3600, help="duration of the load")
     parser.add_argument("--overwrites", type=float, default=10, help="times that each disk is written over in an hour")
-    parser.add_argument("--disk", type=int, default=512, metavar="MIB", help="size of a log unit's disk")
-    parser.add_argument("--chains", type=int, default=2, help="chains of three log units")
+    parser.add_argument("--disk", type=int, default=512, metavar="MIB", help="size of a machine's disk")
+    parser.add_argument("--chains", type=int, default=2, help="each adds three machines")
     parser.add_argument("--writes", choices=["parallel", "chain"], default="parallel", help="write mode")
     parser.add_argument("--pause", type=float, default=20, metavar="SECONDS", help="from a recovery to the next fault")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="determines the order of faults")
@@ -46,10 +46,10 @@ def soak(cluster, arguments):
     capacity = arguments.chains * arguments.disk * MIB
     rate = RATE_MARGIN * arguments.overwrites * capacity / 3600
     workers = Workers()
-    workers.say(f"seed {arguments.seed}, {rate / MIB:.1f} MiB/s, cluster in {cluster.dir}")
+    workers.say(f"seed {arguments.seed}, {rate / MIB:.1f} MiB/s, cluster in {cluster.home}")
     targets = {
-        EtcdLoad: [Etcd(cluster.add_front_end("etcd"), timeout=30) for _ in range(2)],
-        KafkaLoad: Kafka(*(cluster.add_front_end("kafka") for _ in range(2))),
+        EtcdLoad: [Etcd(front_end, timeout=30) for front_end in cluster.serving("etcd")],
+        KafkaLoad: Kafka(*cluster.serving("kafka")),
         NativeLoad: cluster,
     }
     loads = [load(targets[load], workers, share * rate) for load, share in SHARES.items()]
@@ -67,7 +67,7 @@ def soak(cluster, arguments):
     grown = levels.compare(arguments.seconds)
 
     # The last checks find only what was on the disks.
-    faults.check_alive()
+    cluster.check_alive()
     faults.cut_all_power()
     cluster.wait_until_healthy(300, workers.sleep)
     workers.stop()
@@ -75,7 +75,7 @@ def soak(cluster, arguments):
         load.finish()
         load.check()
     cluster.verify()
-    faults.check_alive()
+    cluster.check_alive()
 
     overwrites = workers.counts.pop("bytes") / capacity
     for event, count in sorted(workers.counts.items()):
@@ -94,10 +94,10 @@ def soak(cluster, arguments):
 def main():
     arguments = parse_arguments()
     require_disks()
-    shape = {"chains": arguments.chains, "replicas": 3, "layout_servers": 3}
-    flags = ["--writes", arguments.writes, "--return-after-ms", 5000]
+    shape = {"machines": 3 * arguments.chains, "etcd": 2, "kafka": 2, "http": 2}
+    founding = ["--writes", arguments.writes]
     try:
-        with Cluster(arguments.program, **shape, disk_bytes=arguments.disk * MIB, flags=flags) as cluster:
+        with Cluster(arguments.program, **shape, disk_bytes=arguments.disk * MIB, founding=founding) as cluster:
             soak(cluster, arguments)
     except BaseException:
         traceback.print_exc()

@@ -51,7 +51,7 @@ class StreamReader:
     def read(self, *command, seconds=OUTAGE_SECONDS_MAX):
         """Runs a command that prints entries, and tells whether it came to its end."""
         command = self.load.cluster.command(*command, "--stream", self.stream, "-o", "json")
-        with open(self.load.cluster.logs / "readers.log", "a") as log:
+        with open(self.load.cluster.home / "readers.log", "a") as log:
             with spawn(command, stdout=subprocess.PIPE, stderr=log) as process:
                 timer = threading.Timer(seconds, process.kill)
                 timer.start()
@@ -96,7 +96,7 @@ class NativeLoad:
     def __init__(self, cluster, workers, bytes_per_second):
         self.cluster, self.workers = cluster, workers
         self.append_seconds = sum(map(len, map(record_of, range(len(TURNS))))) / len(TURNS) / bytes_per_second
-        self.front_ends = [cluster.add_front_end("http") for _ in range(2)]
+        self.front_ends = cluster.serving("http")
         # All appends by number, and for each stream those with a known position, by position.
         self.appends, self.placed = [], {stream: [] for streams in TURNS for stream in streams}
         self.end = self.cut = self.cursor = self.counter = 0

@@ -128,7 +128,7 @@ def start_group(options, group, bed):
         running["postgres"] = systems.start_postgres(bed, options.postgres)
     writes = "chain" if group == "chain" else options.writes
     for name in filter(names.__contains__, BUILDS):
-        running[name] = systems.start_milonga(bed, name, getattr(options, name), writes, FRONT_ENDS.get(group, []))
+        running[name] = systems.start_milonga(bed, getattr(options, name), writes, FRONT_ENDS.get(group, []))
     time.sleep(10 if group in PEERS else 2)  # Servers that have just started still prepare their files.
     if "kafka" in running and options.warm_up:  # Three JVMs on few cores compile for minutes.
         for workload, share in ("produce-100", 0.25), ("transaction", 0.25), ("produce-one", 0.5):

@@ -30,8 +30,8 @@ def add_users(cluster):
 
 
 def measure(options, workload, cluster, login="", is_flooded=False):
-    (front_end,) = (it for it in cluster.front_ends if it.protocol == WORKLOADS[workload])
-    pids = {it["pid"] for it in cluster.servers().values()} | {it.process.pid for it in cluster.front_ends}
+    (front_end,) = cluster.serving(WORKLOADS[workload])
+    pids = [it.pid for it in cluster.processes().values()]
     flood = load(options.load, f"flood-{front_end.protocol}", front_end.address, options.seconds + 120)
     with flood if is_flooded else contextlib.nullcontext({"rate": 0}) as refusals:
         with load(options.load, workload, front_end.address, options.seconds, login=login) as result:
@@ -74,12 +74,12 @@ def main():
     parser.add_argument("--turns", type=int, default=7)
     parser.add_argument("--load", help="the program that clients/build.sh has made; default: build it now")
     options = parser.parse_args()
-    with Cluster(options.milonga, replicas=3) as plain, Cluster(options.milonga, replicas=3) as guarded:
+    with Cluster(options.milonga, kafka=1, etcd=1) as plain, Cluster(options.milonga, kafka=1, etcd=1) as guarded:
         options.load = options.load or build(plain.home)
         add_users(guarded)
-        for protocol in "kafka", "etcd":
-            plain.add_front_end(protocol)
-            guarded.add_front_end(protocol, "--require-login")
+        for front_end in guarded.front_ends:
+            front_end.restart("--require-login")
+        guarded.wait_until_healthy()
         login = f"user-0:{PASSWORD}"
         cases = {
             "no logins": [plain],

@@ -2,7 +2,6 @@
 
 import contextlib
 import dataclasses
-import json
 import os
 import pwd
 import shutil
@@ -14,7 +13,7 @@ from pathlib import Path
 from generator import HERE, cpu_seconds
 from harness import MB, wait_until
 from harness.apache_kafka import format_broker
-from harness.cluster import free_port, is_open, memory_bytes, spawn
+from harness.cluster import Cluster, free_port, is_open, memory_bytes, spawn
 
 KAFKA, ETCD = "4.4.0", "3.7.4"
 INSTALLERS = HERE.parents[2] / "tests/clients"
@@ -74,7 +73,7 @@ class Testbed(contextlib.ExitStack):
         self.folder = Path(tempfile.mkdtemp(prefix="milonga-compare-", dir=os.environ.get("TMPDIR", "/var/tmp")))
         self.callback(shutil.rmtree, self.folder)
         self.folder.chmod(0o711)  # PostgreSQL may run as another user.
-        self.logs, self.ports = {}, []
+        self.logs, self.clusters = {}, []
 
     def start(self, *command, stop=signal.SIGKILL, **options):
         path = self.folder / f"{len(self.logs)}.log"
@@ -85,6 +84,8 @@ class Testbed(contextlib.ExitStack):
         return process
 
     def check_alive(self):
+        for cluster in self.clusters:
+            cluster.check_alive()
         for process, log in self.logs.items():
             assert process.poll() is None, f"{process.args} ended:\n{log.read_text()[-2000:]}"
 
@@ -92,29 +93,19 @@ class Testbed(contextlib.ExitStack):
         wait_until(lambda: self.check_alive() or condition(), 180, "a server")
 
     def choose_ports(self):
-        for _ in NODES:
-            self.ports.append(next(port for port in iter(free_port, None) if port not in self.ports))
-        return self.ports[-len(NODES) :]
+        return [free_port() for _ in NODES]
 
     def wait_for_ports(self, ports):
         self.wait_for(lambda: all(map(is_open, ports)))
 
 
-def start_milonga(bed, name, program, writes, protocols):
-    """One chain of three units, and three front ends for each protocol."""
-    folder, flags = bed.folder / name, ["--chains", 1, "--replicas", 3, "--spares", 0]
-    if "--writes" in output(program, "dev", "--help"):
-        flags += ["--writes", writes]
-    elif writes == "chain":  # An older build, given as --before.
-        flags += ["--chain-writes"]
-    dev = bed.start(program, "dev", "--dir", folder, *flags, stop=signal.SIGINT)
-    bed.wait_for(lambda: any(line.startswith("ready") for line in bed.logs[dev].read_text().splitlines()))
-    pids = [server["pid"] for server in json.loads((folder / "processes.json").read_text())]
-    command, ports = (program, "--cluster", folder / "milonga.toml"), {it: bed.choose_ports() for it in protocols}
-    for protocol in protocols:
-        pids += [bed.start(*command, protocol, "--listen", f"127.0.0.1:{port}").pid for port in ports[protocol]]
-        bed.wait_for_ports(ports[protocol])
-    return System(ports, frozenset(pids), command=command)
+def start_milonga(bed, program, writes, protocols):
+    """Three machines, each with a front end for each protocol."""
+    cluster = bed.enter_context(Cluster(program, founding=["--writes", writes], **dict.fromkeys(protocols, 3)))
+    bed.clusters.append(cluster)
+
+    ports = {protocol: [it.port for it in cluster.serving(protocol)] for protocol in protocols}
+    return System(ports, frozenset(it.pid for it in cluster.processes().values()), command=cluster.command())
 
 
 def start_kafka(bed, jars):

@@ -1,5 +1,6 @@
 """Compares a front end with one thread and one with several, in turns, each on a cluster with three replicas.
 
+The front ends are processes of their own, since their threads are measured.
 `list-json` reads 1,000 keys at a time through etcd's JSON gateway, and leaves nearly all the work to the front end.
 """
 
@@ -16,8 +17,8 @@ WORKLOADS = {"list-json": "etcd", "put-100-conns": "etcd", "produce-100": "kafka
 
 def measure(options, workload, cluster):
     """Returns the rate, and the cores that the process and its busiest thread have used."""
-    (front_end,) = (it for it in cluster.front_ends if it.protocol == WORKLOADS[workload])
-    pid = front_end.process.pid
+    (front_end,) = cluster.serving(WORKLOADS[workload])
+    pid = cluster.pid(front_end.name)
     with load(options.load, workload, front_end.address, options.seconds) as result:
         threads = [f"{pid}/task/{it}" for it in os.listdir(f"/proc/{pid}/task")]
         before, start = {it: cpu_seconds([it]) for it in threads}, time.monotonic()
@@ -35,7 +36,7 @@ def main():
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--load", help="the program that clients/build.sh has made; default: build it now")
     options = parser.parse_args()
-    with Cluster(options.milonga, replicas=3) as single, Cluster(options.milonga, replicas=3) as several:
+    with Cluster(options.milonga) as single, Cluster(options.milonga) as several:
         options.load = options.load or build(single.home)
         clusters = {1: single, options.threads: several}
         for threads, cluster in clusters.items():

@@ -236,7 +236,7 @@ def spread(site):
         etcd.check()
         for machine in list(machines):
             cluster.cut_power(machine)
-        for path in cluster.folder.iterdir():
+        for path in cluster.home.iterdir():
             if path.is_dir():
                 shutil.rmtree(path)
     return measured

@@ -17,7 +17,7 @@ sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/soak"))
 
 import cases
 from harness import MB
-from harness.machines import scratch_folder
+from harness.cluster import scratch_folder
 from harness.network import Network, require_namespaces
 
 BUILDS = ["before", "after"]

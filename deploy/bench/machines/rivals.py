@@ -1,11 +1,11 @@
 """The clusters to compare with: Milonga as separate servers, and etcd."""
 
 import os
-import socket
 import subprocess
 from pathlib import Path
 
 from harness import wait_until
+from harness.cluster import is_open
 from harness.machines import PORTS, MachineCluster, address
 
 SERVER_PORTS = {"layout": 7001, "sequencer": 7011, "logunit": 7021}
@@ -19,12 +19,13 @@ func main() { etcdmain.Main(os.Args) }
 class ServerCluster(MachineCluster):
     """Each machine has five processes: a layout server, a sequencer, a log unit and two front ends.
 
+    It does not use the runner, since the operator's commands for these are what is compared.
     Machines share the folder, so `commands` lacks those that copy certificates and cluster files.
     """
 
     def form(self, machines):
         self.members += machines
-        self.processes = {machine: [] for machine in machines}
+        self.started = {machine: [] for machine in machines}
         self.issue("init")
         self.issue("issue", "--role", "control", "--name", "caretaker")
         self.issue("issue", "--role", "admin", "--name", "admin")
@@ -59,27 +60,31 @@ class ServerCluster(MachineCluster):
 
     def wait_until_ready(self, machine):
         with machine.inside():
-            wait_until(lambda: all(is_open(machine, PORTS[it]) for it in ["etcd", "kafka"]), 120, "the front ends")
+            wait_until(lambda: all(is_open(PORTS[it], machine.host) for it in ["etcd", "kafka"]), 120, "the front ends")
         self.wait_until_healthy()
 
     def stop(self, machine):
         """Stops the front ends first, which need the servers to finish their requests."""
-        processes = self.processes.pop(machine)
+        processes = self.started.pop(machine)
         for group in processes[len(SERVER_PORTS) :], processes[: len(SERVER_PORTS)]:
             for process in group:
                 process.terminate()
             for process in group:
                 process.wait(120)
 
-    def pids(self, machine):
-        return [process.pid for process in self.processes[machine]]
+    def cut_power(self, machine):
+        del self.started[machine]
+        machine.cut_power()
 
-    def cluster_file(self, _machine):
-        return self.folder / "milonga.toml"
+    def pids(self, machine):
+        return [process.pid for process in self.started[machine]]
+
+    def cluster_file(self):
+        return self.home / "milonga.toml"
 
     def write_cluster_file(self):
         identity = 'ca = "certs/ca.pem"\ncert = "certs/admin.pem"\nkey = "certs/admin.key"\n'
-        self.cluster_file(None).write_text(f"layout = {self.servers('layout').split(',')}\n{identity}")
+        self.cluster_file().write_text(f"layout = {self.servers('layout').split(',')}\n{identity}")
         self.commands.append(["edit", "milonga.toml"])
 
     def servers(self, role):
@@ -87,7 +92,7 @@ class ServerCluster(MachineCluster):
 
     def issue(self, *arguments):
         self.commands.append([self.program, "certs", *arguments])
-        self.running()[0].run(self.commands[-1], cwd=self.folder)
+        self.running()[0].run(self.commands[-1], cwd=self.home)
 
     def issue_for(self, machine):
         for role in SERVER_PORTS:
@@ -101,26 +106,21 @@ class ServerCluster(MachineCluster):
                 flags += ["--dir", name]
             if role == "layout":
                 flags += ["--caretaker-cert", "certs/caretaker.pem", "--caretaker-key", "certs/caretaker.key"]
-            self.serve(machine, role, *flags, "--certs", "certs")
+            self.spawn(machine, role, *flags, "--certs", "certs")
 
     def launch_front_ends(self, machine):
         for protocol in "etcd", "kafka":
-            self.serve(machine, protocol, "--plaintext", "--listen", address(machine, protocol))
+            self.spawn(machine, protocol, "--plaintext", "--listen", address(machine, protocol))
 
-    def serve(self, machine, *arguments):
+    def spawn(self, machine, *arguments):
         self.commands.append([self.program, *arguments])
         with open(self.log(machine), "a") as log:
-            process = machine.spawn(self.commands[-1], cwd=self.folder, stdout=log, stderr=log)
-        self.processes.setdefault(machine, []).append(process)
+            process = machine.spawn(self.commands[-1], cwd=self.home, stdout=log, stderr=log)
+        self.started.setdefault(machine, []).append(process)
 
 
 def server(machine, role):
     return f"{machine.host}:{SERVER_PORTS[role]}"
-
-
-def is_open(machine, port):
-    with socket.socket() as probe:
-        return probe.connect_ex((machine.host, port)) == 0
 
 
 def build_etcd():

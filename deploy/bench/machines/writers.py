@@ -83,7 +83,7 @@ class CommandWriter(TimedWriter):
 
     def __init__(self, cluster):
         self.cluster, self.written = cluster, 0
-        self.command = cluster.command(cluster.members[0], "log", "append", "--stream", "native", "--deadline", "60s")
+        self.command = cluster.command("log", "append", "--stream", "native", "--deadline", "60s")
 
     def write(self):
         began = time.monotonic()

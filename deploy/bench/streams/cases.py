@@ -1,5 +1,6 @@
-"""The workloads. Each gets a new cluster of one log unit, and returns its measurements by name.
+"""The workloads. Each gets a new cluster of one machine, and returns its measurements by name.
 
+Front ends are processes of their own, since their memory and their reads are measured.
 Each ends by reading back all data that was to be kept, through a new front end, which has nothing in its caches.
 """
 

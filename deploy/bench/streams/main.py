@@ -62,7 +62,7 @@ class Case:
 
     def disk_bytes(self, arguments):
         """Returns an estimate of the most space that a run takes."""
-        return int(self.disk_gigabytes * 1e9 * arguments.scale) + 4 * (arguments.file_bytes or 0)
+        return int(self.disk_gigabytes * 1e9 * arguments.scale) + 4 * arguments.file_bytes
 
 
 SPACE = [
@@ -113,7 +113,7 @@ def parse_arguments():
     parser.add_argument("--cases", default=",".join(CASES), help="default: %(default)s")
     parser.add_argument("--scale", type=float, default=1, help="factor for the amounts of data (default: 1)")
     parser.add_argument("--disk", type=float, default=6, metavar="GB", help="0 runs one case at a time (default: 6)")
-    parser.add_argument("--file-bytes", type=int, help="size of data files (default: that of `milonga dev`)")
+    parser.add_argument("--file-bytes", type=int, default=32 << 20, help="of a machine's data files (default: 32 MiB)")
     arguments = parser.parse_args()
     arguments.cases = arguments.cases.split(",")
     arguments.programs = {build: getattr(arguments, build) for build in BUILDS if getattr(arguments, build)}
@@ -132,7 +132,8 @@ def measure(name, build, arguments, results):
             disk_bytes = CASES[name].disk_bytes(arguments) + 2000 * MB
         else:
             print(f"{name}: without root and loop devices, the bytes written to disk are too high", file=sys.stderr)
-    with Cluster(arguments.programs[build], disk_bytes=disk_bytes, file_bytes=arguments.file_bytes) as cluster:
+    flags = [f"--file-bytes={arguments.file_bytes}"]
+    with Cluster(arguments.programs[build], machines=1, disk_bytes=disk_bytes, flags=flags) as cluster:
         measured = CASES[name].run(cluster, arguments.scale)
     shown = ", ".join(f"{row.key} {row.show(measured[row.key])}" for row in CASES[name].rows)
     print(f"{name}, {build}, took {time.monotonic() - since:.0f} s: {shown}", file=sys.stderr)

@@ -2,10 +2,7 @@
 
 
 def outages(cluster):
-    """Kills each front end, the active sequencer and a log unit in turn, and yields its name while it is down.
-
-    The cluster needs `replicas=3` and `layout_servers=3`, which also gives it a standby sequencer.
-    """
+    """Kills each front end, the sequencer and a log unit, and yields each name while it is down."""
     for front_end in cluster.front_ends:
         front_end.kill()
         yield front_end.name
@@ -14,10 +11,9 @@ def outages(cluster):
 
 
 def server_outages(cluster):
-    """Like `outages`, but spares the front ends."""
-    for name in cluster.status()["sequencer"]["name"], min(cluster.servers("logunit")):
+    """Like `outages`, but spares front ends that are processes of their own."""
+    for name in cluster.sequencer(), min(cluster.servers("logunit")):
         cluster.kill([name])
         yield name
         cluster.restart([name])
-    for front_end in cluster.front_ends:
-        front_end.check_alive()
+    cluster.check_alive()

@@ -5,6 +5,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
+source "$here/../../runner/runner.sh"
 export PYTHONPATH=$here/.. PYTHONDONTWRITEBYTECODE=1
 [ -z "${CLIENTS_PYTHON:-}" ] || exec "$CLIENTS_PYTHON" "$@"
 
