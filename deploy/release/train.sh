@@ -7,40 +7,25 @@
 # matters needs a line. Needs curl, h2load and kcat.
 set -euo pipefail
 MILONGA=$(realpath "$1")
+source "$(dirname "$0")/../../tests/runner/runner.sh"
+PATH=$(realpath "$(dirname "$0")/../../tests/clients"):$PATH
 folder=$(mktemp -d)
-started=()
 
-# A process writes its profile when it exits by itself. The newest one is stopped first.
 clean_up() {
-    for pid in "${started[@]}"; do
-        kill "$pid" 2>/dev/null || true
-        wait "$pid" || true
-    done
+    "$RUNNER" stop || true
+    for job in $(jobs -pr); do kill "$job" 2>/dev/null || true; done
     rm -rf "$folder"
 }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 cd "$folder"
-export MILONGA_CLUSTER=$folder/milonga-dev/milonga.toml
+export MILONGA_CLUSTER=$folder/machines/cluster/milonga.toml
 
 milonga() { "$MILONGA" --deadline 5m "$@" >/dev/null; }
 
-start() { # output file, pattern that shows readiness, command...
-    : >"$1"
-    "${@:3}" >>"$1" &
-    started=($! "${started[@]}")
-    until grep -q "$2" "$1"; do
-        kill -0 $!
-        sleep 0.1
-    done
-}
-
-start_front_end() { # protocol; sets `address`
-    start "$1.out" 127.0.0.1 "$MILONGA" -o json "$1" --listen 127.0.0.1:0
-    address=$(grep -m 1 -o '127.0.0.1:[0-9]*' "$1.out" | head -n 1)
-}
-
-start dev.out '^ready' "$MILONGA" dev
+mapfile -t ports < <(free_ports.sh 3)
+etcd=127.0.0.1:${ports[0]} kafka=127.0.0.1:${ports[1]} console=127.0.0.1:${ports[2]}
+serve_cluster machines "$MILONGA" -- "--etcd $etcd --kafka $kafka --console $console" '' '--name old'
 
 echo "training: the log and objects" >&2
 milonga bench append --baseline=false --records 2000 -c 1
@@ -53,12 +38,11 @@ milonga bench txn --records 20000
 milonga bench playback --updates 100000 --from-snapshot
 
 echo "training: etcd" >&2
-start_front_end etcd
 grpc() { # method, message of under 256 bytes, options of h2load...
     printf '%b' "$2" >message
     { printf '%b' "\\0\\0\\0\\0\\x$(printf %02x "$(wc -c <message)")" && cat message; } >request
     h2load -d request -H 'content-type: application/grpc' -H 'te: trailers' "${@:3}" \
-        "http://$address/etcdserverpb.KV/$1" | grep ' 0 failed, 0 errored' >/dev/null
+        "http://$etcd/etcdserverpb.KV/$1" | grep ' 0 failed, 0 errored' >/dev/null
 }
 value='\x12\x64'$(printf %0100d 0)
 for load in '-n 2000 -c 1 -m 1' '-n 20000 -c 32 -m 1' '-n 100000 -c 1 -m 128'; do
@@ -67,35 +51,45 @@ for load in '-n 2000 -c 1 -m 1' '-n 20000 -c 32 -m 1' '-n 100000 -c 1 -m 128'; d
 done
 grpc Txn "\\x0a\\x05\\x08\\x01\\x1a\\x01a\\x12\\x6b\\x12\\x69\\x0a\\x01a$value" -n 20000 -m 64
 for key in $(seq 1000); do
-    printf 'next\nurl = %s/v3/kv/put\ndata = {"key":"a2V5%04d","value":"%0100d"}\n' "$address" "$key" 0
+    printf 'next\nurl = %s/v3/kv/put\ndata = {"key":"a2V5%04d","value":"%0100d"}\n' "$etcd" "$key" 0
 done | tail -n +2 | curl --silent --show-error --fail --config - >/dev/null
 grpc Range '\x0a\x01k\x12\x01l' -n 500 -m 4
 for watcher in 1 2 3 4; do
-    start "watch-$watcher.out" created curl -sN "$address/v3/watch" -d '{"create_request": {"key": "Yg=="}}'
+    curl -sN "$etcd/v3/watch" -d '{"create_request": {"key": "Yg=="}}' >"watch-$watcher" &
+    wait_for.sh 60 "a watch" grep -qs created "watch-$watcher"
 done
 grpc Put "\\x0a\\x01b$value" -n 20000 -m 8
 # h2load takes an error of gRPC for a success.
-curl --silent --fail "$address/metrics" >metrics
+curl --silent --fail "$etcd/metrics" >metrics
 if grep '^milonga_etcd_request_duration_seconds_count.*code="[^O]' metrics >&2; then exit 1; fi
 grep -q 'KV/Txn".* 20000$' metrics
 
 echo "training: Kafka" >&2
-start_front_end kafka
-seq -f %0100g 500000 | kcat -b "$address" -t large -P -X batch.num.messages=200
-seq -f %0100g 5000 | kcat -b "$address" -t small -P -X batch.num.messages=1
-kcat -b "$address" -G group -o beginning -e -q large small >/dev/null
+seq -f %0100g 500000 | kcat -b "$kafka" -t large -P -X batch.num.messages=200
+seq -f %0100g 5000 | kcat -b "$kafka" -t small -P -X batch.num.messages=1
+kcat -b "$kafka" -G group -o beginning -e -q large small >/dev/null
 
 echo "training: the console" >&2
-start_front_end console
 for query in keys timeline 'records?topic=large&search=absent'; do
-    curl --silent --show-error --fail --retry 10 "$address/api/$query" >/dev/null
+    curl --silent --show-error --fail --retry 10 "$console/api/$query" >/dev/null
 done
 
 echo "training: maintenance" >&2
 milonga retain --once
-milonga dev restart unit-2
-milonga cluster replace unit-1 unit-7 --wait
+"$RUNNER" terminate 2
+"$RUNNER" start 2
+"$RUNNER" start 4 -- --join "$("$MILONGA" node token)"
+milonga bench append --baseline=false --records 20000 -c 256
+milonga node remove old
+"$RUNNER" wait 3 >/dev/null
 milonga cluster verify
 milonga cluster backup backup
 milonga log read 0..20000
-start restored.out '^ready' "$MILONGA" dev --dir restored --restore backup
+# A process writes its profile only if it exits by itself.
+for machine in 1 2 4; do "$RUNNER" terminate "$machine"; done
+"$RUNNER" stop
+
+echo "training: separate servers, whose log units commit in another way" >&2
+SERVERS=separate serve_log restored "$MILONGA" --restore backup
+milonga bench append --baseline=false --records 2000 -c 1
+milonga bench append --baseline=false --records 50000 -c 256
