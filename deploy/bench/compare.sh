@@ -1,4 +1,4 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Compares Milonga with Apache Kafka, etcd and PostgreSQL: the same Go clients, three nodes each, in turns.
 # Needs Linux, python3, Go, Java 17, Maven, PostgreSQL's server, an idle machine and 30 GB in TMPDIR.
 #
@@ -22,6 +22,7 @@ if [ "${1:-}" != native ]; then
 fi
 shift
 cd "$here/../.."
+source tests/runner/runner.sh
 [ -n "${MILONGA:-}" ] || cargo build --quiet --profile dist -p milonga
 cargo build --quiet --release --manifest-path deploy/bench/compare/Cargo.toml --target-dir target/compare
 exec target/compare/release/compare --milonga "${MILONGA:-target/dist/milonga}" "$@"

@@ -1,6 +1,7 @@
 #!/bin/bash
-# Checks that short stalls remove no server. A cluster on this machine takes light appends, while about once a second
-# a random server is stopped for 5 to 200 ms. Prints the terms and removals, and fails on any, or on a failed append.
+# Checks that short stalls remove no server. A local cluster takes light appends, while about once a
+# second a random machine is stopped for 5 to 200 ms. Prints the terms and removals, and fails on
+# any, or on a failed append.
 #
 #   deploy/bench/jitter.sh [--hogs N] MILONGA [MINUTES]
 #
@@ -16,27 +17,22 @@ if ! [[ -n $milonga && $# -le 2 && $hogs =~ ^[0-9]+$ && $minutes =~ ^[1-9][0-9]*
     echo "usage: $0 [--hogs N] MILONGA [MINUTES]" >&2
     exit 2
 fi
+source "$(dirname "$0")/../../tests/runner/runner.sh"
 dir=$(mktemp -d "${TMPDIR:-/var/tmp}/milonga-jitter-XXXXXX")
 servers=()
 finish() {
     status=$?
     kill -CONT "${servers[@]}" 2>/dev/null || true
-    for job in $(jobs -pr); do kill "$job" || true; done
+    "$RUNNER" --dir "$dir" stop || status=1
+    for job in $(jobs -pr); do kill "$job" 2>/dev/null || true; done
     wait
     if [ "$status" = 0 ]; then rm -rf "$dir"; else echo "failed; the cluster and its logs are in $dir" >&2; fi
 }
 trap finish EXIT
 trap 'exit 130' INT TERM
 
-"$milonga" dev --dir "$dir/cluster" --parent $$ >"$dir/said" 2>&1 &
-dev=$!
-until grep -qs '^ready' "$dir/said"; do
-    kill -0 "$dev"
-    [ "$SECONDS" -lt 120 ]
-    sleep 0.2
-done
-export MILONGA_CLUSTER="$dir/cluster/milonga.toml"
-mapfile -t servers < <(sed -n 's/.* process \([0-9]*\)$/\1/p' "$dir/said")
+serve_log "$dir" "$milonga"
+mapfile -t servers < <("$RUNNER" list | cut -d' ' -f2)
 term() { "$milonga" cluster status -o json | grep -o '"term":[0-9]*' | cut -d: -f2 | sort -n | tail -n 1 || true; }
 before=$(term)
 

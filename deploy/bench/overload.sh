@@ -1,29 +1,26 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Applies twice the peak load of a cluster on this machine, from several clients, for minutes.
 # Measures the goodput, the wasted positions, the memory, and the recovery afterwards.
 #
 #   deploy/bench/overload.sh [SECONDS] [CLIENTS] [DEADLINE]
+#
+# It builds the program unless MILONGA names one.
 set -eu
 seconds=${1:-300} clients=${2:-8} deadline=${3:-10s}
 cd "$(dirname "$0")/../.."
-cargo build --quiet --profile dist -p milonga
-milonga=$PWD/target/dist/milonga
+source tests/runner/runner.sh
+[ -n "${MILONGA:-}" ] || cargo build --quiet --profile dist -p milonga
+milonga=${MILONGA:-$PWD/target/dist/milonga}
 dir=$(mktemp -d "${TMPDIR:-/var/tmp}/milonga-overload-XXXXXX")
-"$milonga" dev --dir "$dir/cluster" --chains 1 --standbys 0 --spares 0 --parent $$ >"$dir/said" 2>&1 &
-dev=$!
-trap 'kill "$dev"; wait "$dev" || true; rm -rf "$dir"' EXIT
-until grep -q '^ready' "$dir/said"; do
-    kill -0 "$dev"
-    sleep 0.2
-done
-export MILONGA_CLUSTER="$dir/cluster/milonga.toml"
+trap '"$RUNNER" stop; rm -rf "$dir"' EXIT
+serve_log "$dir" "$milonga"
 
 end() { "$milonga" cluster status -o json | grep -o '"end":[0-9]*' | head -n 1 | cut -d: -f2; }
 # Sums a field of all reports.
 sum() { sed "s/.*\"$1\":\([0-9]*\).*/\1/" "$dir"/report-* | awk '{ sum += $1 } END { printf "%d", sum }'; }
 memory() {
-    sed -n 's/^\([a-z]*-[0-9]*\) .* process \([0-9]*\)$/\1 \2/p' "$dir/said" | while read -r name process; do
-        echo "$name $(awk '/^VmRSS/ { print int($2 / 1024) }' "/proc/$process/status") MiB"
+    "$RUNNER" list | while read -r name process _; do
+        echo "$name: $(awk '/^VmRSS/ { print int($2 / 1024) }' "/proc/$process/status") MiB"
     done | paste -sd, -
 }
 # Runs each client in its own process. Arguments: options of `bench append`.

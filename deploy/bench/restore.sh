@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Times the restores of two builds in turns, each from its own backup of equal data in a folder.
 #
-#   deploy/bench/restore.sh NEW OLD [--megabytes 1900] [--record-bytes 1024] [--rounds 3] [-- FLAGS OF `dev`]
+#   deploy/bench/restore.sh NEW OLD [--megabytes 1900] [--record-bytes 1024] [--rounds 3] [-- FLAGS]
 #
-# A restore is timed from the start of `milonga dev --restore` to its `ready`. The files are in $TMPDIR,
-# which needs room for two backups and one cluster with all its replicas.
+# A restore is timed until all copies exist. FLAGS are for `start`. The files are in
+# $TMPDIR, which needs room for two backups and one cluster with all its replicas.
 set -euo pipefail
 
 [ $# -ge 2 ] || {
@@ -32,28 +32,14 @@ while [ $# -gt 0 ]; do
 done
 shape=("$@")
 
+source "$(dirname "$0")/../../tests/runner/runner.sh"
 home=$(mktemp -d)
-cluster=
-export MILONGA_CLUSTER=$home/cluster/milonga.toml
 trap 'stop; rm -rf "$home"' EXIT
 
-start() {
-    : >"$home/output"
-    "$1" dev --dir "$home/cluster" "${shape[@]}" "${@:2}" >"$home/output" 2>&1 &
-    cluster=$!
-    local deadline=$((SECONDS + 1800))
-    until grep -qx ready "$home/output"; do
-        kill -0 "$cluster" && ((SECONDS < deadline)) || {
-            cat "$home/output" >&2
-            exit 1
-        }
-        sleep 0.05
-    done
-}
+start() { serve_log "$home/cluster" "$@" "${shape[@]}"; }
 
 stop() {
-    [ -z "$cluster" ] || { kill "$cluster" && wait "$cluster"; } || true
-    cluster=
+    [ ! -d "$home/cluster" ] || "$RUNNER" stop || true
     rm -rf "$home/cluster"
 }
 

@@ -11,8 +11,7 @@ trap 'kill -KILL $(jobs -p) 2>/dev/null || true' EXIT
 trap 'echo "failed in line $LINENO: $BASH_COMMAND"' ERR
 
 export MILONGA_CLUSTER=$PWD/cluster/milonga.toml
-"$MILONGA" dev --dir cluster --chains 1 --replicas 1 --layout-servers 1 --standbys 0 --spares 0 >dev.log &
-wait_for.sh 60 "the cluster" grep -q ^ready dev.log
+ln -s "$WORK/cluster" cluster
 
 serve() { # command, flags...
     port=$(free_ports.sh 1)

@@ -189,13 +189,8 @@ pub(super) async fn start_front_end(
     value: Bytes,
 ) -> Result<Running> {
     let program = &arguments.milonga;
-    let mut servers = milonga::start_cluster(program, dir, &[]).await?;
     let address = format!("127.0.0.1:{}", port()?);
-    let mut command = Command::new(program);
-    command
-        .args(["etcd", "--listen", &address, "--cluster"])
-        .arg(dir.join("milonga.toml"));
-    servers.start(&mut command, &dir.join("front end"))?;
+    let servers = milonga::start_cluster(program, dir, &[], Some(("etcd", &address))).await?;
     let connections = arguments.connections;
     let system = until_ready(async || connect(&address, connections, value.clone()).await).await?;
     Ok(Running { system, servers })

@@ -16,7 +16,6 @@ use rdkafka::message::Message;
 use rdkafka::producer::{FutureProducer, FutureRecord, Producer};
 use rdkafka::util::Timeout;
 use rdkafka::{Offset, TopicPartitionList};
-use tokio::process::Command;
 use tokio::sync::{OnceCell, oneshot};
 
 use super::{Operation, Running, System, milonga};
@@ -46,13 +45,8 @@ struct Kafka {
 }
 
 pub(super) async fn start(program: &Path, dir: &Path, value: Bytes) -> Result<Running> {
-    let mut servers = milonga::start_cluster(program, dir, &[]).await?;
     let address = format!("127.0.0.1:{}", port()?);
-    let mut command = Command::new(program);
-    command
-        .args(["kafka", "--listen", &address, "--cluster"])
-        .arg(dir.join("milonga.toml"));
-    servers.start(&mut command, &dir.join("front end"))?;
+    let servers = milonga::start_cluster(program, dir, &[], Some(("kafka", &address))).await?;
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &address);
     let producer: FutureProducer = config.create()?;

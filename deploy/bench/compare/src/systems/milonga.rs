@@ -1,10 +1,10 @@
-//! `milonga dev`, and the client library.
+//! A cluster of `tests/runner`, and the client library.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use milonga_client::{ClusterConfig, Log, Position, Span};
@@ -24,25 +24,30 @@ struct Milonga {
     scanned: AtomicU64,
 }
 
-/// Starts a cluster in `dir` with more `flags` for `milonga dev`, and waits until it is ready.
-pub(super) async fn start_cluster(program: &Path, dir: &Path, flags: &[&str]) -> Result<Servers> {
+/// Starts three machines in `dir`, or separate servers with `SERVERS=separate`, and waits until
+/// they are ready. `flags` are for the new cluster, and `front_end` is a protocol with its address.
+pub(super) async fn start_cluster(
+    program: &Path,
+    dir: &Path,
+    flags: &[&str],
+    front_end: Option<(&str, &str)>,
+) -> Result<Servers> {
+    let runner = std::env::var("RUNNER").context("compare.sh sets RUNNER")?;
+    let is_separate = std::env::var("SERVERS").is_ok_and(|servers| servers == "separate");
+
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", &runner, "--dir"]);
+    command.arg(dir).arg("serve").arg(program);
+    command.args(flags.iter().map(|flag| format!("--founding={flag}")));
+    if is_separate {
+        let shape = ["chains=1", "standbys=0", "spares=0"].map(|it| format!("--founding=--{it}"));
+        command.arg("--separate").args(shape);
+    } else {
+        let first = front_end.map(|(protocol, address)| format!("--{protocol}={address}"));
+        command.args(["--", first.as_deref().unwrap_or_default(), "", ""]);
+    }
+
     let mut servers = Servers::default();
-    let mut command = Command::new(program);
-    command
-        .args([
-            "dev",
-            "--chains",
-            "1",
-            "--replicas",
-            "3",
-            "--layout-servers",
-            "3",
-        ])
-        .args(["--standbys", "0", "--spares", "0", "--dir"])
-        .arg(dir)
-        .args(flags)
-        .args(["--parent", &std::process::id().to_string()])
-        .env_remove("MILONGA_CLUSTER");
     let log = dir.join("said");
     servers.start(&mut command, &log)?;
     until_ready(async || {
@@ -53,6 +58,13 @@ pub(super) async fn start_cluster(program: &Path, dir: &Path, flags: &[&str]) ->
             .context(said)
     })
     .await?;
+
+    if let Some((protocol, address)) = front_end.filter(|_| is_separate) {
+        let mut start = Command::new(runner);
+        start.arg("--dir").arg(dir);
+        start.args(["start", protocol, "--", protocol, "--listen", address]);
+        ensure!(start.status().await?.success(), "the front end has failed");
+    }
     Ok(servers)
 }
 
@@ -62,8 +74,8 @@ pub(super) async fn start(
     flags: &[&str],
     value: Bytes,
 ) -> Result<Running> {
-    let servers = start_cluster(program, dir, flags).await?;
-    let log = ClusterConfig::load(&dir.join("milonga.toml"))?.connect()?;
+    let servers = start_cluster(program, dir, flags, None).await?;
+    let log = ClusterConfig::load(&dir.join("cluster/milonga.toml"))?.connect()?;
     let map = Map::open(&Objects::new(&log), "compared").await?;
     let scanned = AtomicU64::new(0);
     let system = Arc::new(Milonga {

@@ -45,7 +45,7 @@ pub enum Operation {
 /// A compared system.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
 pub enum Kind {
-    /// A chain of three log units, three layout servers.
+    /// Three machines.
     Milonga,
     /// The same, through a front end for etcd's clients.
     MilongaEtcd,
