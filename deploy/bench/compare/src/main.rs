@@ -5,7 +5,6 @@
 //! The others are called without TLS, which spares them work; Milonga always uses it.
 
 mod meter;
-mod plot;
 mod servers;
 mod systems;
 
@@ -55,9 +54,6 @@ struct Arguments {
     /// The `milonga` program.
     #[arg(long, default_value = "milonga")]
     milonga: PathBuf,
-    /// File for a plot (SVG) of latency against throughput.
-    #[arg(long, value_name = "FILE")]
-    plot: Option<PathBuf>,
     /// Connections of etcd's clients.
     #[arg(long, default_value_t = 1)]
     connections: usize,
@@ -106,9 +102,6 @@ async fn compare(arguments: &Arguments) -> Result<()> {
         }
     }
     print(&results, arguments);
-    if let Some(file) = &arguments.plot {
-        plot::draw(&results, file)?;
-    }
     Ok(())
 }
 
