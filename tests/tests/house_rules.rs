@@ -10,12 +10,9 @@ use std::process::Command;
 
 /// Packages of the workspace that each package may name, in any section of dependencies.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
+    ("bench/compare", &["milonga-client", "milonga-objects"]),
     (
-        "deploy/bench/compare",
-        &["milonga-client", "milonga-objects"],
-    ),
-    (
-        "deploy/bench/load",
+        "bench/load",
         &[
             "milonga-certs",
             "milonga-client",
@@ -918,7 +915,7 @@ fn imports_form_no_circles(files: &[File]) -> Vec<String> {
     for file in files.iter().filter(|file| file.is_rust()) {
         // The comparison with other systems is no part of the workspace.
         if let Some((package, path)) = file.path.split_once("/src/")
-            && package != "deploy/bench/compare"
+            && package != "bench/compare"
         {
             let name = format!("/{}", path.trim_end_matches(".rs"));
             let name = ["/mod", "/lib", "/main"]

@@ -2,12 +2,12 @@
 # Applies twice the peak load of a cluster on this machine, from several clients, for minutes.
 # Measures the goodput, the wasted positions, the memory, and the recovery afterwards.
 #
-#   deploy/bench/overload.sh [SECONDS] [CLIENTS] [DEADLINE]
+#   bench/overload.sh [SECONDS] [CLIENTS] [DEADLINE]
 #
 # It builds the program unless MILONGA names one.
 set -eu
 seconds=${1:-300} clients=${2:-8} deadline=${3:-10s}
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 source tests/runner/runner.sh
 [ -n "${MILONGA:-}" ] || cargo build --quiet --profile dist -p milonga
 milonga=${MILONGA:-$PWD/target/dist/milonga}

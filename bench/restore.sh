@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Times the restores of two builds in turns, each from its own backup of equal data in a folder.
 #
-#   deploy/bench/restore.sh NEW OLD [--megabytes 1900] [--record-bytes 1024] [--rounds 3] [-- FLAGS]
+#   bench/restore.sh NEW OLD [--megabytes 1900] [--record-bytes 1024] [--rounds 3] [-- FLAGS]
 #
 # A restore is timed until all copies exist. FLAGS are for `start`. The files are in
 # $TMPDIR, which needs room for two backups and one cluster with all its replicas.
@@ -32,7 +32,7 @@ while [ $# -gt 0 ]; do
 done
 shape=("$@")
 
-source "$(dirname "$0")/../../tests/runner/runner.sh"
+source "$(dirname "$0")/../tests/runner/runner.sh"
 home=$(mktemp -d)
 trap 'stop; rm -rf "$home"' EXIT
 

@@ -13,7 +13,7 @@ import sys
 import traceback
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/soak"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/soak"))
 
 import cases
 from harness import MB

@@ -3,7 +3,7 @@
 # second a random machine is stopped for 5 to 200 ms. Prints the terms and removals, and fails on
 # any, or on a failed append.
 #
-#   deploy/bench/jitter.sh [--hogs N] MILONGA [MINUTES]
+#   bench/jitter.sh [--hogs N] MILONGA [MINUTES]
 #
 # MINUTES is 60 by default. `--hogs` adds N processes that use all the processor time they get.
 set -euo pipefail
@@ -17,7 +17,7 @@ if ! [[ -n $milonga && $# -le 2 && $hogs =~ ^[0-9]+$ && $minutes =~ ^[1-9][0-9]*
     echo "usage: $0 [--hogs N] MILONGA [MINUTES]" >&2
     exit 2
 fi
-source "$(dirname "$0")/../../tests/runner/runner.sh"
+source "$(dirname "$0")/../tests/runner/runner.sh"
 dir=$(mktemp -d "${TMPDIR:-/var/tmp}/milonga-jitter-XXXXXX")
 servers=()
 finish() {

@@ -2,9 +2,9 @@
 # Compares Milonga with Apache Kafka, etcd and PostgreSQL: the same Go clients, three nodes each, in turns.
 # Needs Linux, python3, Go, Java 17, Maven, PostgreSQL's server, an idle machine and 30 GB in TMPDIR.
 #
-#   deploy/bench/compare.sh target/dist/milonga --json results.json --plot plots
-#   deploy/bench/compare.sh "$(deploy/release/optimise.sh)"      # the program of a release
-#   deploy/bench/compare.sh --help
+#   bench/compare.sh target/dist/milonga --json results.json --plot plots
+#   bench/compare.sh "$(deploy/release/optimise.sh)"      # the program of a release
+#   bench/compare.sh --help
 #
 # `native` compares Milonga's Rust client with etcd (three members), Redis (appendfsync always), NATS
 # JetStream (three replicas, each message synced) and ZooKeeper (three members): the same records in
@@ -12,17 +12,17 @@
 # unless MILONGA names one. Its client of Kafka needs a C++ compiler and make. On Debian:
 #
 #   apt install etcd-server redis-server zookeeper g++ make
-#   deploy/bench/compare.sh native --concurrency 1,64,256 --dir /var/tmp
-#   deploy/bench/compare.sh native --help
+#   bench/compare.sh native --concurrency 1,64,256 --dir /var/tmp
+#   bench/compare.sh native --help
 set -eu
 here=$(dirname "$0")
 if [ "${1:-}" != native ]; then
     # It needs none of the harness's packages.
-    CLIENTS_PYTHON=python3 exec "$here/../../tests/clients/harness/python.sh" "$here/clients/compare.py" "$@"
+    CLIENTS_PYTHON=python3 exec "$here/../tests/clients/harness/python.sh" "$here/clients/compare.py" "$@"
 fi
 shift
-cd "$here/../.."
+cd "$here/.."
 source tests/runner/runner.sh
 [ -n "${MILONGA:-}" ] || cargo build --quiet --profile dist -p milonga
-cargo build --quiet --release --manifest-path deploy/bench/compare/Cargo.toml --target-dir target/compare
+cargo build --quiet --release --manifest-path bench/compare/Cargo.toml --target-dir target/compare
 exec target/compare/release/compare --milonga "${MILONGA:-target/dist/milonga}" "$@"

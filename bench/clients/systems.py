@@ -16,7 +16,7 @@ from harness.apache_kafka import format_broker
 from harness.cluster import Cluster, free_port, is_open, memory_bytes, spawn
 
 KAFKA, ETCD = "4.4.0", "3.7.4"
-INSTALLERS = HERE.parents[2] / "tests/clients"
+INSTALLERS = HERE.parents[1] / "tests/clients"
 NODES = 1, 2, 3
 
 

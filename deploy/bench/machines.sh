@@ -1,9 +1,0 @@
-#!/bin/sh
-# Measures clusters of `milonga start` beside those of separate servers, and beside etcd: see docs/performance.md.
-# Needs root, iproute2, python3 with venv, Go (or --etcd), and 6 GB in TMPDIR (default: /var/tmp), on a disk.
-#
-#   deploy/bench/machines.sh --before OLD/milonga --after target/dist/milonga
-#   deploy/bench/machines.sh --after target/release/milonga --cases idle,rolling
-#   deploy/bench/machines.sh --help
-here=$(dirname "$0")
-exec "$here/../../tests/clients/harness/python.sh" "$here/machines/main.py" "$@"
