@@ -48,6 +48,7 @@ fn alerts_and_boards_ask_for_metrics_that_there_are() {
         "objects",
         "store",
         "frontends/server",
+        "frontends/console",
         "frontends/http",
         "frontends/etcd",
         "frontends/kafka",

@@ -27,7 +27,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     // For certificates in tests.
     ("host", &["milonga-certs", "milonga-wire"]),
     (
-        "admin/console",
+        "frontends/console",
         &[
             "milonga-admin",
             "milonga-client",
