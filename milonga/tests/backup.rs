@@ -330,31 +330,34 @@ fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
 /// Regression: a regular backup outgrew the cluster that it should be restored to.
 #[test]
 fn a_backup_drops_trimmed_records_on_request() {
-    let dev = Cluster::machines();
-    let backup = dev.file("backup");
+    let cluster = Cluster::machines();
+    let backup = cluster.file("backup");
     let take = |more: &[&str]| {
         let args = ["-o", "json", "cluster", "backup", &backup];
-        dev.run(&[&args, more].concat()).done().json()["from"].clone()
+        cluster.run(&[&args, more].concat()).done().json()["from"].clone()
     };
-    dev.run(&["kv", "put", "k", "v"]).done();
+    cluster.run(&["kv", "put", "k", "v"]).done();
     let append = ["log", "append", "--stream", "s", "--lines", "-"];
-    dev.feed(&append, lines(0..50).as_bytes()).done();
+    cluster.feed(&append, lines(0..50).as_bytes()).done();
     take(&[]);
-    dev.run(&["log", "trim", "30", "--snapshots"]).done();
+    cluster.run(&["log", "trim", "30", "--snapshots"]).done();
 
     assert_eq!(
         [take(&[]), take(&["--drop-trimmed"]), take(&[])],
         [0, 30, 30]
     );
 
-    assert_eq!(seen(&restored(&backup, &[]), "30.."), seen(&dev, "30.."));
+    assert_eq!(
+        seen(&restored(&backup, &[]), "30.."),
+        seen(&cluster, "30..")
+    );
 }
 
 /// Regression: the restored retention deleted old records before they could be read.
 #[test]
 fn a_restore_removes_the_limits_of_retention_on_request() {
-    let dev = Cluster::machines();
-    let backup = dev.file("backup");
+    let cluster = Cluster::machines();
+    let backup = cluster.file("backup");
     let limit = [
         "log",
         "retention",
@@ -363,8 +366,8 @@ fn a_restore_removes_the_limits_of_retention_on_request() {
         "--snapshot-updates",
         "77",
     ];
-    dev.run(&limit).done();
-    dev.run(&["cluster", "backup", &backup]).done();
+    cluster.run(&limit).done();
+    cluster.run(&["cluster", "backup", &backup]).done();
 
     let policies = [&[][..], &["--keep-all"]].map(|flags| {
         let show = ["-o", "json", "log", "retention"];
@@ -379,13 +382,13 @@ fn a_restore_removes_the_limits_of_retention_on_request() {
 /// Regression: the new policy seemed to follow on trimmed records, and could not be read.
 #[test]
 fn a_log_that_was_trimmed_without_objects_has_a_retention_after_a_restore() {
-    let dev = Cluster::machines();
-    let backup = dev.file("backup");
+    let cluster = Cluster::machines();
+    let backup = cluster.file("backup");
     for record in ["a", "b", "c"] {
-        dev.run(&["log", "append", record]).done();
+        cluster.run(&["log", "append", record]).done();
     }
-    dev.run(&["log", "trim", "2"]).done();
-    dev.run(&["cluster", "backup", &backup]).done();
+    cluster.run(&["log", "trim", "2"]).done();
+    cluster.run(&["cluster", "backup", &backup]).done();
 
     let restored = restored(&backup, &["--keep-all"]);
 
@@ -399,7 +402,7 @@ fn a_log_that_was_trimmed_without_objects_has_a_retention_after_a_restore() {
 /// Regression: with the usual limit of 1,024, a backup of 16 GiB reported a full disk.
 #[test]
 fn a_backup_raises_its_limit_of_open_files() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let mut shell = std::process::Command::new("sh");
     shell.args([
         "-c",
@@ -408,10 +411,10 @@ fn a_backup_raises_its_limit_of_open_files() {
     ]);
     shell.args([
         "--cluster",
-        &dev.file("milonga.toml"),
+        &cluster.file("milonga.toml"),
         "cluster",
         "backup",
-        &dev.file("backup"),
+        &cluster.file("backup"),
     ]);
 
     Ran::from(shell.output().unwrap()).done();

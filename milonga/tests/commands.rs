@@ -24,10 +24,10 @@ fn keys(value: &serde_json::Value) -> Vec<&str> {
 /// Records are found by the time of their append, without any preparation.
 #[test]
 fn the_log_is_read_by_time() {
-    let dev = Cluster::machines();
-    dev.run(&["log", "append", "a"]).done();
-    dev.run(&["log", "append", "b"]).done();
-    let read = dev.run(&["log", "read", "0..", "-o", "json"]);
+    let cluster = Cluster::machines();
+    cluster.run(&["log", "append", "a"]).done();
+    cluster.run(&["log", "append", "b"]).done();
+    let read = cluster.run(&["log", "read", "0..", "-o", "json"]);
     let read = read.done().lines();
     let times = [0, 1].map(|number| read[number]["time"].as_str().unwrap());
     assert!(times[0] <= times[1], "{times:?}");
@@ -36,17 +36,19 @@ fn the_log_is_read_by_time() {
         ("1h ago", "a\nb\n"),
         ("2126-01-01", ""),
     ] {
-        let read = dev.run(&["log", "read", "--since", time, "--raw"]).done();
+        let read = cluster
+            .run(&["log", "read", "--since", time, "--raw"])
+            .done();
         assert_eq!(read.out, found, "{time}");
         let since = ["log", "follow", "--since", time, "--raw", "--count"];
         let count = found.lines().count().to_string();
-        let followed = dev.run(&[&since[..], &[&count]].concat()).done();
+        let followed = cluster.run(&[&since[..], &[&count]].concat()).done();
         assert_eq!(followed.out, found, "{time}");
     }
-    let until = dev.run(&["log", "read", "0..", "--until", times[0], "--raw"]);
+    let until = cluster.run(&["log", "read", "0..", "--until", times[0], "--raw"]);
     assert_eq!(until.done().out, "");
-    assert_eq!(dev.run(&["log", "at", "1h"]).done().out, "0\n");
-    dev.run(&["log", "read"]).refused(2, &["FROM"]);
+    assert_eq!(cluster.run(&["log", "at", "1h"]).done().out, "0\n");
+    cluster.run(&["log", "read"]).refused(2, &["FROM"]);
 }
 
 /// Scripts rely on these names and numbers.
@@ -154,60 +156,65 @@ fn commands_print_the_json_that_scripts_rely_on() {
 
 #[test]
 fn keys_are_put_compared_scanned_and_carried_to_another_map() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "get", "k"])
+    let cluster = Cluster::machines();
+    cluster
+        .run(&["kv", "get", "k"])
         .refused(5, &["no map `default`"]);
     // Reads create no map.
-    assert_eq!(dev.run(&["log", "end"]).done().out, "0\n");
-    let put = dev
+    assert_eq!(cluster.run(&["log", "end"]).done().out, "0\n");
+    let put = cluster
         .run(&["kv", "put", "k", "v", "-o", "json"])
         .done()
         .json();
-    let got = dev.run(&["kv", "get", "k", "-o", "json"]).done().json();
+    let got = cluster.run(&["kv", "get", "k", "-o", "json"]).done().json();
     assert_eq!(
         (&got["value"], &got["version"]),
         (&"v".into(), &put["position"])
     );
-    dev.run(&["kv", "get", "nothing"]).refused(5, &["nothing"]);
+    cluster
+        .run(&["kv", "get", "nothing"])
+        .refused(5, &["nothing"]);
 
-    dev.run(&["kv", "cas", "k", "--expect", "v", "--new", "w"])
+    cluster
+        .run(&["kv", "cas", "k", "--expect", "v", "--new", "w"])
         .done();
-    let lost = dev.run(&["kv", "cas", "k", "--absent", "--new", "x", "-o", "json"]);
+    let lost = cluster.run(&["kv", "cas", "k", "--absent", "--new", "x", "-o", "json"]);
     lost.refused(4, &["not expected"]);
     assert_eq!(lost.json()["conflict"]["key"], "k");
     let first = put["position"].to_string();
-    let before = dev.run(&["kv", "get", "k", "--at", &first]).done();
+    let before = cluster.run(&["kv", "get", "k", "--at", &first]).done();
     assert_eq!(before.out, "v\n");
 
-    dev.run(&["kv", "put", "l", ""]).done();
-    let scanned = dev
+    cluster.run(&["kv", "put", "l", ""]).done();
+    let scanned = cluster
         .run(&["kv", "scan", "--prefix", "k", "-o", "json"])
         .done()
         .lines();
     assert_eq!(scanned.len(), 1);
-    let exported = dev.run(&["kv", "export"]).done().out;
-    let file = dev.file("export.jsonl");
+    let exported = cluster.run(&["kv", "export"]).done().out;
+    let file = cluster.file("export.jsonl");
     std::fs::write(&file, &exported).unwrap();
-    let imported = dev
+    let imported = cluster
         .run(&["kv", "import", &file, "--map", "copy", "-o", "json"])
         .done();
     assert_eq!(imported.json()["imported"], 2);
     let misspelt = br#"{"key": "k", "value": "aGk=", "encodng": "base64"}"#;
-    dev.feed(&["kv", "import", "-", "--map", "copy"], misspelt)
+    cluster
+        .feed(&["kv", "import", "-", "--map", "copy"], misspelt)
         .refused(1, &["encodng"]);
-    let copied = dev.run(&["kv", "get", "k", "--map", "copy"]).done();
+    let copied = cluster.run(&["kv", "get", "k", "--map", "copy"]).done();
     assert_eq!(copied.out, "w\n");
-    dev.run(&["kv", "delete", "k"]).done();
-    dev.run(&["kv", "get", "k"]).refused(5, &[]);
+    cluster.run(&["kv", "delete", "k"]).done();
+    cluster.run(&["kv", "get", "k"]).refused(5, &[]);
 }
 
 /// The `then` branch runs if all conditions hold, else the `else` branch, atomically in all maps. A
 /// condition that does not hold is no conflict.
 #[test]
 fn a_transaction_does_one_branch_in_all_maps() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "put", "stock", "1"]).done();
-    let file = dev.file("order.json");
+    let cluster = Cluster::machines();
+    cluster.run(&["kv", "put", "stock", "1"]).done();
+    let file = cluster.file("order.json");
     let order = serde_json::json!({
         "if": [{"key": "stock", "value": "1"}, {"key": "closed", "absent": true}],
         "then": [
@@ -220,7 +227,7 @@ fn a_transaction_does_one_branch_in_all_maps() {
     });
     std::fs::write(&file, order.to_string()).unwrap();
     let txn = ["kv", "txn", "-f", &file, "-o", "json"];
-    let done = dev
+    let done = cluster
         .run(&[&txn[..], &["--idempotency-key", "order 7"]].concat())
         .done()
         .json();
@@ -234,7 +241,7 @@ fn a_transaction_does_one_branch_in_all_maps() {
         (&own["value"], &own["position"]),
         (&"0".into(), &done["position"])
     );
-    let ordered = dev
+    let ordered = cluster
         .run(&["kv", "get", "7", "--map", "orders", "-o", "json"])
         .done()
         .json();
@@ -244,7 +251,7 @@ fn a_transaction_does_one_branch_in_all_maps() {
     );
     assert_eq!(ordered["version"], done["position"]);
 
-    let other = dev.run(&txn).done().json();
+    let other = cluster.run(&txn).done().json();
     assert_eq!(
         (&other["succeeded"], &other["position"]),
         (&false.into(), &serde_json::Value::Null)
@@ -252,8 +259,8 @@ fn a_transaction_does_one_branch_in_all_maps() {
     assert_eq!(other["results"][0]["value"], "0");
     assert_eq!(other["results"][1]["value"], serde_json::Value::Null);
     // The same order from another process, with the same idempotency key, changes nothing.
-    dev.run(&["kv", "put", "stock", "1"]).done();
-    let again = dev
+    cluster.run(&["kv", "put", "stock", "1"]).done();
+    let again = cluster
         .run(&[&txn[..], &["--idempotency-key", "order 7"]].concat())
         .done()
         .json();
@@ -266,17 +273,18 @@ fn a_transaction_does_one_branch_in_all_maps() {
         (&again["succeeded"], &again["results"]),
         (&true.into(), &done["results"])
     );
-    assert_eq!(dev.run(&["kv", "get", "stock"]).done().out, "1\n");
-    dev.run(&["kv", "put", "closed", "yes"]).done();
+    assert_eq!(cluster.run(&["kv", "get", "stock"]).done().out, "1\n");
+    cluster.run(&["kv", "put", "closed", "yes"]).done();
     let late = [&txn[..], &["--idempotency-key", "order 8"]].concat();
-    let declined = dev.run(&late).done().json();
-    dev.run(&["kv", "delete", "closed"]).done();
-    let again = dev.run(&late).done().json();
+    let declined = cluster.run(&late).done().json();
+    cluster.run(&["kv", "delete", "closed"]).done();
+    let again = cluster.run(&late).done().json();
     for answer in [&declined, &again] {
         assert_eq!(answer["succeeded"], false, "{answer}");
         assert_eq!(answer["results"][1]["value"], "yes");
     }
-    dev.run(&[&txn[..], &["--idempotency-key", ""]].concat())
+    cluster
+        .run(&[&txn[..], &["--idempotency-key", ""]].concat())
         .refused(2, &["value is required"]);
 
     for (text, why) in [
@@ -292,18 +300,19 @@ fn a_transaction_does_one_branch_in_all_maps() {
         ("then", "expected"),
     ] {
         std::fs::write(&file, text).unwrap();
-        dev.run(&txn).refused(2, &[why]);
+        cluster.run(&txn).refused(2, &[why]);
     }
-    dev.run(&["kv", "txn", "-f", "no such file"])
+    cluster
+        .run(&["kv", "txn", "-f", "no such file"])
         .refused(1, &["no such file"]);
 }
 
 /// A script that has lost the first answer needs the value that its transaction removed.
 #[test]
 fn a_repeated_transaction_returns_what_it_read_before_its_write() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "put", "job", "7"]).done();
-    let file = dev.file("take.json");
+    let cluster = Cluster::machines();
+    cluster.run(&["kv", "put", "job", "7"]).done();
+    let file = cluster.file("take.json");
     let take = r#"{"then": [{"get": {"key": "job"}}, {"delete": {"key": "job"}}]}"#;
     std::fs::write(&file, take).unwrap();
     let txn = [
@@ -316,8 +325,8 @@ fn a_repeated_transaction_returns_what_it_read_before_its_write() {
         "json",
     ];
 
-    let first = dev.run(&txn).done().json();
-    let again = dev.run(&txn).done().json();
+    let first = cluster.run(&txn).done().json();
+    let again = cluster.run(&txn).done().json();
 
     assert_eq!(first["results"][0]["value"], "7");
     assert_eq!(again["results"], first["results"]);
@@ -327,10 +336,11 @@ fn a_repeated_transaction_returns_what_it_read_before_its_write() {
 /// a compare-and-set.
 #[test]
 fn writes_with_an_idempotency_key_are_done_once() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let put = |value: &str| {
         let again = ["--idempotency-key", "a", "-o", "json"];
-        dev.run(&[&["kv", "put", "k", value][..], &again].concat())
+        cluster
+            .run(&[&["kv", "put", "k", value][..], &again].concat())
             .done()
             .json()
     };
@@ -341,10 +351,10 @@ fn writes_with_an_idempotency_key_are_done_once() {
         (first.get("repeated"), &second["repeated"]),
         (None, &true.into())
     );
-    assert_eq!(dev.run(&["kv", "get", "k"]).done().out, "v\n");
+    assert_eq!(cluster.run(&["kv", "get", "k"]).done().out, "v\n");
 
     let cas = |key: &str, expect: &str, new: &str| {
-        dev.run(&[
+        cluster.run(&[
             "kv",
             "cas",
             "k",
@@ -359,20 +369,25 @@ fn writes_with_an_idempotency_key_are_done_once() {
     cas("b", "nothing", "x").refused(4, &["not expected"]);
     cas("c", "v", "x").done();
     cas("c", "v", "y").done();
-    assert_eq!(dev.run(&["kv", "get", "k"]).done().out, "x\n");
+    assert_eq!(cluster.run(&["kv", "get", "k"]).done().out, "x\n");
     cas("b", "x", "z").refused(4, &["already, under this idempotency key"]);
     let delete = ["kv", "delete", "k", "--idempotency-key", "c"];
-    dev.run(&delete).refused(4, &["belongs to another write"]);
-    assert_eq!(dev.run(&["kv", "get", "k"]).done().out, "x\n");
+    cluster
+        .run(&delete)
+        .refused(4, &["belongs to another write"]);
+    assert_eq!(cluster.run(&["kv", "get", "k"]).done().out, "x\n");
 
     // Regression: these reported writes that never took place.
-    dev.run(&["kv", "put", "other", "v", "--idempotency-key", "a"])
+    cluster
+        .run(&["kv", "put", "other", "v", "--idempotency-key", "a"])
         .refused(4, &["belongs to another write"]);
-    let held = dev.run(&["lock", "acquire", "l", "-o", "json"]);
+    let held = cluster.run(&["lock", "acquire", "l", "-o", "json"]);
     let fence = format!("--fence=l@{}", held.done().json()["fence"]);
     let put = ["kv", "put", "k", "v", "--idempotency-key", "b"];
     for asked in [&put[..], &[&put[..], &[&fence]].concat()] {
-        dev.run(asked).refused(4, &["under this idempotency key"]);
+        cluster
+            .run(asked)
+            .refused(4, &["under this idempotency key"]);
     }
 }
 
@@ -444,7 +459,7 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
 /// Regression: each thousand keys were of another state, so a backup could have half a transaction.
 #[test]
 fn an_export_is_of_one_state() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let pair = |number| {
         format!(
             "{{\"key\": \"{number:04}\", \"value\": \"{:500}\"}}\n",
@@ -452,15 +467,17 @@ fn an_export_is_of_one_state() {
         )
     };
     let pairs: String = (0..1_500).map(pair).collect();
-    dev.feed(&["kv", "import", "-"], pairs.as_bytes()).done();
+    cluster
+        .feed(&["kv", "import", "-"], pairs.as_bytes())
+        .done();
     let mut export = milonga();
-    export.args(["--cluster", &dev.file("milonga.toml"), "kv", "export"]);
+    export.args(["--cluster", &cluster.file("milonga.toml"), "kv", "export"]);
     let mut export = export.stdout(Stdio::piped()).spawn().unwrap();
     // The pipe holds less than a page.
     let mut lines = BufReader::new(export.stdout.take().unwrap()).lines();
     lines.next().unwrap().unwrap();
 
-    dev.run(&["kv", "put", "1499", "new"]).done();
+    cluster.run(&["kv", "put", "1499", "new"]).done();
 
     let last = lines.last().unwrap().unwrap();
     assert!(last.contains("1499") && last.contains("old"), "{last}");
@@ -470,7 +487,7 @@ fn an_export_is_of_one_state() {
 /// Regression: they went on with the removed object, and reported success or waited in silence.
 #[test]
 fn long_commands_end_when_their_object_is_removed() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     for (args, object) in [
         (&["queue", "push", "p", "--lines", "-"][..], "p"),
         (&["queue", "pop", "q", "--wait=1m"], "q"),
@@ -479,7 +496,7 @@ fn long_commands_end_when_their_object_is_removed() {
     ] {
         let mut command = milonga();
         command
-            .args(["--cluster", &dev.file("milonga.toml")])
+            .args(["--cluster", &cluster.file("milonga.toml")])
             .args(args);
         let mut child = command
             .stdin(Stdio::piped())
@@ -487,7 +504,7 @@ fn long_commands_end_when_their_object_is_removed() {
             .spawn()
             .unwrap();
         let input = child.stdin.take();
-        while dev.run(&["object", "remove", object]).code != 0 {
+        while cluster.run(&["object", "remove", object]).code != 0 {
             assert!(child.try_wait().unwrap().is_none(), "{args:?}");
         }
         let _open = input.filter(|_| object != "ending");
@@ -510,18 +527,19 @@ fn a_wait_for_copies_warns_if_no_unit_can_take_them() {
 /// A snapshot changes neither the map nor its history.
 #[test]
 fn a_map_outlives_the_trim_of_what_its_snapshot_holds() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "put", "k", "v"]).done();
-    dev.run(&["kv", "put", "l", "v"]).done();
-    dev.run(&["kv", "put", "l", "w"]).done();
-    let snapshot = dev.run(&["kv", "snapshot", "-o", "json"]).done().json();
-    let export = dev.run(&["kv", "export"]).done().out;
-    dev.run(&["kv", "snapshot", "--map", "none"])
+    let cluster = Cluster::machines();
+    cluster.run(&["kv", "put", "k", "v"]).done();
+    cluster.run(&["kv", "put", "l", "v"]).done();
+    cluster.run(&["kv", "put", "l", "w"]).done();
+    let snapshot = cluster.run(&["kv", "snapshot", "-o", "json"]).done().json();
+    let export = cluster.run(&["kv", "export"]).done().out;
+    cluster
+        .run(&["kv", "snapshot", "--map", "none"])
         .refused(5, &["no map `none`"]);
     assert_eq!(snapshot["as_of"], 4);
     let at = ["kv", "export", "--at", "3"];
-    assert_eq!(dev.run(&at).done().out, export);
-    dev.run(&["kv", "get", "k", "--at", "1"]).done();
+    assert_eq!(cluster.run(&at).done().out, export);
+    cluster.run(&["kv", "get", "k", "--at", "1"]).done();
 }
 
 /// Operators begin a diagnosis with these endpoints.
@@ -618,11 +636,11 @@ fn a_bench_prints_results_with_their_ratio_to_bare_servers() {
 /// A follower prints each record as it is appended.
 #[test]
 fn a_follower_prints_a_record_that_is_appended_while_it_waits() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let mut follower = milonga()
         .args([
             "--cluster",
-            &dev.file("milonga.toml"),
+            &cluster.file("milonga.toml"),
             "log",
             "follow",
             "--from",
@@ -634,7 +652,7 @@ fn a_follower_prints_a_record_that_is_appended_while_it_waits() {
         .unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     for text in ["first", "second"] {
-        dev.run(&["log", "append", text]).done();
+        cluster.run(&["log", "append", text]).done();
         assert_eq!(lines.next().unwrap().unwrap(), text);
     }
     follower.kill().unwrap();
@@ -664,49 +682,58 @@ fn followed(dev: &Cluster, wanted: &[&str], behind: u64) {
 /// followed, or each would cause another.
 #[test]
 fn a_follower_with_a_cursor_goes_on_where_the_last_one_stopped() {
-    let dev = Cluster::machines();
-    dev.feed(&["log", "append", "--lines", "-"], b"a\nb\n")
+    let cluster = Cluster::machines();
+    cluster
+        .feed(&["log", "append", "--lines", "-"], b"a\nb\n")
         .done();
-    dev.run(&["cursor", "set", "c", "0", "--absent"]).done();
-    followed(&dev, &["a", "b"], 2);
-    dev.feed(&["log", "append", "--lines", "-"], b"c\nd\n")
+    cluster.run(&["cursor", "set", "c", "0", "--absent"]).done();
+    followed(&cluster, &["a", "b"], 2);
+    cluster
+        .feed(&["log", "append", "--lines", "-"], b"c\nd\n")
         .done();
-    followed(&dev, &["c", "d"], 6);
+    followed(&cluster, &["c", "d"], 6);
 
     let mut first = milonga();
     let first = first
-        .args(["--cluster", &dev.file("milonga.toml"), "log", "follow"])
+        .args(["--cluster", &cluster.file("milonga.toml"), "log", "follow"])
         .args(["--cursor", "c", "--raw"])
         .stdout(std::process::Stdio::piped());
     let mut first = first.spawn().unwrap();
-    dev.run(&["log", "append", "e"]).done();
+    cluster.run(&["log", "append", "e"]).done();
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "e");
     let second = ["log", "follow", "--cursor", "c", "--raw", "--count", "1"];
-    dev.run(&second)
+    cluster
+        .run(&second)
         .refused(4, &["another consumer uses the cursor `c`"]);
-    dev.run(&["log", "append", "f"]).done();
+    cluster.run(&["log", "append", "f"]).done();
     assert_eq!(lines.next().unwrap().unwrap(), "f", "it goes on");
     drop(lines);
     assert_eq!(first.wait().unwrap().code(), Some(1), "its reader has died");
-    dev.run(&["log", "append", "g"]).done();
-    let end = dev.run(&["log", "end", "-o", "json"]).done().json();
+    cluster.run(&["log", "append", "g"]).done();
+    let end = cluster.run(&["log", "end", "-o", "json"]).done().json();
     assert!(end["end"].as_u64() < Some(40), "moves lead to moves: {end}");
-    let after = dev.run(&second).done().out;
+    let after = cluster.run(&second).done().out;
     assert!(["f\n", "g\n"].contains(&after.as_str()), "{after}");
 
-    let at = dev.run(&["cursor", "get", "c", "-o", "json"]).done().json();
+    let at = cluster
+        .run(&["cursor", "get", "c", "-o", "json"])
+        .done()
+        .json();
     let version = at["version"].to_string();
-    dev.run(&["cursor", "set", "c", "7", "--absent"])
+    cluster
+        .run(&["cursor", "set", "c", "7", "--absent"])
         .refused(4, &["cursor `c` is at"]);
-    dev.run(&["cursor", "set", "c", "1", "--expect-version", &version])
+    cluster
+        .run(&["cursor", "set", "c", "1", "--expect-version", &version])
         .done();
     let late = ["cursor", "delete", "c", "--expect-version", &version];
-    dev.run(&late).refused(4, &["nothing was changed"]);
-    assert_eq!(dev.run(&["cursor", "list"]).done().out, "c 1\n");
-    dev.run(&["cursor", "delete", "c"]).done();
+    cluster.run(&late).refused(4, &["nothing was changed"]);
+    assert_eq!(cluster.run(&["cursor", "list"]).done().out, "c 1\n");
+    cluster.run(&["cursor", "delete", "c"]).done();
     for verb in ["get", "delete"] {
-        dev.run(&["cursor", verb, "c"])
+        cluster
+            .run(&["cursor", verb, "c"])
             .refused(5, &["no cursor `c`"]);
     }
 }
@@ -881,34 +908,40 @@ fn a_second_dev_cluster_on_the_same_directory_is_refused() {
 /// Regression: a thousand lines were one append whatever their size, and none had a limit.
 #[test]
 fn long_lines_are_pushed_to_a_queue_up_to_one_that_is_too_long() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let lines = ("x".repeat(900_000) + "\n").repeat(10) + &"x".repeat(2 << 20);
-    std::fs::write(dev.file("lines"), lines).unwrap();
-    dev.run(&["queue", "push", "jobs", "--lines", &dev.file("lines")])
+    std::fs::write(cluster.file("lines"), lines).unwrap();
+    cluster
+        .run(&["queue", "push", "jobs", "--lines", &cluster.file("lines")])
         .refused(1, &["stopped after 10 elements", "line 11 "]);
 }
 
 /// One worker at a time claims an element. When its lease ends, another worker gets the element.
 #[test]
 fn a_queue_gives_each_element_to_one_worker() {
-    let dev = Cluster::machines();
-    dev.run(&["queue", "pop", "jobs"])
+    let cluster = Cluster::machines();
+    cluster
+        .run(&["queue", "pop", "jobs"])
         .refused(5, &["no queue `jobs`", "queue push"]);
-    dev.run(&["queue", "push", "jobs", "a"]).done();
-    dev.feed(&["queue", "push", "jobs", "--lines", "-"], b"b\nc\n")
+    cluster.run(&["queue", "push", "jobs", "a"]).done();
+    cluster
+        .feed(&["queue", "push", "jobs", "--lines", "-"], b"b\nc\n")
         .done();
-    let popped = dev.run(&["queue", "pop", "jobs", "--owner", "x"]).done();
+    let popped = cluster
+        .run(&["queue", "pop", "jobs", "--owner", "x"])
+        .done();
     assert_eq!(popped.out, "a\n");
     let (_, claim) = popped.err.trim().rsplit_once(' ').unwrap();
-    let listed = dev.run(&["queue", "list", "jobs", "-o", "json"]).done();
+    let listed = cluster.run(&["queue", "list", "jobs", "-o", "json"]).done();
     let listed = listed.lines();
     assert_eq!(
         (&listed[0]["value"], &listed[0]["owner"]),
         (&"a".into(), &"x".into())
     );
     assert_eq!(listed.len(), 3);
-    dev.run(&["queue", "done", "jobs", claim]).done();
-    dev.run(&["queue", "done", "jobs", claim])
+    cluster.run(&["queue", "done", "jobs", claim]).done();
+    cluster
+        .run(&["queue", "done", "jobs", claim])
         .refused(4, &["has ended"]);
 
     // This lease is not renewed, and no other process has the queue open.
@@ -922,22 +955,23 @@ fn a_queue_gives_each_element_to_one_worker() {
         "json",
         "--wait=0s",
     ];
-    assert_eq!(dev.run(&pop).done().json()["value"], "b");
+    assert_eq!(cluster.run(&pop).done().json()["value"], "b");
     let take = ["queue", "pop", "jobs", "--take", "--wait"];
-    let rest = [dev.run(&take).done().out, dev.run(&take).done().out];
+    let rest = [cluster.run(&take).done().out, cluster.run(&take).done().out];
     assert_eq!(rest, ["c\n", "b\n"]);
-    dev.run(&["queue", "pop", "jobs", "--wait=10ms"])
+    cluster
+        .run(&["queue", "pop", "jobs", "--wait=10ms"])
         .refused(5, &["no ready element"]);
-    let counts = dev.run(&["queue", "list"]).done().out;
+    let counts = cluster.run(&["queue", "list"]).done().out;
     assert!(counts.contains("jobs  0      0"), "{counts}");
 
     // Regression: it exited with 0, so a loop that fed a dead worker emptied the queue.
-    dev.run(&["queue", "push", "jobs", "d"]).done();
+    cluster.run(&["queue", "push", "jobs", "d"]).done();
     let (reader, closed) = std::io::pipe().unwrap();
     drop(reader);
     let mut popped = milonga();
     let popped = popped
-        .args(["--cluster", &dev.file("milonga.toml")])
+        .args(["--cluster", &cluster.file("milonga.toml")])
         .args(take);
     let popped = popped.stdout(closed).output().unwrap();
     assert_eq!(popped.status.code(), Some(1), "{popped:?}");

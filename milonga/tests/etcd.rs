@@ -182,8 +182,8 @@ fn streams_max(address: &str) -> u32 {
 /// `#initially=[127.0.0.1:2379]`, in Huffman's code.
 #[test]
 fn clients_that_name_no_host_are_served() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let list = b"\x40\x0a:authority\x0ba:2379,b:23".as_slice();
     let go = b"\x41\x96\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\x84\x4e\xae\x05\xc0\xb8\x6e\x09\x97\x5f\xff\xe7";
     // Each makes the table of headers just large enough for its entry.
@@ -198,8 +198,8 @@ fn clients_that_name_no_host_are_served() {
 /// Regression: the connection was closed, and the outcomes of its writes were unknown.
 #[test]
 fn a_connection_outlives_many_requests_that_time_out_together() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let cancel = |stream| frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
     let streams = (1..400).step_by(2);
     let cancelled = streams.flat_map(|stream| [version_request(stream, b""), cancel(stream)]);
@@ -212,8 +212,8 @@ fn a_connection_outlives_many_requests_that_time_out_together() {
 /// never ends does not keep it running.
 #[test]
 fn a_front_end_that_is_stopped_sends_its_clients_away_first() {
-    let dev = Cluster::machines();
-    let mut front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let mut front = Frontend::start(&cluster);
     let watch = frame(HEADERS, 4, 1, b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch");
     let mut frames = http2(&front.address, &[watch]).map(|(kind, stream, _)| (kind, stream));
     frames.find(|frame| *frame == (HEADERS, 1));
@@ -232,8 +232,8 @@ fn a_front_end_that_is_stopped_sends_its_clients_away_first() {
 /// Regression: a client with thousands of leases lost its connection whenever it renewed them.
 #[test]
 fn a_connection_outlives_many_renewals_at_once() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let fields = b"\x83\x86\x04\x22/etcdserverpb.Lease/LeaseKeepAlive";
     let mut frames = vec![frame(HEADERS, 4, 1, fields)];
     frames.extend(vec![frame(DATA, 0, 1, b"\0\0\0\0\x02\x08\x07"); 8_000]);
@@ -245,9 +245,9 @@ fn a_connection_outlives_many_renewals_at_once() {
 /// `Zm9v` is `foo` in base64.
 #[test]
 fn front_ends_serve_the_same_keys_and_any_may_die() {
-    let dev = Cluster::machines();
-    let one = Frontend::start(&dev);
-    let other = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let one = Frontend::start(&cluster);
+    let other = Frontend::start(&cluster);
     let watch = json!({"create_request": {"key": "Zm9v"}});
     let mut events = BufReader::new(other.begin("/v3/watch", &watch)).lines();
     let mut await_line = |text: &str| {
@@ -301,11 +301,11 @@ fn a_front_end_counts_the_writes_that_the_log_does_not_take() {
 /// After a restore, clients know revisions that the log has lost.
 #[test]
 fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
-    let dev = Cluster::machines();
-    let file = dev.file("milonga.toml");
+    let cluster = Cluster::machines();
+    let file = cluster.file("milonga.toml");
     let raise = ["--min-revision", "1000"];
     let put = json!({"key": "YQ==", "value": "MQ=="});
-    let running = Frontend::start(&dev);
+    let running = Frontend::start(&cluster);
     running.ask("/v3/kv/put", &put);
 
     let raised = Frontend::start_with(&file, &raise);
@@ -327,8 +327,8 @@ fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
 
 #[test]
 fn a_front_end_refuses_what_it_cannot_protect_or_serve() {
-    let dev = Cluster::machines();
-    let file = dev.file("milonga.toml");
+    let cluster = Cluster::machines();
+    let file = cluster.file("milonga.toml");
     let run = |listen: &[&str]| {
         let args = [&["--cluster", &file, "etcd", "--listen"], listen].concat();
         let output = milonga().args(args).output().unwrap();
@@ -446,28 +446,32 @@ async fn a_front_end_serves_its_new_certificate_after_a_hangup() {
 /// Regression: the command for a full disk skipped the keyspace, and so freed nothing.
 #[test]
 fn a_trim_with_snapshots_passes_the_keys() {
-    let dev = Cluster::machines();
-    Frontend::start(&dev).ask("/v3/kv/put", &json!({"key": "Zm9v", "value": "YmFy"}));
-    let end = dev.run(&["log", "end"]).done().out;
+    let cluster = Cluster::machines();
+    Frontend::start(&cluster).ask("/v3/kv/put", &json!({"key": "Zm9v", "value": "YmFy"}));
+    let end = cluster.run(&["log", "end"]).done().out;
 
-    let trim = dev.run(&["log", "trim", end.trim(), "--snapshots"]).done();
+    let trim = cluster
+        .run(&["log", "trim", end.trim(), "--snapshots"])
+        .done();
 
     assert_eq!(trim.out, format!("trimmed to {end}"));
-    assert_eq!(Frontend::start(&dev).value_of("Zm9v"), "YmFy");
+    assert_eq!(Frontend::start(&cluster).value_of("Zm9v"), "YmFy");
 }
 
 /// Regression: it went on to acknowledge writes that no later front end had.
 #[test]
 fn a_front_end_stops_when_its_keyspace_is_removed() {
-    let dev = Cluster::machines();
-    let mut front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let mut front = Frontend::start(&cluster);
     let mut watch = front.begin("/v3/watch", &json!({"create_request": {"key": "Zm9v"}}));
 
-    dev.run(&["kv", "put", "k", "v", "--map", "etcd"])
+    cluster
+        .run(&["kv", "put", "k", "v", "--map", "etcd"])
         .refused(4, &["is an etcd keyspace, not a map", "etcdctl"]);
-    dev.run(&["object", "remove", "etcd"])
+    cluster
+        .run(&["object", "remove", "etcd"])
         .refused(4, &["--force"]);
-    dev.run(&["object", "remove", "etcd", "--force"]).done();
+    cluster.run(&["object", "remove", "etcd", "--force"]).done();
 
     let ended = watch.read_to_end(&mut vec![]).map_err(|why| why.kind());
     assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock), "it goes on");
@@ -477,16 +481,16 @@ fn a_front_end_stops_when_its_keyspace_is_removed() {
 /// A snapshot in etcd's form, and the way back.
 #[test]
 fn a_snapshot_fills_another_keyspace() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     for value in ["b25l", "dHdv"] {
         front.ask("/v3/kv/put", &json!({"key": "Zm9v", "value": value}));
     }
-    let file = dev.file("snapshot.db");
+    let file = cluster.file("snapshot.db");
     save_snapshot(&front.address, &file);
 
     let options = ["--keyspace", "moved", "--import", &file, "--keep-revisions"];
-    let moved = Frontend::start_with(&dev.file("milonga.toml"), &options);
+    let moved = Frontend::start_with(&cluster.file("milonga.toml"), &options);
     let old = json!({"key": "Zm9v", "revision": 2});
     assert_eq!(moved.ask("/v3/kv/range", &old)["kvs"][0]["value"], "b25l");
     let put = moved.ask("/v3/kv/put", &json!({"key": "Zm9v"}));
@@ -500,8 +504,8 @@ fn etcdctl_works_unchanged() {
         skip("there is no etcdctl here");
         return;
     }
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let etcdctl = |line: &str| {
         let output = Command::new("sh")
             .args(["-c", &format!("etcdctl {line}")])

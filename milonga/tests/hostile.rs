@@ -340,11 +340,11 @@ fn a_paused_unit_is_removed() {
 /// An interrupted append completes the lines that it began, and reports how many are in the log.
 #[test]
 fn an_interrupted_append_reports_how_many_lines_are_in_the_log() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let mut child = milonga()
         .args([
             "--cluster",
-            &dev.file("milonga.toml"),
+            &cluster.file("milonga.toml"),
             "log",
             "append",
             "--lines",
@@ -362,7 +362,7 @@ fn an_interrupted_append_reports_how_many_lines_are_in_the_log() {
     let mut follower = milonga()
         .args([
             "--cluster",
-            &dev.file("milonga.toml"),
+            &cluster.file("milonga.toml"),
             "log",
             "follow",
             "--from",

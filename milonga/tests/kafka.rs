@@ -190,9 +190,9 @@ fn contains(answer: &[u8], part: &[u8]) -> bool {
 
 #[test]
 fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
-    let dev = Cluster::machines();
-    let mut one = Frontend::start(&dev);
-    let mut other = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let mut one = Frontend::start(&cluster);
+    let mut other = Frontend::start(&cluster);
     // Metadata creates the topic.
     let metadata = one.client.ask((3, 1), TOPIC);
     assert!(contains(&metadata, b"127.0.0.1"), "{metadata:?}");
@@ -203,15 +203,15 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
     // A change and the record that tells of it are one.
     let steps = r#"{"then": [{"put": {"key": "shoes", "value": "6"}},
         {"send": {"topic": "t", "key": "shoes", "value": "sold one"}}]}"#;
-    std::fs::write(dev.file("sale.json"), steps).unwrap();
-    let file = dev.file("milonga.toml");
+    std::fs::write(cluster.file("sale.json"), steps).unwrap();
+    let file = cluster.file("milonga.toml");
     let sale = [
         "--cluster",
         &file,
         "kv",
         "txn",
         "-f",
-        &dev.file("sale.json"),
+        &cluster.file("sale.json"),
     ];
     assert!(milonga().args(sale).status().unwrap().success());
 
@@ -226,20 +226,20 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
 /// The way out of a full disk, where no front end can delete records.
 #[test]
 fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
-    let dev = Cluster::machines();
-    let mut front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let mut front = Frontend::start(&cluster);
     front.client.create_topic();
     front.client.produce_at(0);
-    let between = dev.run(&["log", "end"]).done().out;
+    let between = cluster.run(&["log", "end"]).done().out;
     front.client.produce_at(1);
     drop(front);
 
-    let trim = |to| dev.run(&["log", "trim", to, "--snapshots", "--force"]);
+    let trim = |to| cluster.run(&["log", "trim", to, "--snapshots", "--force"]);
     assert_ne!(trim("1000000").code, 0);
     let trimmed = trim(between.trim()).done();
 
     assert_eq!(trimmed.out, format!("trimmed to {between}"));
-    let mut front = Frontend::start(&dev);
+    let mut front = Frontend::start(&cluster);
     let out_of_range = [PARTITION, &[0, 1]].concat();
     assert!(contains(&front.client.fetch(0), &out_of_range));
     assert!(contains(&front.client.fetch(1), &BATCH[16..]));
@@ -249,10 +249,10 @@ fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
 /// Regression: the first front end deleted the records of an old backup, despite `--keep-all`.
 #[test]
 fn a_restore_removes_the_age_limits_of_topics_on_request() {
-    let dev = Cluster::machines();
-    Frontend::start(&dev).client.ask((3, 1), TOPIC);
-    let backup = dev.file("backup");
-    dev.run(&["cluster", "backup", &backup]).done();
+    let cluster = Cluster::machines();
+    Frontend::start(&cluster).client.ask((3, 1), TOPIC);
+    let backup = cluster.file("backup");
+    cluster.run(&["cluster", "backup", &backup]).done();
 
     let has_limits = [&[][..], &["--keep-all"]].map(|flags| {
         let restored = Cluster::separate(&[&SMALL[..], &["--restore", &backup], flags].concat());
@@ -266,10 +266,10 @@ fn a_restore_removes_the_age_limits_of_topics_on_request() {
 /// topics kept their limits. A restore without the flag leaves them in the same state.
 #[test]
 fn a_repeated_restore_carries_out_its_last_steps() {
-    let dev = Cluster::machines();
-    Frontend::start(&dev).client.ask((3, 1), TOPIC);
-    let backup = dev.file("backup");
-    dev.run(&["cluster", "backup", &backup]).done();
+    let cluster = Cluster::machines();
+    Frontend::start(&cluster).client.ask((3, 1), TOPIC);
+    let backup = cluster.file("backup");
+    cluster.run(&["cluster", "backup", &backup]).done();
     let restored = Cluster::separate(&[&SMALL[..], &["--restore", &backup]].concat());
     restored
         .run(&["cursor", "set", "milonga/mirror-0123abcd", "0"])
@@ -305,8 +305,8 @@ fn has_age_limit(dev: &Cluster) -> bool {
 /// Clients print the message, and know nothing else about the refusal.
 #[test]
 fn a_refused_topic_setting_is_named() {
-    let dev = Cluster::machines();
-    let mut front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let mut front = Frontend::start(&cluster);
     let shape = b"\0\0\0\x01\0\x01\0\0\0\0";
     let setting = b"\0\0\0\x01\0\x06colour\0\x03red";
 
@@ -333,27 +333,28 @@ fn a_refused_topic_setting_is_named() {
 /// keys.
 #[test]
 fn a_map_is_removed_only_after_its_change_feed() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     for map in ["m", "other"] {
-        dev.run(&["kv", "put", "k", "v", "--map", map]).done();
+        cluster.run(&["kv", "put", "k", "v", "--map", map]).done();
     }
-    let mut front = Frontend::start(&dev);
+    let mut front = Frontend::start(&cluster);
     create_feed(&mut front);
 
-    dev.run(&["object", "remove", "m"])
+    cluster
+        .run(&["object", "remove", "m"])
         .refused(4, &["the Kafka topic `t`"]);
 
-    dev.run(&["object", "remove", "other"]).done();
+    cluster.run(&["object", "remove", "other"]).done();
     front.client.ask((20, 1), &[TOPIC, &TIMEOUT_MS].concat());
-    dev.run(&["object", "remove", "m"]).done();
+    cluster.run(&["object", "remove", "m"]).done();
 }
 
 /// Regression: the only command that deleted a topic deleted all, and without a question.
 #[test]
 fn a_topic_is_deleted_by_its_full_name_and_a_namespace_only_by_force() {
-    let dev = Cluster::machines();
-    let mut front = Frontend::start(&dev);
-    let run = |line: &str| dev.run(&line.split(' ').collect::<Vec<_>>());
+    let cluster = Cluster::machines();
+    let mut front = Frontend::start(&cluster);
+    let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
     run("object remove kafka").refused(4, &["stream delete kafka/TOPIC", "--force"]);
 
     for has_position in [false, true] {
@@ -375,16 +376,24 @@ fn a_topic_is_deleted_by_its_full_name_and_a_namespace_only_by_force() {
 /// Its front ends would stop, and its open transactions would be lost.
 #[test]
 fn a_part_of_a_namespace_is_removed_only_with_it() {
-    let dev = Cluster::machines();
-    drop(Frontend::start(&dev));
+    let cluster = Cluster::machines();
+    drop(Frontend::start(&cluster));
 
     for action in [&["remove"][..], &["roll-back", "--to=1"]] {
-        let ran = dev.run(&[&["object"], action, &["kafka/transactions"]].concat());
+        let ran = cluster.run(&[&["object"], action, &["kafka/transactions"]].concat());
         ran.refused(4, &["part of the Kafka namespace"]);
     }
 
-    dev.run(&["object", "remove", "kafka", "--force"]).done();
-    assert!(!dev.run(&["object", "list"]).done().out.contains("kafka"));
+    cluster
+        .run(&["object", "remove", "kafka", "--force"])
+        .done();
+    assert!(
+        !cluster
+            .run(&["object", "list"])
+            .done()
+            .out
+            .contains("kafka")
+    );
 }
 
 /// Creates the topic as a change feed of the map `m`.
@@ -399,24 +408,26 @@ fn create_feed(front: &mut Frontend) {
 /// notice.
 #[test]
 fn a_trim_tells_the_cost_of_passing_a_change_feed_or_a_mirror() {
-    let dev = Cluster::machines();
-    create_feed(&mut Frontend::start(&dev));
-    let listed = dev.run(&["cursor", "list"]).done().out;
+    let cluster = Cluster::machines();
+    create_feed(&mut Frontend::start(&cluster));
+    let listed = cluster.run(&["cursor", "list"]).done().out;
     let (cursor, _) = listed.split_once(' ').unwrap();
-    let end = dev.run(&["log", "end"]).done().out;
+    let end = cluster.run(&["log", "end"]).done().out;
     let end = end.trim();
     let says = |flags: &[&str], words: &str| {
-        let said = dev.run(&[&["log", "trim", end, "--snapshots"], flags].concat());
+        let said = cluster.run(&[&["log", "trim", end, "--snapshots"], flags].concat());
         assert!(said.err.contains(words), "{said:?}");
     };
 
     says(&[], "until that change feed has caught up");
-    dev.run(&["cursor", "set", cursor, end])
+    cluster
+        .run(&["cursor", "set", cursor, end])
         .refused(4, &["belongs to a change feed"]);
-    dev.run(&["cursor", "set", "milonga/mirror-0123abcd", "0"])
+    cluster
+        .run(&["cursor", "set", "milonga/mirror-0123abcd", "0"])
         .done();
     says(&["--force"], &format!("also those above {end}"));
-    dev.run(&["cursor", "delete", cursor]).done();
+    cluster.run(&["cursor", "delete", cursor]).done();
     says(&[], "give the mirror up");
 }
 

@@ -8,18 +8,20 @@ use crate::support::{Cluster, milonga};
 /// map open ends the lease.
 #[test]
 fn keys_expire_with_their_lease() {
-    let dev = Cluster::machines();
-    let json = |args: &[&str]| dev.run(&[args, &["-o", "json"]].concat());
-    dev.run(&["kv", "lease", "list"])
+    let cluster = Cluster::machines();
+    let json = |args: &[&str]| cluster.run(&[args, &["-o", "json"]].concat());
+    cluster
+        .run(&["kv", "lease", "list"])
         .refused(5, &["no map `default`"]);
-    dev.run(&["kv", "lease", "grant", "--ttl", "10ms"])
+    cluster
+        .run(&["kv", "lease", "grant", "--ttl", "10ms"])
         .refused(1, &["minimum is 1s"]);
     let granted = json(&["kv", "lease", "grant", "--ttl", "5s"]).done().json();
     assert_eq!(granted["ttl_ms"], 5_000);
     let lease = &granted["lease"].to_string();
     let renewing = |verb: &[&str]| {
         milonga()
-            .args(["--cluster", &dev.file("milonga.toml"), "kv"])
+            .args(["--cluster", &cluster.file("milonga.toml"), "kv"])
             .args(verb)
             .args(["-o", "json"])
             .stdout(std::process::Stdio::piped())
@@ -33,19 +35,19 @@ fn keys_expire_with_their_lease() {
         .unwrap()
         .unwrap();
 
-    let put = |key: &str, more: &[&str]| dev.run(&[&["kv", "put", key, "v"], more].concat());
+    let put = |key: &str, more: &[&str]| cluster.run(&[&["kv", "put", key, "v"], more].concat());
     put("a", &["--lease", lease]).done();
     put("b", &["--lease", lease, "--idempotency-key", "b"]).done();
     put("c", &[]).done();
     let absent = ["kv", "cas", "d", "--absent", "--new", "v", "--lease", lease];
-    dev.run(&absent).done();
-    dev.run(&absent).refused(4, &["not expected"]);
+    cluster.run(&absent).done();
+    cluster.run(&absent).refused(4, &["not expected"]);
     put("d", &[]).done();
-    let file = dev.file("txn.json");
+    let file = cluster.file("txn.json");
     let put_step = serde_json::json!({"key": "e", "value": "v", "lease": granted["lease"]});
     let txn = serde_json::json!({ "then": [{ "put": put_step }] });
     std::fs::write(&file, txn.to_string()).unwrap();
-    dev.run(&["kv", "txn", "-f", &file]).done();
+    cluster.run(&["kv", "txn", "-f", &file]).done();
     assert_eq!(json(&["kv", "get", "a"]).json()["lease"], granted["lease"]);
     let scanned = json(&["kv", "scan"]).done().lines();
     let bound: Vec<_> = scanned
@@ -61,8 +63,8 @@ fn keys_expire_with_their_lease() {
         .map(|key| &key["key"])
         .collect();
     assert_eq!(keys, ["a", "b", "e"]);
-    let export = dev.file("export.jsonl");
-    std::fs::write(&export, dev.run(&["kv", "export"]).done().out).unwrap();
+    let export = cluster.file("export.jsonl");
+    std::fs::write(&export, cluster.run(&["kv", "export"]).done().out).unwrap();
     let imported = json(&["kv", "import", &export, "--map", "copy"])
         .done()
         .json();
@@ -89,26 +91,32 @@ fn keys_expire_with_their_lease() {
     let late = json(&["kv", "put", "a", "v", "--lease", lease]);
     late.refused(4, &["no lease", "lease grant"]);
     assert_eq!(late.json()["conflict"]["lease"], granted["lease"]);
-    dev.run(&["kv", "txn", "-f", &file])
+    cluster
+        .run(&["kv", "txn", "-f", &file])
         .refused(4, &["no lease"]);
-    dev.run(&["kv", "lease", "keep", lease])
+    cluster
+        .run(&["kv", "lease", "keep", lease])
         .refused(4, &["has ended"]);
     for verb in ["show", "revoke"] {
-        dev.run(&["kv", "lease", verb, lease])
+        cluster
+            .run(&["kv", "lease", verb, lease])
             .refused(5, &["no lease"]);
     }
     // Succeeds without effect: the first try with this idempotency key took place.
     put("b", &["--lease", lease, "--idempotency-key", "b"]).done();
-    dev.run(&["kv", "get", "b"]).refused(5, &["no key `b`"]);
+    cluster.run(&["kv", "get", "b"]).refused(5, &["no key `b`"]);
 
-    let second = dev.run(&["kv", "lease", "grant", "--ttl", "1h"]).done().out;
+    let second = cluster
+        .run(&["kv", "lease", "grant", "--ttl", "1h"])
+        .done()
+        .out;
     let second = second.trim();
     put("a", &["--lease", second]).done();
     let mut renewer = renewing(&["lease", "keep", second]);
     let listed = json(&["kv", "lease", "list"]).done().lines();
     assert_eq!((listed.len(), &listed[0]["ttl_ms"]), (1, &3_600_000.into()));
-    dev.run(&["kv", "lease", "revoke", second]).done();
-    dev.run(&["kv", "get", "a"]).refused(5, &["no key `a`"]);
+    cluster.run(&["kv", "lease", "revoke", second]).done();
+    cluster.run(&["kv", "get", "a"]).refused(5, &["no key `a`"]);
     for child in [&mut renewer, &mut watcher] {
         child.kill().unwrap();
         child.wait().unwrap();
@@ -119,28 +127,43 @@ fn keys_expire_with_their_lease() {
 /// command that had given up waiting got its turn, and a job went on when its `lock run` was ended.
 #[test]
 fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     // All callers with an unset variable would be one owner.
-    assert_eq!(dev.run(&["lock", "acquire", "l", "--owner", ""]).code, 2);
-    dev.run(&["lock", "acquire", "l", "--lease", "1s"]).done();
-    while dev.run(&["lock", "show", "l"]).code == 0 {}
-    let owner = ["--owner", "a", "-o", "json"];
-    let held = dev.run(&[&["lock", "acquire", "l"], &owner[..]].concat());
-    let fence = held.done().json()["fence"].to_string();
-    dev.run(&["lock", "acquire", "l", "--wait=100ms"])
-        .refused(4, &["held by a"]);
-    dev.run(&["lock", "run", "l", "--no-wait", "--", "true"])
-        .refused(4, &["held by a"]);
-    dev.run(&["lock", "release", "l", &fence]).done();
-    dev.run(&["lock", "run", "l", "--lease=100y", "--", "sleep", "0.2"])
+    assert_eq!(
+        cluster.run(&["lock", "acquire", "l", "--owner", ""]).code,
+        2
+    );
+    cluster
+        .run(&["lock", "acquire", "l", "--lease", "1s"])
         .done();
-    dev.run(&["lock", "run", "l", "--", "/nowhere"])
+    while cluster.run(&["lock", "show", "l"]).code == 0 {}
+    let owner = ["--owner", "a", "-o", "json"];
+    let held = cluster.run(&[&["lock", "acquire", "l"], &owner[..]].concat());
+    let fence = held.done().json()["fence"].to_string();
+    cluster
+        .run(&["lock", "acquire", "l", "--wait=100ms"])
+        .refused(4, &["held by a"]);
+    cluster
+        .run(&["lock", "run", "l", "--no-wait", "--", "true"])
+        .refused(4, &["held by a"]);
+    cluster.run(&["lock", "release", "l", &fence]).done();
+    cluster
+        .run(&["lock", "run", "l", "--lease=100y", "--", "sleep", "0.2"])
+        .done();
+    cluster
+        .run(&["lock", "run", "l", "--", "/nowhere"])
         .refused(1, &["cannot run `/nowhere`"]);
-    dev.run(&["lock", "show", "l"]).refused(5, &["is free"]);
+    cluster.run(&["lock", "show", "l"]).refused(5, &["is free"]);
 
     let script = "trap 'exit 7' TERM; echo started; while :; do sleep 0.1; done";
     let mut running = milonga()
-        .args(["--cluster", &dev.file("milonga.toml"), "lock", "run", "l"])
+        .args([
+            "--cluster",
+            &cluster.file("milonga.toml"),
+            "lock",
+            "run",
+            "l",
+        ])
         .args(["--", "sh", "-c", script])
         .stdin(std::process::Stdio::null())
         .stdout(std::process::Stdio::piped())
@@ -151,18 +174,18 @@ fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
     let pid = rustix::process::Pid::from_child(&running);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(running.wait().unwrap().code(), Some(7));
-    dev.run(&["lock", "show", "l"]).refused(5, &["is free"]);
+    cluster.run(&["lock", "show", "l"]).refused(5, &["is free"]);
 }
 
 /// Regression: the lock was released once a wrapper had ended, while its worker was shutting down.
 #[test]
 fn a_lock_is_held_until_all_signalled_processes_have_ended() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     // It asks after its wrapper has ended, whose process id it gets.
     let worker = r#"trap 'while kill -0 $1; do sleep 0.01; done 2>/dev/null; "$0" lock show l; exit' TERM
         echo started; while :; do sleep 0.1; done"#;
     let mut running = milonga()
-        .env("MILONGA_CLUSTER", dev.file("milonga.toml"))
+        .env("MILONGA_CLUSTER", cluster.file("milonga.toml"))
         .args(["lock", "run", "l", "--owner", "anna", "--"])
         .args(["sh", "-c", r#"sh -c "$0" "$1" $$; true"#, worker])
         .arg(milonga().get_program())
@@ -178,17 +201,17 @@ fn a_lock_is_held_until_all_signalled_processes_have_ended() {
 
     assert!(said.any(|line| line.unwrap().contains("anna")));
     assert_eq!(running.wait().unwrap().code(), Some(143));
-    dev.run(&["lock", "show", "l"]).refused(5, &["is free"]);
+    cluster.run(&["lock", "show", "l"]).refused(5, &["is free"]);
 }
 
 /// Regression: two jobs that named their host as the owner ran at once, and a job went on when its
 /// `lock run` was killed.
 #[test]
 fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let job = ["lock", "run", "l", "--owner", "host", "--lease", "5s"];
     let mut running = milonga()
-        .args(["--cluster", &dev.file("milonga.toml")])
+        .args(["--cluster", &cluster.file("milonga.toml")])
         .args(job)
         // The output ends when the last process that has it open ends.
         .args(["--", "sh", "-c", "echo started; sleep 1000; echo over"])
@@ -198,13 +221,13 @@ fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
         .unwrap();
     let mut said = BufReader::new(running.stdout.take().unwrap()).lines();
     assert_eq!(said.next().unwrap().unwrap(), "started");
-    let other = dev.run(&[&job[..], &["--no-wait", "--", "true"]].concat());
+    let other = cluster.run(&[&job[..], &["--no-wait", "--", "true"]].concat());
     other.refused(4, &["held by host"]);
 
     running.kill().unwrap();
     running.wait().unwrap();
     assert!(said.next().is_none());
-    dev.run(&[&job[..], &["--", "true"]].concat()).done();
+    cluster.run(&[&job[..], &["--", "true"]].concat()).done();
 }
 
 /// RUN-1. Regression: a worker under `timeout` has its own process group, and ran on under the next
@@ -213,7 +236,7 @@ fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
 fn workers_in_other_process_groups_end_with_their_lock() {
     use rustix::process::{Pid, Signal, kill_process};
 
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let worker = "timeout 99 sh -c 'echo started; sleep 60 && echo survived'";
     let nested = r#""$0" lock run inner -- sh -c "$1 &"; echo started; sleep 99"#;
     let cases = [
@@ -223,7 +246,7 @@ fn workers_in_other_process_groups_end_with_their_lock() {
     ];
     for (number, (signal, script)) in cases.into_iter().enumerate() {
         let mut running = milonga()
-            .env("MILONGA_CLUSTER", dev.file("milonga.toml"))
+            .env("MILONGA_CLUSTER", cluster.file("milonga.toml"))
             .args([
                 "lock",
                 "run",
@@ -253,11 +276,11 @@ fn workers_in_other_process_groups_end_with_their_lock() {
 fn jobs_that_start_while_a_command_stops_end_before_its_lock() {
     use rustix::process::{Pid, Signal, kill_process};
 
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let job = "set -m; (sleep 60 && echo survived) & exit";
     let script = format!("trap '{job}' TERM; sh -c 'echo started; exec sleep 99' & wait");
     let mut running = milonga()
-        .env("MILONGA_CLUSTER", dev.file("milonga.toml"))
+        .env("MILONGA_CLUSTER", cluster.file("milonga.toml"))
         .args(["lock", "run", "l", "--", "bash", "-c", &script])
         .stdin(std::process::Stdio::null())
         .stdout(std::process::Stdio::piped())

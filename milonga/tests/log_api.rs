@@ -35,8 +35,8 @@ fn texts(answer: &Value) -> Vec<String> {
 
 #[test]
 fn records_are_appended_read_and_followed_over_http() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let (status, appended) = ask(
         &front,
         "POST /v1/log?stream=orders&lines=true",
@@ -152,8 +152,8 @@ fn the_api_runs_alone_and_is_listed_in_the_status() {
 /// Regression: their cursors blocked all trims, and after a trim they were told of a loss.
 #[test]
 fn readers_of_a_quiet_stream_pass_other_records() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let (_, own) = ask(&front, "POST /v1/log?stream=quiet", "a");
     let from = own["last"].as_u64().unwrap() + 1;
     let next = || {
@@ -179,14 +179,14 @@ fn the_description_fits_what_the_server_does() {
         skip("there is no `st` here; install schemathesis");
         return;
     }
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let url = format!("http://{}/v1/openapi.json", front.address);
     // An answer of `follow` has no end.
     let output = Command::new("st")
         .args(["run", &url, "--exclude-operation-id", "follow"])
         .args(["--max-examples", "30", "--seed", "1"])
-        .current_dir(dev.file("."))
+        .current_dir(cluster.file("."))
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
@@ -221,8 +221,8 @@ fn readers_stop_before_a_record_that_no_unit_can_read() {
 /// Regression: behind nginx, no event arrived.
 #[test]
 fn proxies_are_asked_not_to_buffer_events() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
 
     let lines = BufReader::new(front.send("GET /v1/log/follow HTTP/1.0", "")).lines();
 
@@ -249,8 +249,8 @@ fn a_stream_that_begins_without_layout_servers_gets_its_name_later() {
 
 #[test]
 fn each_line_of_a_body_is_appended_or_reported() {
-    let dev = Cluster::machines();
-    let front = Frontend::start(&dev);
+    let cluster = Cluster::machines();
+    let front = Frontend::start(&cluster);
     let post = "POST /v1/log?lines=true";
 
     let blank = ask(&front, post, "\n").1;

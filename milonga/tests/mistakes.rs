@@ -13,8 +13,8 @@ fn shell(dev: &Cluster, file: &str, line: &str) -> Ran {
 
 #[test]
 fn slips_are_refused_before_they_do_harm() {
-    let dev = Cluster::machines();
-    let run = |line| shell(&dev, "milonga.toml", line);
+    let cluster = Cluster::machines();
+    let run = |line| shell(&cluster, "milonga.toml", line);
     let slips = [
         ("milonga log append x --stream directory", 2, "reserved"),
         ("milonga kv put k v --map milonga/keeper", 2, "reserved"),
@@ -39,19 +39,22 @@ fn slips_are_refused_before_they_do_harm() {
 
 #[test]
 fn a_range_is_read_as_its_append_printed_it() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let line = "range=$(seq 3 | milonga log append --lines -) && milonga log append 4 >&2
         milonga log read ${range##* } --raw";
-    assert_eq!(shell(&dev, "milonga.toml", line).done().out, "1\n2\n3\n");
+    assert_eq!(
+        shell(&cluster, "milonga.toml", line).done().out,
+        "1\n2\n3\n"
+    );
 }
 
 /// Regression: the read ahead timed out while a pager held the output.
 #[test]
 fn a_read_outlasts_a_pipe_that_pauses_beyond_the_deadline() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let line = "seq 9000 | milonga log append --lines - >&2
         milonga log read 0.. --deadline 5s | { read; sleep 6; wc -l; }";
-    assert_eq!(shell(&dev, "milonga.toml", line).done().out, "8999\n");
+    assert_eq!(shell(&cluster, "milonga.toml", line).done().out, "8999\n");
 }
 
 /// Regression: `cluster status --wait | head -1` succeeded during an outage.
@@ -117,12 +120,12 @@ fn the_advised_resume_continues_in_the_same_stream() {
 /// Regression: it was told to name the stream that it had named.
 #[test]
 fn a_writer_of_one_stream_learns_where_to_continue() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let line = "milonga certs issue --dir certs --role writer --name shop --stream s >/dev/null
         milonga cluster rebuild-sequencer >/dev/null; sed s/admin[.]/shop./ milonga.toml >shop.toml
         seq 3 | milonga --cluster shop.toml log append --stream s --lines - \
             --resume 01010101010101010101010101010101-7@0:5000+1/0,2";
-    shell(&dev, "milonga.toml", line).refused(1, &["has lines 1 to 2", "without --resume"]);
+    shell(&cluster, "milonga.toml", line).refused(1, &["has lines 1 to 2", "without --resume"]);
 }
 
 #[test]

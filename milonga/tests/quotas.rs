@@ -73,31 +73,36 @@ async fn first_appends_that_meet_all_learn_of_quotas() {
 /// A certificate that names streams permits writes to these, including maps, and to no others.
 #[test]
 fn a_writer_writes_to_the_streams_that_its_certificate_names() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "put", "shoes", "2", "--map", "stock"])
+    let cluster = Cluster::machines();
+    cluster
+        .run(&["kv", "put", "shoes", "2", "--map", "stock"])
         .done();
-    let listed = dev.run(&["object", "list", "-o", "json"]).done().lines();
+    let listed = cluster
+        .run(&["object", "list", "-o", "json"])
+        .done()
+        .lines();
     let stock = listed
         .iter()
         .find(|object| object["name"] == "stock")
         .unwrap();
     let stream = format!("map/stock/{}", stock["since"]);
-    let certs = dev.file("certs");
+    let certs = cluster.file("certs");
     let issue = [
         "certs", "issue", "--dir", &certs, "--role", "writer", "--name", "shop",
     ];
     run(&[&issue[..], &["--stream", "orders", "--stream", &stream]].concat()).done();
-    let admin = std::fs::read_to_string(dev.file("milonga.toml")).unwrap();
+    let admin = std::fs::read_to_string(cluster.file("milonga.toml")).unwrap();
     std::fs::write(
-        dev.file("shop.toml"),
+        cluster.file("shop.toml"),
         admin.replace("certs/admin", "certs/shop"),
     )
     .unwrap();
 
-    let shop = |args: &[&str]| dev.run_as("shop.toml", args);
+    let shop = |args: &[&str]| cluster.run_as("shop.toml", args);
     shop(&["log", "append", "x", "--stream", "orders"]).done();
     shop(&["kv", "put", "shoes", "1", "--map", "stock"]).done();
-    dev.run(&["log", "append", "confidential", "--stream", "returns"])
+    cluster
+        .run(&["log", "append", "confidential", "--stream", "returns"])
         .done();
     let read = shop(&["log", "read", "0..", "-o", "json"]).done().lines();
     assert_eq!(read.last().unwrap()["kind"], "withheld");

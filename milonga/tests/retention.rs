@@ -9,48 +9,53 @@ use crate::support::Cluster;
 /// rolled back to earlier states.
 #[test]
 fn a_log_is_trimmed_no_further_than_it_is_needed() {
-    let dev = Cluster::machines();
-    dev.run(&["log", "append", "no object"]).done();
-    dev.run(&["kv", "put", "stock", "1"]).done();
-    let put = dev
+    let cluster = Cluster::machines();
+    cluster.run(&["log", "append", "no object"]).done();
+    cluster.run(&["kv", "put", "stock", "1"]).done();
+    let put = cluster
         .run(&["kv", "put", "stock", "2", "-o", "json"])
         .done()
         .json();
-    dev.run(&["kv", "put", "stock", "3"]).done();
-    let retention = dev.run(&["log", "retention"]).done().out;
+    cluster.run(&["kv", "put", "stock", "3"]).done();
+    let retention = cluster.run(&["log", "retention"]).done().out;
     let needed = "needed      from 1 on by object default";
     assert!(retention.contains(needed), "{retention}");
-    let end = dev.run(&["log", "end"]).done().out.trim().to_owned();
-    let trimmed = dev.run(&["log", "trim", &end, "-o", "json"]).done();
+    let end = cluster.run(&["log", "end"]).done().out.trim().to_owned();
+    let trimmed = cluster.run(&["log", "trim", &end, "-o", "json"]).done();
     assert!(trimmed.err.contains("only: object d"), "{}", trimmed.err);
     let trimmed = trimmed.json();
     assert_eq!(trimmed["trimmed"], 1);
     assert_eq!(trimmed["held_by"]["from"], 1);
 
     let to = put["position"].to_string();
-    let back = dev
+    let back = cluster
         .run(&["object", "roll-back", "default", "--to", &to, "-o", "json"])
         .done()
         .json();
-    let found = dev.run(&["kv", "get", "stock", "-o", "json"]).done().json();
+    let found = cluster
+        .run(&["kv", "get", "stock", "-o", "json"])
+        .done()
+        .json();
     assert_eq!(
         (&found["value"], &found["version"]),
         (&"2".into(), &back["position"])
     );
     // Regression: it was emptied, also in place of an earlier map of its name.
-    dev.run(&["kv", "put", "a", "1", "--map", "new"]).done();
-    dev.run(&["object", "roll-back", "default", "new", "--to", &to])
+    cluster.run(&["kv", "put", "a", "1", "--map", "new"]).done();
+    cluster
+        .run(&["object", "roll-back", "default", "new", "--to", &to])
         .refused(1, &["`new` was created at position"]);
-    dev.run(&["object", "remove", "new"]).done();
-    dev.run(&["object", "roll-back", "nothing", "--to", "1"])
+    cluster.run(&["object", "remove", "new"]).done();
+    cluster
+        .run(&["object", "roll-back", "nothing", "--to", "1"])
         .refused(5, &["there is no object `nothing`"]);
-    let listed = dev.run(&["object", "list", "-o", "json"]).done().json();
+    let listed = cluster.run(&["object", "list", "-o", "json"]).done().json();
     assert_eq!(
         (&listed["name"], &listed["kind"]),
         (&"default".into(), &"map".into())
     );
 
-    let kept = dev
+    let kept = cluster
         .run(&[
             "log",
             "retention",
@@ -71,21 +76,25 @@ fn a_log_is_trimmed_no_further_than_it_is_needed() {
         ),
         (&1.into(), &serde_json::Value::Null, &3.into())
     );
-    dev.run(&["kv", "put", "stock", "4"]).done();
-    let kept = dev.run(&["retain", "--once", "-o", "json"]).done().json();
+    cluster.run(&["kv", "put", "stock", "4"]).done();
+    let kept = cluster
+        .run(&["retain", "--once", "-o", "json"])
+        .done()
+        .json();
     // Growth of the log is measured from now on only, so nothing is trimmed yet.
     assert_eq!(kept.get("trimmed"), Some(&serde_json::Value::Null));
-    let manifest = dev.run(&["kv", "snapshot", "-o", "json"]).done();
+    let manifest = cluster.run(&["kv", "snapshot", "-o", "json"]).done();
     assert!(!manifest.out.is_empty());
-    dev.run(&["log", "retention", "--keep-all"]).done();
+    cluster.run(&["log", "retention", "--keep-all"]).done();
 
-    let end = dev.run(&["log", "end"]).done().out.trim().to_owned();
-    let forced = dev
+    let end = cluster.run(&["log", "end"]).done().out.trim().to_owned();
+    let forced = cluster
         .run(&["log", "trim", &end, "--force", "-o", "json"])
         .done()
         .json();
     assert_eq!(forced["trimmed"].to_string(), end);
-    dev.run(&["log", "trim", "99999"])
+    cluster
+        .run(&["log", "trim", "99999"])
         .refused(4, &["beyond the end"]);
 }
 
@@ -183,29 +192,31 @@ fn a_forced_trim_with_snapshots_loses_no_object() {
             Ok(Self)
         }
     }
-    let dev = Cluster::machines();
-    let config = ClusterConfig::load(dev.file("milonga.toml").as_ref()).unwrap();
+    let cluster = Cluster::machines();
+    let config = ClusterConfig::load(cluster.file("milonga.toml").as_ref()).unwrap();
     milonga_host::Runtime::new().unwrap().block_on(async {
         let objects = Objects::new(&config.connect().unwrap());
         let own = objects.open::<OwnKind>("mine").await.unwrap();
         own.update(&()).await.unwrap();
     });
-    let end = dev.run(&["log", "end"]).done().out;
+    let end = cluster.run(&["log", "end"]).done().out;
 
-    let refused = dev.run(&["log", "trim", end.trim(), "--snapshots", "--force"]);
+    let refused = cluster.run(&["log", "trim", end.trim(), "--snapshots", "--force"]);
 
     assert!(refused.err.contains("object mine needs"), "{}", refused.err);
-    assert!(dev.run(&["object", "list"]).done().out.contains("mine"));
+    assert!(cluster.run(&["object", "list"]).done().out.contains("mine"));
 }
 
 /// A value deleted by a forced trim is reported by its key, and blocks no other read or trim.
 #[test]
 fn a_trimmed_value_is_reported_and_blocks_nothing() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "values", "--in-log-from", "100B"]).done();
+    let cluster = Cluster::machines();
+    cluster
+        .run(&["kv", "values", "--in-log-from", "100B"])
+        .done();
     let long = "v".repeat(200);
     let put = |key: &str| {
-        let put = dev
+        let put = cluster
             .run(&["kv", "put", key, &long, "-o", "json"])
             .done()
             .json();
@@ -213,47 +224,51 @@ fn a_trimmed_value_is_reported_and_blocks_nothing() {
     };
     put("gone");
     let to = put("there").to_string();
-    dev.run(&["kv", "snapshot"]).done();
-    dev.run(&["log", "trim", &to, "--force"]).done();
-    dev.run(&["kv", "get", "gone"])
+    cluster.run(&["kv", "snapshot"]).done();
+    cluster.run(&["log", "trim", &to, "--force"]).done();
+    cluster
+        .run(&["kv", "get", "gone"])
         .refused(1, &["put the key again"]);
-    let export = dev.run(&["kv", "export"]);
+    let export = cluster.run(&["kv", "export"]);
     export.refused(1, &["1 key,", "`gone`"]);
     assert_eq!(export.json()["key"], "there");
-    let txn = dev.file("txn.json");
+    let txn = cluster.file("txn.json");
     let text = r#"{"if": [{"key": "gone", "exists": true}], "then": [{"put": {"key": "saw", "value": "it"}}]}"#;
     std::fs::write(&txn, text).unwrap();
-    dev.run(&["kv", "txn", "-f", &txn]).done();
-    let end = dev.run(&["log", "end"]).done().out.trim().to_owned();
-    let trimmed = dev.run(&["log", "trim", &end, "--snapshots", "-o", "json"]);
+    cluster.run(&["kv", "txn", "-f", &txn]).done();
+    let end = cluster.run(&["log", "end"]).done().out.trim().to_owned();
+    let trimmed = cluster.run(&["log", "trim", &end, "--snapshots", "-o", "json"]);
     assert_eq!(trimmed.done().json()["trimmed"].to_string(), end);
-    assert_eq!(dev.run(&["kv", "get", "there"]).done().out.trim(), long);
-    dev.run(&["kv", "get", "gone"])
+    assert_eq!(cluster.run(&["kv", "get", "there"]).done().out.trim(), long);
+    cluster
+        .run(&["kv", "get", "gone"])
         .refused(1, &["put the key again"]);
-    dev.run(&["kv", "put", "gone", "back"]).done();
-    assert_eq!(dev.run(&["kv", "get", "gone"]).done().out, "back\n");
+    cluster.run(&["kv", "put", "gone", "back"]).done();
+    assert_eq!(cluster.run(&["kv", "get", "gone"]).done().out, "back\n");
 }
 
 /// Regression: the remedy for a full disk was refused for a million positions.
 #[test]
 fn a_forced_trim_with_snapshots_passes_a_roll_back() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     for (map, value) in [("default", "red"), ("other", "green"), ("default", "blue")] {
-        dev.run(&["kv", "put", "colour", value, "--map", map])
+        cluster
+            .run(&["kv", "put", "colour", value, "--map", map])
             .done();
     }
-    dev.run(&["object", "roll-back", "default", "--to", "1"])
+    cluster
+        .run(&["object", "roll-back", "default", "--to", "1"])
         .done();
-    let end = dev.run(&["log", "end"]).done().out;
+    let end = cluster.run(&["log", "end"]).done().out;
     let trim = ["log", "trim", end.trim(), "--snapshots"];
-    let kept = dev.run(&trim).done().err;
+    let kept = cluster.run(&trim).done().err;
     assert!(kept.contains("for a roll-back"), "{kept}");
 
-    let trimmed = dev.run(&[&trim[..], &["--force"]].concat()).done().out;
+    let trimmed = cluster.run(&[&trim[..], &["--force"]].concat()).done().out;
 
     assert_eq!(trimmed, format!("trimmed to {end}"));
     for (map, value) in [("default", "red\n"), ("other", "green\n")] {
-        let found = dev.run(&["kv", "get", "colour", "--map", map]);
+        let found = cluster.run(&["kv", "get", "colour", "--map", map]);
         assert_eq!(found.done().out, value);
     }
 }
@@ -281,35 +296,37 @@ fn a_held_lock_is_not_removed_and_a_watch_ends_with_its_map() {
 /// Regression: a forgotten cursor filled the disks, and nothing said so.
 #[test]
 fn a_blocked_retention_is_reported() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let is_reported = || {
-        dev.run(&["cluster", "status"])
+        cluster
+            .run(&["cluster", "status"])
             .done()
             .out
             .contains("trim-blocked")
     };
-    dev.run(&["cursor", "set", "forgotten", "0"]).done();
+    cluster.run(&["cursor", "set", "forgotten", "0"]).done();
     let append = ["log", "append", "--lines", "-"];
-    dev.feed(&append, "x\n".repeat(2_000).as_bytes()).done();
+    cluster.feed(&append, "x\n".repeat(2_000).as_bytes()).done();
     assert!(!is_reported());
-    dev.run(&["log", "retention", "--age", "1ms"]).done();
+    cluster.run(&["log", "retention", "--age", "1ms"]).done();
 
-    dev.run(&["retain", "--once"]).done();
-    let retained = dev.run(&["retain", "--once"]).done();
+    cluster.run(&["retain", "--once"]).done();
+    let retained = cluster.run(&["retain", "--once"]).done();
 
     assert!(retained.err.contains("cannot trim"), "{}", retained.err);
     assert!(is_reported());
-    dev.run(&["cursor", "delete", "forgotten"]).done();
-    dev.run(&["retain", "--once"]).done();
+    cluster.run(&["cursor", "delete", "forgotten"]).done();
+    cluster.run(&["retain", "--once"]).done();
     assert!(!is_reported());
 }
 
 #[test]
 fn a_stream_is_limited_trimmed_and_deleted_by_its_name() {
-    let dev = Cluster::machines();
-    let run = |line: &str| dev.run(&line.split(' ').collect::<Vec<_>>());
+    let cluster = Cluster::machines();
+    let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
     let append = ["log", "append", "--stream", "orders", "--lines", "-"];
-    dev.feed(&append, "0123456789\n".repeat(10).as_bytes())
+    cluster
+        .feed(&append, "0123456789\n".repeat(10).as_bytes())
         .done();
     run("kv put k v").done();
     run("cursor set billing 4 --stream orders").done();
@@ -341,25 +358,31 @@ fn a_stream_is_limited_trimmed_and_deleted_by_its_name() {
 /// Regression: the cursor went over to the other stream, and its consumer skipped records.
 #[test]
 fn a_follower_does_not_take_the_cursor_of_another_stream() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     for stream in ["b", "a"] {
-        dev.run(&["log", "append", "--stream", stream, "x"]).done();
+        cluster
+            .run(&["log", "append", "--stream", stream, "x"])
+            .done();
     }
-    dev.run(&["cursor", "set", "c", "0", "--stream", "a"])
+    cluster
+        .run(&["cursor", "set", "c", "0", "--stream", "a"])
         .done();
     let follow = ["log", "follow", "--cursor", "c", "--count", "1"];
-    let follow = |flags: &[&str]| dev.run(&[&follow[..], flags].concat());
+    let follow = |flags: &[&str]| cluster.run(&[&follow[..], flags].concat());
 
     follow(&["--stream", "b"]).refused(4, &["belongs to the stream"]);
     follow(&[]).refused(4, &["belongs to the stream a;"]);
 
-    dev.run(&["stream", "delete", "a"])
+    cluster
+        .run(&["stream", "delete", "a"])
         .refused(4, &["cursor c"]);
     follow(&["--stream", "a"]).done();
-    dev.run(&["stream", "delete", "a"]).done();
-    dev.run(&["stream", "show", "a"]).refused(5, &["no stream"]);
+    cluster.run(&["stream", "delete", "a"]).done();
+    cluster
+        .run(&["stream", "show", "a"])
+        .refused(5, &["no stream"]);
 
-    dev.run(&["cursor", "delete", "c"]).done();
-    dev.run(&["cursor", "set", "c", "0"]).done();
+    cluster.run(&["cursor", "delete", "c"]).done();
+    cluster.run(&["cursor", "set", "c", "0"]).done();
     follow(&["--stream", "b"]).refused(4, &["belongs to the whole log"]);
 }

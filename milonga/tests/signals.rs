@@ -22,10 +22,10 @@ fn the_status_of_an_unavailable_cluster_has_exit_code_3() {
 /// Regression: the backup succeeded, into a local folder named `s3:`.
 #[test]
 fn a_url_is_not_taken_for_a_folder() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     let run_there = |line: &str| {
         let mut command = milonga();
-        command.current_dir(dev.dir()).args(line.split(' '));
+        command.current_dir(cluster.dir()).args(line.split(' '));
         Ran::from(command.output().unwrap())
     };
 
@@ -40,7 +40,7 @@ fn a_url_is_not_taken_for_a_folder() {
         run_there(line).refused(2, &["not a URL"]);
     }
 
-    assert!(!dev.dir().join("gs:").exists());
+    assert!(!cluster.dir().join("gs:").exists());
     run_there("cluster backup at-12:00/log").done();
 }
 

@@ -126,17 +126,17 @@ async fn a_unit_that_takes_seconds_to_restart_keeps_its_place() {
 /// PAR-13.
 #[tokio::test]
 async fn the_kind_of_writes_changes_while_clients_append() {
-    let dev = Cluster::machines();
-    let load = Load::start(&dev.dir().join("milonga.toml"), 2);
+    let cluster = Cluster::machines();
+    let load = Load::start(&cluster.dir().join("milonga.toml"), 2);
     for writes in ["writes=chain", "writes=parallel"] {
         load.goes_on(20).await;
-        dev.run(&["cluster", "set", writes]).done();
-        let layouts = dev.run(&["cluster", "layouts"]).done().out;
+        cluster.run(&["cluster", "set", writes]).done();
+        let layouts = cluster.run(&["cluster", "layouts"]).done().out;
         assert!(layouts.contains(&writes.replace('=', " ")), "{layouts}");
     }
     load.goes_on(20).await;
     load.stop().all_acknowledged();
-    dev.run(&["cluster", "verify"]).done();
+    cluster.run(&["cluster", "verify"]).done();
 }
 
 /// W3: builds of two versions serve one cluster, as servers and as clients, on each other's files.

@@ -36,9 +36,9 @@ fn status_in(answer: impl std::io::Read) -> u16 {
 /// AUTH-4, AUTH-32.
 #[test]
 fn users_are_managed_by_commands_that_print_no_secret() {
-    let dev = Cluster::machines();
-    set_password(&dev, "add", "\n").refused(2, &["password"]);
-    set_password(&dev, "add", "right\n").done();
+    let cluster = Cluster::machines();
+    set_password(&cluster, "add", "\n").refused(2, &["password"]);
+    set_password(&cluster, "add", "right\n").done();
     for (line, code) in [
         ("add annabel --no-password", 4),
         ("grant other read --key a", 5),
@@ -57,7 +57,7 @@ fn users_are_managed_by_commands_that_print_no_secret() {
         ("allow-anonymous", 0),
         ("revoke annabel admin", 0),
     ] {
-        let ran = command(&dev, &format!("user {line}"));
+        let ran = command(&cluster, &format!("user {line}"));
         assert_eq!(ran.code, code, "{line}: {ran:?}");
     }
 
@@ -65,30 +65,30 @@ fn users_are_managed_by_commands_that_print_no_secret() {
     let grant =
         json!({"effect": "Allow", "kind": "Topic", "pattern": "a*", "operations": operations});
     assert_eq!(
-        command(&dev, "user list -o json").json(),
+        command(&cluster, "user list -o json").json(),
         json!({"name": "annabel", "has_password": true, "roles": ["team"], "grants": [grant]})
     );
     assert!(
-        !command(&dev, "log read 0.. --raw")
+        !command(&cluster, "log read 0.. --raw")
             .done()
             .out
             .contains("annabel")
     );
-    let records = command(&dev, "log read 0.. --stream users-and-grants -o json").lines();
+    let records = command(&cluster, "log read 0.. --stream users-and-grants -o json").lines();
     assert!(!records.is_empty() && records.iter().all(|it| it["data"].is_null()));
     assert_ne!(
-        command(&dev, "log append x --stream users-and-grants").code,
+        command(&cluster, "log append x --stream users-and-grants").code,
         0
     );
 }
 
 #[tokio::test]
 async fn a_port_requires_logins_and_audits_those_that_fail() {
-    let dev = Cluster::machines();
-    let audit = dev.file("audit");
+    let cluster = Cluster::machines();
+    let audit = cluster.file("audit");
     let front = Frontend::start_command(
         "http",
-        &dev.file("milonga.toml"),
+        &cluster.file("milonga.toml"),
         &["--require-login", "--audit", &audit],
     );
     let append = |password: &str| {
@@ -98,12 +98,12 @@ async fn a_port_requires_logins_and_audits_those_that_fail() {
             "x",
         ))
     };
-    set_password(&dev, "add", "former").done();
-    set_password(&dev, "password", "right\r\n").done();
+    set_password(&cluster, "add", "former").done();
+    set_password(&cluster, "password", "right\r\n").done();
 
     assert_eq!(status_in(front.send("GET /v1/log HTTP/1.0", "")), 401);
     assert_eq!([append("former"), append("right")], [401, 403]);
-    command(&dev, "user grant annabel write --stream a").done();
+    command(&cluster, "user grant annabel write --stream a").done();
     assert_eq!(append("right"), 200);
 
     let read = || std::fs::read_to_string(&audit).unwrap();
@@ -116,17 +116,17 @@ async fn a_port_requires_logins_and_audits_those_that_fail() {
 /// AUTH-30, AUTH-31. `tests/clients/company_certificates.sh` has other kinds of keys and names.
 #[test]
 fn a_certificate_of_an_authority_for_users_has_no_role() {
-    let dev = Cluster::machines();
+    let cluster = Cluster::machines();
     command(
-        &dev,
+        &cluster,
         &format!(
             "certs issue --dir {} --role admin --name web --host localhost",
-            dev.file("certs")
+            cluster.file("certs")
         ),
     )
     .done();
     let [ca, cert, key] =
-        ["ca.pem", "web.pem", "web.key"].map(|it| dev.file(&format!("certs/{it}")));
+        ["ca.pem", "web.pem", "web.key"].map(|it| cluster.file(&format!("certs/{it}")));
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(&ca).unwrap())
@@ -148,7 +148,7 @@ fn a_certificate_of_an_authority_for_users_has_no_role() {
         (&["--client-ca", &ca], [0, 401]),
     ] {
         let flags = [&["--tls-cert", &cert, "--tls-key", &key], flags].concat();
-        let front = Frontend::start_command("http", &dev.file("milonga.toml"), &flags);
+        let front = Frontend::start_command("http", &cluster.file("milonga.toml"), &flags);
         let statuses = clients.clone().map(|config| {
             let tls = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap());
             let tcp = TcpStream::connect(&front.address).unwrap();

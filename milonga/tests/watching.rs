@@ -133,21 +133,21 @@ fn positions_terms_and_servers_are_explained() {
 /// Only `explain` replays the map, so only it knows the outcome and the value before.
 #[test]
 fn the_records_of_objects_are_decoded() {
-    let dev = Cluster::machines();
-    dev.run(&["kv", "put", "k", "old"]).done();
-    dev.run(&["kv", "put", "k", "\x1b[2J"]).done();
+    let cluster = Cluster::machines();
+    cluster.run(&["kv", "put", "k", "old"]).done();
+    cluster.run(&["kv", "put", "k", "\x1b[2J"]).done();
     let change = r#"default: put "k" = "\u{1b}[2J""#;
 
-    let all = dev.run(&["log", "read", "0.."]).done().out;
+    let all = cluster.run(&["log", "read", "0.."]).done().out;
     let line = all
         .lines()
         .find(|it| it.ends_with(&format!("(update request) {change}")));
     let position = line.expect(&all).split_whitespace().next().unwrap();
-    let json = dev
+    let json = cluster
         .run(&["log", "read", position, "-o", "json"])
         .done()
         .json();
-    let explained = dev.run(&["explain", "position", position]).done().out;
+    let explained = cluster.run(&["explain", "position", position]).done().out;
 
     assert_eq!(json["kind"], "data");
     assert_eq!(json["decoded"]["changes"][0]["outcome"], "unknown");
