@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn unsent_answers_keep_only_large_ones_out() {
         let mut memory = AnswerMemory::new(1_000);
-        let unsent = memory.reserve(PERMIT_BYTES + 1_000).unwrap();
+        let unsent = memory.reserve(PERMIT_BYTES + 2_000).unwrap();
 
         assert!(memory.reserve(PERMIT_BYTES + 1).is_none());
         assert!(memory.reserve(PERMIT_BYTES).is_some());
