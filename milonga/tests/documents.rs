@@ -91,8 +91,8 @@ fn run_three_machines(path: &str, names: &[&str]) {
     // A page may have these addresses in loops over the machines.
     let first = net.host("1");
     let (network, _) = first.trim_end_matches(".2").rsplit_once('.').unwrap();
-    addresses.push(("10.0.0.$N".to_owned(), format!("{network}.$((N - 1)).2")));
-    addresses.push(("10.0.0.$n".to_owned(), format!("{network}.$((n - 1)).2")));
+    addresses.push(("10.0.0.$N".to_owned(), format!("{network}.$N.2")));
+    addresses.push(("10.0.0.$n".to_owned(), format!("{network}.$n.2")));
     let machines = Machines {
         root: home.path(),
         addresses,
