@@ -45,7 +45,7 @@ pub struct Genesis {
     pub spread: Spread,
 }
 
-/// The error of [`init`].
+/// The error of [`Control::init`](crate::control::Control::init).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InitError {
