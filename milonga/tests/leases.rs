@@ -9,13 +9,10 @@ use crate::support::{Cluster, milonga};
 #[test]
 fn keys_expire_with_their_lease() {
     let cluster = Cluster::machines();
-    let json = |args: &[&str]| cluster.run(&[args, &["-o", "json"]].concat());
-    cluster
-        .run(&["kv", "lease", "list"])
-        .refused(5, &["no map `default`"]);
-    cluster
-        .run(&["kv", "lease", "grant", "--ttl", "10ms"])
-        .refused(1, &["minimum is 1s"]);
+    let run = |args: &[&str]| cluster.run(args);
+    let json = |args: &[&str]| run(&[args, &["-o", "json"]].concat());
+    run(&["kv", "lease", "list"]).refused(5, &["no map `default`"]);
+    run(&["kv", "lease", "grant", "--ttl", "10ms"]).refused(1, &["minimum is 1s"]);
     let granted = json(&["kv", "lease", "grant", "--ttl", "5s"]).done().json();
     assert_eq!(granted["ttl_ms"], 5_000);
     let lease = &granted["lease"].to_string();
@@ -35,19 +32,19 @@ fn keys_expire_with_their_lease() {
         .unwrap()
         .unwrap();
 
-    let put = |key: &str, more: &[&str]| cluster.run(&[&["kv", "put", key, "v"], more].concat());
+    let put = |key: &str, more: &[&str]| run(&[&["kv", "put", key, "v"], more].concat());
     put("a", &["--lease", lease]).done();
     put("b", &["--lease", lease, "--idempotency-key", "b"]).done();
     put("c", &[]).done();
     let absent = ["kv", "cas", "d", "--absent", "--new", "v", "--lease", lease];
-    cluster.run(&absent).done();
-    cluster.run(&absent).refused(4, &["not expected"]);
+    run(&absent).done();
+    run(&absent).refused(4, &["not expected"]);
     put("d", &[]).done();
     let file = cluster.file("txn.json");
     let put_step = serde_json::json!({"key": "e", "value": "v", "lease": granted["lease"]});
     let txn = serde_json::json!({ "then": [{ "put": put_step }] });
     std::fs::write(&file, txn.to_string()).unwrap();
-    cluster.run(&["kv", "txn", "-f", &file]).done();
+    run(&["kv", "txn", "-f", &file]).done();
     assert_eq!(json(&["kv", "get", "a"]).json()["lease"], granted["lease"]);
     let scanned = json(&["kv", "scan"]).done().lines();
     let bound: Vec<_> = scanned
@@ -64,7 +61,7 @@ fn keys_expire_with_their_lease() {
         .collect();
     assert_eq!(keys, ["a", "b", "e"]);
     let export = cluster.file("export.jsonl");
-    std::fs::write(&export, cluster.run(&["kv", "export"]).done().out).unwrap();
+    std::fs::write(&export, run(&["kv", "export"]).done().out).unwrap();
     let imported = json(&["kv", "import", &export, "--map", "copy"])
         .done()
         .json();
@@ -91,32 +88,23 @@ fn keys_expire_with_their_lease() {
     let late = json(&["kv", "put", "a", "v", "--lease", lease]);
     late.refused(4, &["no lease", "lease grant"]);
     assert_eq!(late.json()["conflict"]["lease"], granted["lease"]);
-    cluster
-        .run(&["kv", "txn", "-f", &file])
-        .refused(4, &["no lease"]);
-    cluster
-        .run(&["kv", "lease", "keep", lease])
-        .refused(4, &["has ended"]);
+    run(&["kv", "txn", "-f", &file]).refused(4, &["no lease"]);
+    run(&["kv", "lease", "keep", lease]).refused(4, &["has ended"]);
     for verb in ["show", "revoke"] {
-        cluster
-            .run(&["kv", "lease", verb, lease])
-            .refused(5, &["no lease"]);
+        run(&["kv", "lease", verb, lease]).refused(5, &["no lease"]);
     }
     // Succeeds without effect: the first try with this idempotency key took place.
     put("b", &["--lease", lease, "--idempotency-key", "b"]).done();
-    cluster.run(&["kv", "get", "b"]).refused(5, &["no key `b`"]);
+    run(&["kv", "get", "b"]).refused(5, &["no key `b`"]);
 
-    let second = cluster
-        .run(&["kv", "lease", "grant", "--ttl", "1h"])
-        .done()
-        .out;
+    let second = run(&["kv", "lease", "grant", "--ttl", "1h"]).done().out;
     let second = second.trim();
     put("a", &["--lease", second]).done();
     let mut renewer = renewing(&["lease", "keep", second]);
     let listed = json(&["kv", "lease", "list"]).done().lines();
     assert_eq!((listed.len(), &listed[0]["ttl_ms"]), (1, &3_600_000.into()));
-    cluster.run(&["kv", "lease", "revoke", second]).done();
-    cluster.run(&["kv", "get", "a"]).refused(5, &["no key `a`"]);
+    run(&["kv", "lease", "revoke", second]).done();
+    run(&["kv", "get", "a"]).refused(5, &["no key `a`"]);
     for child in [&mut renewer, &mut watcher] {
         child.kill().unwrap();
         child.wait().unwrap();
