@@ -11,6 +11,7 @@ pub mod clock;
 pub mod disk;
 pub mod fs;
 mod guard;
+pub mod handshakes;
 pub mod net;
 pub mod observed_leases;
 pub mod polling;

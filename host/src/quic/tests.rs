@@ -1,6 +1,7 @@
 //! Tests of the whole stack, on loopback sockets and on a simulated one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -880,6 +881,45 @@ async fn half_a_frame_costs_its_connection_after_a_while() {
     let ended = send_raw(&client, &to, &bytes).await.unwrap_err();
     assert!(ended.contains("incomplete frame"), "{ended}");
     client.probe(&to, number(2)).await.unwrap();
+}
+
+/// Regression: they counted as connections, so strangers could lock out every new client.
+#[tokio::test(start_paused = true)]
+async fn abandoned_handshakes_keep_no_client_out() {
+    const ABANDONED: usize = 300;
+    let options = TransportOptions {
+        connections_max: 2,
+        ..TransportOptions::default()
+    };
+    let (server, client, ether) = Cluster::new(1).simulated(&options);
+    let handle = server.serve(Arc::new(Echo)).await;
+    let to = peer(&handle, None, None);
+
+    // Each first datagram goes to an unused address, and on from a port that nobody reads.
+    let unused = SocketAddr::from(([10, 0, 0, 9], 7_000));
+    let (collector, mut datagram) = (Plug(unused, ether.clone()), [0; 2_000]);
+    let pool = &client.transport.pool;
+    let attempts: Vec<_> = (0..ABANDONED)
+        .map(|_| pool.connect(&to, unused, Arc::default()))
+        .collect();
+    for (port, _) in (1..).zip(&attempts) {
+        let (len, _) = poll_fn(|cx| collector.poll_receive(cx, &mut datagram)).await;
+        Plug((unused.ip(), port).into(), ether.clone())
+            .send(handle.local_address(), &datagram[..len]);
+    }
+
+    client.probe(&to, number(1)).await.unwrap();
+
+    // The others got only a small request to prove their address.
+    let log = ether.log.lock().unwrap();
+    let begun: BTreeSet<_> = log
+        .iter()
+        .filter(|(from, to, len)| {
+            *from == handle.local_address() && to.ip() == unused.ip() && *len > 500
+        })
+        .map(|(_, to, _)| to.port())
+        .collect();
+    assert!((1..ABANDONED / 2).contains(&begun.len()), "{begun:?}");
 }
 
 #[tokio::test]

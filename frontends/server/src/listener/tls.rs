@@ -1,15 +1,13 @@
 //! A TCP listener for the clients of a front end, with TLS.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener;
-use futures_util::future::{AbortHandle, BoxFuture, abortable, pending};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::future::{BoxFuture, pending};
+use milonga_host::handshakes::PendingHandshakes;
 use milonga_host::{Clock, Moment};
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -45,47 +43,6 @@ pub(super) struct TlsListener {
     clock: Clock,
     handshakes: PendingHandshakes<Accepted>,
     warned: Option<Moment>,
-}
-
-/// Handshakes in progress, numbered in the order in which they began.
-struct PendingHandshakes<T> {
-    running: FuturesUnordered<BoxFuture<'static, (u64, io::Result<T>)>>,
-    handles: BTreeMap<u64, AbortHandle>,
-    begun: u64,
-    count_max: usize,
-}
-
-impl<T: 'static> PendingHandshakes<T> {
-    fn new(count_max: usize) -> Self {
-        Self {
-            running: FuturesUnordered::new(),
-            handles: BTreeMap::new(),
-            begun: 0,
-            count_max,
-        }
-    }
-
-    fn begin(&mut self, handshake: BoxFuture<'static, io::Result<T>>) {
-        let (handshake, handle) = abortable(handshake);
-        let number = self.begun;
-        let aborted = |_| Err(io::Error::other("too many handshakes are in progress"));
-        let handshake = handshake.map(move |result| (number, result.unwrap_or_else(aborted)));
-        self.running.push(Box::pin(handshake));
-        self.handles.insert(number, handle);
-        self.begun += 1;
-
-        if self.handles.len() > self.count_max
-            && let Some((_, oldest)) = self.handles.pop_first()
-        {
-            oldest.abort();
-        }
-    }
-
-    async fn next(&mut self) -> Option<io::Result<T>> {
-        let (number, result) = self.running.next().await?;
-        self.handles.remove(&number);
-        Some(result)
-    }
 }
 
 /// A client's connection.
@@ -229,27 +186,4 @@ fn explain_failure(address: SocketAddr, why: &io::Error) -> io::Error {
         );
     }
     io::Error::new(why.kind(), text)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::ready;
-
-    use super::*;
-
-    /// Regression: finished ones counted, so health checks and port scans aborted slow clients.
-    #[tokio::test]
-    async fn a_handshake_is_aborted_only_for_others_that_are_in_progress() {
-        let mut handshakes = PendingHandshakes::new(HANDSHAKES_MAX);
-        handshakes.begin(Box::pin(pending()));
-        for _ in 0..2 * HANDSHAKES_MAX {
-            handshakes.begin(Box::pin(ready(Ok(()))));
-            handshakes.next().await.unwrap().unwrap();
-        }
-        assert_eq!(handshakes.running.len(), 1);
-
-        (0..HANDSHAKES_MAX).for_each(|_| handshakes.begin(Box::pin(pending())));
-
-        handshakes.next().await.unwrap().unwrap_err();
-    }
 }

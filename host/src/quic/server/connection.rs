@@ -1,5 +1,6 @@
 //! Connection from one client: handshake, certificates, and the requests on its stream.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::task::JoinSet;
 
 use super::replies::ReplyStream;
-use super::state::{ClientSlot, ServerState, StreamHandler};
+use super::state::{ClientSlot, SERVER_FULL, ServerState, StreamHandler};
 use crate::net::NetworkRequest;
 use crate::quic::byte_streams;
 use crate::quic::close::{CLOSE_WITHIN, CloseReason};
@@ -21,38 +22,59 @@ use crate::quic::options::is_loopback;
 use crate::sync::watch;
 use crate::{Moment, Service, tls};
 
-pub(crate) async fn serve_connection(
+/// Completes once the client has proved its certificate.
+pub(crate) async fn handshake(
     state: Arc<ServerState>,
     incoming: quinn::Incoming,
-    mut stop: watch::Receiver<Option<Moment>>,
-) {
+) -> io::Result<quinn::Connection> {
     let remote = incoming.remote_address();
-    let within = state.options.handshake_within;
     let config = if is_loopback(remote) {
         &state.configs().loopback
     } else {
         &state.configs().network
     };
-    let handshake = async {
-        let connection = incoming.accept_with(config.clone())?.await?;
-        let Some(service) = state.service.route(server_name(&connection).as_deref()) else {
-            CloseReason::NoSuchServer.close(&connection, "the machine does not run this server");
-            return Ok(None);
-        };
-        let mut greeting = connection.open_uni().await?;
-        // The next read reports any failure.
-        let _ = greeting.write_all(&[FORMAT_VERSION]).await;
-        let _ = greeting.finish();
-        Ok::<_, ConnectionError>(Some((connection, service)))
-    };
-    let (connection, service) = match state.clock.within(within, handshake).await {
-        Ok(Ok(Some(routed))) => routed,
+
+    let connecting = async { incoming.accept_with(config.clone())?.await };
+    let within = state.options.handshake_within;
+    match state.clock.within(within, connecting).await {
+        Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => {
             tracing::info!(from = %remote, "handshake failed: {error}");
-            return;
+            Err(error.into())
         }
-        Ok(Ok(None)) | Err(_) => return,
+        Err(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+/// Tells the client that its certificate was accepted (QUIC-1).
+async fn greet(connection: &quinn::Connection) -> Result<(), ConnectionError> {
+    let mut greeting = connection.open_uni().await?;
+    // The next read reports any failure.
+    let _ = greeting.write_all(&[FORMAT_VERSION]).await;
+    let _ = greeting.finish();
+    Ok(())
+}
+
+pub(crate) async fn serve_connection(
+    state: Arc<ServerState>,
+    connection: quinn::Connection,
+    mut stop: watch::Receiver<Option<Moment>>,
+) {
+    let remote = connection.remote_address();
+    let Ok(_permit) = state.room.try_acquire() else {
+        tracing::warn!(from = %remote, "connection refused: too many are open");
+        return CloseReason::OverQuota.close(&connection, SERVER_FULL);
     };
+    let Some(service) = state.service.route(server_name(&connection).as_deref()) else {
+        CloseReason::NoSuchServer.close(&connection, "the machine does not run this server");
+        return;
+    };
+
+    let within = state.options.handshake_within;
+    let Ok(Ok(())) = state.clock.within(within, greet(&connection)).await else {
+        return;
+    };
+
     let chain = peer_certificates(&connection).unwrap_or_default();
     let Some(caller) = tls::verified_member(&chain) else {
         CloseReason::Malformed.close(&connection, "a certificate that names no member");
@@ -63,6 +85,7 @@ pub(crate) async fn serve_connection(
         Err(why) => return CloseReason::OverQuota.close(&connection, &why),
     };
     tracing::debug!(from = %remote, role = %caller.role, name = %caller.name, "connected");
+
     let mut served = ServerConnection {
         state: state.clone(),
         service,

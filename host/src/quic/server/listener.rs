@@ -8,12 +8,17 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::connection::serve_connection;
-use super::state::ServerState;
+use super::connection::{handshake, serve_connection};
+use super::state::{RESERVED_CONNECTIONS, ServerState};
+use crate::handshakes::PendingHandshakes;
 use crate::quic::close::{CLOSE_WITHIN, CloseReason};
 use crate::quic::sockets::BindError;
 use crate::sync::watch;
 use crate::{Moment, WeakTasks};
+
+/// Handshakes in progress from which on a client must first show that it receives at its address
+/// (RFC 9000, section 8.1.2). That costs it a round trip, and the server keeps nothing meanwhile.
+const VALIDATE_ADDRESSES_FROM: usize = 128;
 
 /// Handle of a running server.
 #[derive(Debug)]
@@ -59,7 +64,7 @@ impl ServerHandle {
         self.local
     }
 
-    /// Number of connections, including handshakes in progress.
+    /// Number of connections whose handshake has succeeded.
     pub fn connections(&self) -> usize {
         self.state.connections()
     }
@@ -93,27 +98,36 @@ async fn accept_connections(
 ) {
     // Owned by this task, so that connections end with it.
     let mut connections = JoinSet::new();
+    // After a restart, all clients come at once.
+    let mut handshakes =
+        PendingHandshakes::new(state.options.connections_max + RESERVED_CONNECTIONS);
+
     loop {
         let incoming = tokio::select! {
             biased;
-            _ = stop.wait_for(Option::is_some) => break,
+            () = async { drop(stop.wait_for(Option::is_some).await) } => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            Some(ended) = handshakes.next() => {
+                if let Ok(connection) = ended {
+                    connections.spawn(serve_connection(state.clone(), connection, stop.clone()));
+                }
+                continue;
+            }
             incoming = endpoint.accept() => match incoming {
                 Some(incoming) => incoming,
                 None => break,
             },
         };
-        let Ok(slot) = state.room.clone().try_acquire_owned() else {
-            tracing::warn!(from = %incoming.remote_address(), "connection refused: too many are open");
-            incoming.refuse();
-            continue;
-        };
-        let served = serve_connection(state.clone(), incoming, stop.clone());
-        connections.spawn(async move {
-            served.await;
-            drop(slot);
-        });
+
+        if handshakes.count() < VALIDATE_ADDRESSES_FROM || incoming.remote_address_validated() {
+            handshakes.begin(Box::pin(handshake(state.clone(), incoming)));
+        } else {
+            // It fails only for a validated address.
+            let _ = incoming.retry();
+        }
     }
+
+    drop(handshakes);
     loop {
         tokio::select! {
             biased;

@@ -18,7 +18,10 @@ use crate::{Clock, Credentials, Service};
 
 /// Connections beyond the limit, for servers, caretakers and admins: a full server that refused
 /// their probes would be taken for dead.
-const RESERVED_CONNECTIONS: usize = 256;
+pub(super) const RESERVED_CONNECTIONS: usize = 256;
+
+pub(super) const SERVER_FULL: &str =
+    "the server accepts no more connections; close some, or try again later";
 
 #[derive(Clone)]
 pub(crate) enum StreamHandler {
@@ -50,7 +53,7 @@ pub(crate) struct ServerState {
     configs: BTreeMap<FeatureLevel, ServerConfigs>,
     level: RequiredLevel,
     /// A permit for each connection that the server may still accept.
-    pub(crate) room: Arc<Semaphore>,
+    pub(crate) room: Semaphore,
     /// Connections by client name.
     clients: Mutex<BTreeMap<ServerName, usize>>,
     pub(crate) draining: AtomicBool,
@@ -81,9 +84,7 @@ impl ServerState {
         Self {
             configs: FeatureLevel::FIRST.and_higher().map(configs).collect(),
             level,
-            room: Arc::new(Semaphore::new(
-                options.connections_max + RESERVED_CONNECTIONS,
-            )),
+            room: Semaphore::new(options.connections_max + RESERVED_CONNECTIONS),
             options,
             credentials,
             clock,
@@ -98,7 +99,7 @@ impl ServerState {
         &self.configs[&*self.level.lock()]
     }
 
-    /// Number of connections, including handshakes in progress.
+    /// Number of connections whose handshake has succeeded.
     pub(crate) fn connections(&self) -> usize {
         self.options.connections_max + RESERVED_CONNECTIONS - self.room.available_permits()
     }
@@ -162,7 +163,7 @@ impl ClientSlot {
             ))
         } else if state.connections() > state.options.connections_max {
             tracing::warn!(%name, "connection refused: too many are open");
-            Err("the server accepts no more connections; close some, or try again later".to_owned())
+            Err(SERVER_FULL.to_owned())
         } else {
             Ok(counted)
         }
