@@ -101,7 +101,7 @@ impl StreamGuard {
                 caller: caller.clone(),
                 server,
             };
-            return self.tasks.spawn(async move {
+            return self.tasks.spawn_essential("requests", async move {
                 match call.serve(request, &respond).await {
                     Ok(response) => respond.send_with(response.reply, response.payload),
                     Err(refusal) => respond.send(Err(refusal)),

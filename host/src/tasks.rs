@@ -57,7 +57,7 @@ impl Tasks {
     }
 
     /// Starts `future` in the background. Must be called inside a runtime. A panic ends only this
-    /// task, which suits the work for one request.
+    /// task, which suits work that changes no shared state.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(future));
     }
@@ -80,10 +80,7 @@ impl Tasks {
     /// Makes a thread essential while it holds the result: [`Tasks::until_panic`] reports its panic
     /// under this `name`.
     pub fn panic_guard(&self, name: &'static str) -> impl Send + use<> {
-        PanicGuard {
-            name,
-            set: Arc::downgrade(&self.0),
-        }
+        self.downgrade().panic_guard(name)
     }
 
     /// Waits until an essential task has panicked, and names the first (NODE-2).
@@ -153,6 +150,14 @@ impl WeakTasks {
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         if let Some(tasks) = self.0.upgrade() {
             Tasks(tasks).spawn(future);
+        }
+    }
+
+    /// See [`Tasks::panic_guard`].
+    pub(crate) fn panic_guard(&self, name: &'static str) -> impl Send + use<> {
+        PanicGuard {
+            name,
+            set: self.0.clone(),
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use milonga_certs::{CertificatePair, Validity, new_authority, sign};
 use milonga_wire::{
     Address, Caller, ClusterId, FORMAT_VERSION, Frame, Payload, Refusal, Reply, ReplyHead, Request,
@@ -20,7 +21,9 @@ use super::close::explain_close;
 use super::*;
 use crate::net::{NetworkRequest, NetworkResponse};
 use crate::tls::CredentialTexts;
-use crate::{CallError, Clock, Credentials, Network, Peer, Random, Responder, Service, Tasks};
+use crate::{
+    CallError, Clock, Credentials, Network, Peer, Random, Responder, Service, TaskPanic, Tasks,
+};
 
 const LONG: Duration = Duration::from_secs(20);
 const DAY_MS: u64 = 86_400_000;
@@ -881,6 +884,28 @@ async fn half_a_frame_costs_its_connection_after_a_while() {
     let ended = send_raw(&client, &to, &bytes).await.unwrap_err();
     assert!(ended.contains("incomplete frame"), "{ended}");
     client.probe(&to, number(2)).await.unwrap();
+}
+
+/// NODE-2.
+#[tokio::test(start_paused = true)]
+async fn a_panic_during_a_request_is_reported_to_the_node() {
+    struct Faulty;
+
+    impl Service for Faulty {
+        fn serve(&self, _: &Caller, _: NetworkRequest, _: Responder) {
+            panic!("planted");
+        }
+    }
+
+    let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());
+    let handle = server.serve(Arc::new(Faulty)).await;
+
+    let _ = client.probe(&peer(&handle, None, None), number(1)).await;
+
+    assert_eq!(
+        server.tasks.until_panic().now_or_never(),
+        Some(TaskPanic("requests"))
+    );
 }
 
 /// Regression: they counted as connections, so strangers could lock out every new client.

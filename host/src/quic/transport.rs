@@ -153,6 +153,7 @@ impl Transport {
             pool.options.clone(),
             pool.credentials.clone(),
             pool.clock.clone(),
+            pool.tasks.clone(),
             handler,
             Arc::clone(&pool.level),
         );
@@ -171,7 +172,7 @@ impl Transport {
             )
             .map_err(BindError::Network)?
         };
-        ServerHandle::start(endpoint, self.shared, state, &pool.tasks)
+        ServerHandle::start(endpoint, self.shared, state)
     }
 
     /// Serves byte streams at `listen`, like [`Transport::serve`] for calls.

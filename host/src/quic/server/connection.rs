@@ -177,6 +177,8 @@ impl ServerConnection {
         };
         let connection = self.connection.clone();
         self.running.spawn(async move {
+            // A panic may leave the server's state half changed (NODE-2).
+            let _guard = reader.state.tasks.panic_guard("requests");
             if let Err(why) = reader.run(receive).await {
                 CloseReason::Malformed.close(&connection, &why);
             }

@@ -10,11 +10,11 @@ use tokio::task::JoinSet;
 
 use super::connection::{handshake, serve_connection};
 use super::state::{RESERVED_CONNECTIONS, ServerState};
+use crate::Moment;
 use crate::handshakes::PendingHandshakes;
 use crate::quic::close::{CLOSE_WITHIN, CloseReason};
 use crate::quic::sockets::BindError;
 use crate::sync::watch;
-use crate::{Moment, WeakTasks};
 
 /// Handshakes in progress from which on a client must first show that it receives at its address
 /// (RFC 9000, section 8.1.2). That costs it a round trip, and the server keeps nothing meanwhile.
@@ -38,7 +38,6 @@ impl ServerHandle {
         endpoint: quinn::Endpoint,
         shared: bool,
         state: ServerState,
-        tasks: &WeakTasks,
     ) -> Result<Self, BindError> {
         let local = endpoint.local_addr().map_err(BindError::Network)?;
         let (stop, stopped) = watch::channel(None);
@@ -52,10 +51,14 @@ impl ServerHandle {
             stop,
             end,
         };
-        tasks.spawn_essential("connections", async move {
-            accept_connections(endpoint, state, stopped).await;
-            let _ = ended.send(());
-        });
+
+        handle
+            .state
+            .tasks
+            .spawn_essential("connections", async move {
+                accept_connections(endpoint, state, stopped).await;
+                let _ = ended.send(());
+            });
         Ok(handle)
     }
 

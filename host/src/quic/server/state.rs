@@ -14,7 +14,7 @@ use crate::quic::levels::{RequiredLevel, protocol_names};
 use crate::quic::options::TransportOptions;
 use crate::quic::quinn_runtime::WallClock;
 use crate::sync::Mutex;
-use crate::{Clock, Credentials, Service};
+use crate::{Clock, Credentials, Service, WeakTasks};
 
 /// Connections beyond the limit, for servers, caretakers and admins: a full server that refused
 /// their probes would be taken for dead.
@@ -48,6 +48,7 @@ pub(crate) struct ServerState {
     pub(crate) options: TransportOptions,
     pub(crate) credentials: Credentials,
     pub(crate) clock: Clock,
+    pub(crate) tasks: WeakTasks,
     pub(crate) service: StreamHandler,
     /// By the level that they require.
     configs: BTreeMap<FeatureLevel, ServerConfigs>,
@@ -72,6 +73,7 @@ impl ServerState {
         options: TransportOptions,
         credentials: Credentials,
         clock: Clock,
+        tasks: WeakTasks,
         service: StreamHandler,
         level: RequiredLevel,
     ) -> Self {
@@ -88,6 +90,7 @@ impl ServerState {
             options,
             credentials,
             clock,
+            tasks,
             service,
             clients: Mutex::default(),
             draining: AtomicBool::new(false),
