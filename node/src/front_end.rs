@@ -48,7 +48,7 @@ pub struct FrontendFailure {
 pub enum FrontendFault {
     /// The log did not answer.
     Unavailable,
-    /// The log is full or damaged. Freeing or repairing it needs the machine's servers.
+    /// The log is full or damaged, or its content is in the way. A cure needs the servers.
     Blocked,
     /// The front end has a bug.
     Panic,
@@ -220,7 +220,7 @@ async fn keep_serving(
                 tracing::info!(%error, "the front end for {name} waits for the log");
             }
             FrontendFault::Blocked => {
-                tracing::warn!(%error, "the front end for {name} waits for space or a repair");
+                tracing::warn!(%error, "the front end for {name} cannot start yet");
             }
             FrontendFault::Panic | FrontendFault::Other => {
                 tracing::error!(%error, "the front end for {name} has ended");

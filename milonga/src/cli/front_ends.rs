@@ -76,13 +76,9 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let admin = serve_admin(role, &log, metrics, &probes).await?;
 
     let early = role.must_hand_over().then(catch_signals);
-    let mut opened = role
-        .start(
-            &log,
-            &context.cluster.config()?,
-            read_limits().budget_alone(),
-        )
-        .await?;
+    let (config, budget) = (context.cluster.config()?, read_limits().budget_alone());
+    let listener = role.listen(&log, &config, budget).await?;
+    let mut opened = role.open(&log, listener).await?;
     let shutdown = early.unwrap_or_else(catch_signals)?;
 
     let _ = probes.set((opened.check.clone(), opened.report_metrics.clone()));

@@ -100,16 +100,15 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
 }
 
 impl dyn FrontendRole + '_ {
-    /// Opens the port, and then the front end.
-    pub(crate) async fn start(
+    /// Opens the port, for [`FrontendRole::open`].
+    pub(crate) async fn listen(
         &self,
         log: &Log,
         config: &ClusterConfig,
         budget: FrontendBudget,
-    ) -> Outcome<OpenFrontend> {
+    ) -> Outcome<ClientListener> {
         let (address, options) = self.port();
-        let listener = listen(address, &options, budget, log, config).await?;
-        self.open(log, listener).await
+        listen(address, &options, budget, log, config).await
     }
 }
 

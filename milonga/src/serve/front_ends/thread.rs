@@ -11,8 +11,8 @@ use milonga_host::{BoxFuture, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
 use tokio::sync::oneshot;
 
-use super::role::FrontendRole;
-use crate::failure::{Failure, FailureKind, Outcome};
+use super::role::{FrontendRole, OpenFrontend};
+use crate::failure::{Failure, FailureKind};
 use crate::output::notice;
 use crate::serve::{runtime_with, threads};
 
@@ -69,20 +69,39 @@ impl FrontendThread {
 
         // Servers that drain would wait for this client.
         transport.close().await;
-        served.map_err(after_panic)?.map_err(classify)
+        served.map_err(after_panic)?
     }
 
-    async fn serve(&self, log: &Log, run: &FrontendRun) -> Outcome {
+    /// Only its port and its flags can fail for good. Any other cause lies in the log, and so is
+    /// the same for all machines, whose servers are needed to remove it.
+    async fn start(&self, log: &Log, run: &FrontendRun) -> Result<OpenFrontend, FrontendFailure> {
+        let listener = self
+            .role
+            .listen(log, &self.config, run.budget)
+            .await
+            .map_err(classify)?;
+
+        self.role.open(log, listener).await.map_err(|failure| {
+            let is_in_log = failure.code != FailureKind::Usage;
+            let mut failure = classify(failure);
+            if is_in_log && failure.fault == FrontendFault::Other {
+                failure.fault = FrontendFault::Blocked;
+            }
+            failure
+        })
+    }
+
+    async fn serve(&self, log: &Log, run: &FrontendRun) -> Result<(), FrontendFailure> {
         let opened = tokio::select! {
             biased;
             () = run.stopped() => return Ok(()),
-            opened = self.role.start(log, &self.config, run.budget) => opened?,
+            opened = self.start(log, run) => opened?,
         };
 
         if self.owner == FrontendOwner::Machine {
             tracing::info!("{}", opened.greeting);
             run.report_serving(opened.check.clone());
-            return opened.run(run.stopped()).await;
+            return opened.run(run.stopped()).await.map_err(classify);
         }
 
         notice(&opened.greeting);
@@ -90,7 +109,7 @@ impl FrontendThread {
         tokio::select! {
             biased;
             () = run.stopped() => Ok(()),
-            served = opened.run(pending().boxed()) => served,
+            served = opened.run(pending().boxed()) => served.map_err(classify),
         }
     }
 }

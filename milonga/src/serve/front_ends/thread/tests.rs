@@ -11,8 +11,8 @@ use milonga_node::SupervisedFrontend;
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::failure::Outcome;
 use crate::serve::front_ends::port::PortOptions;
-use crate::serve::front_ends::role::OpenFrontend;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum PanicPlace {
@@ -21,9 +21,9 @@ enum PanicPlace {
     MainLoop,
 }
 
-/// At each start, it asks the test where to panic.
+/// At each start, it asks the test where to panic, or how to fail.
 #[derive(Debug)]
-struct FaultyFrontend(mpsc::UnboundedSender<oneshot::Sender<PanicPlace>>);
+struct FaultyFrontend(mpsc::UnboundedSender<oneshot::Sender<Outcome<PanicPlace>>>);
 
 impl FrontendRole for FaultyFrontend {
     fn name(&self) -> &'static str {
@@ -50,7 +50,7 @@ impl FrontendRole for FaultyFrontend {
         Box::pin(async move {
             let (question, answer) = oneshot::channel();
             self.0.send(question).unwrap();
-            let place = answer.await.unwrap();
+            let place = answer.await.unwrap()?;
 
             assert_ne!(place, PanicPlace::Start);
             log.host().tasks.spawn_essential("planted", async move {
@@ -90,13 +90,19 @@ async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
             .unwrap()
     };
 
+    // Regression: this ended every machine, so that nobody could repair the log.
+    let unreadable = Failure::failed("an update cannot be decoded");
+    next_start().await.send(Err(unreadable)).unwrap();
+    supervised.until_started().await.unwrap_err();
+    supervised.check_alive().unwrap();
+
     let mut start = next_start().await;
     for (place, task) in [
         (PanicPlace::Start, "faulty"),
         (PanicPlace::Task, "planted"),
         (PanicPlace::MainLoop, "faulty"),
     ] {
-        start.send(place).unwrap();
+        start.send(Ok(place)).unwrap();
         start = next_start().await;
 
         let why = supervised.check_ready().unwrap_err();
