@@ -282,6 +282,22 @@ impl LayoutService {
         *self.is_set_aside.borrow()
     }
 
+    /// Succeeds unless a write has failed or hangs, whether the server has a vote or not.
+    ///
+    /// # Errors
+    /// The fault, for operators.
+    pub fn disk_health(&self) -> Result<(), String> {
+        let since = *self.writing_since.lock();
+        if since.is_some_and(|since| self.clock.now().since(since) >= WRITE_TIME_MAX) {
+            return Err("its disk does not finish a write; check it".to_owned());
+        }
+
+        // A failed disk gets no more writes, so the state is not held for long.
+        self.state
+            .try_lock()
+            .map_or(Ok(()), |state| state.disk_health())
+    }
+
     /// Succeeds if the server votes.
     ///
     /// # Errors
@@ -290,10 +306,8 @@ impl LayoutService {
         if self.is_set_aside() {
             return Err(SET_ASIDE.to_owned());
         }
-        let since = *self.writing_since.lock();
-        if since.is_some_and(|since| self.clock.now().since(since) >= WRITE_TIME_MAX) {
-            return Err("its disk does not finish a write; check it".to_owned());
-        }
+        self.disk_health()?;
+
         let mut last = self.readiness.lock();
         // A write holds the state until its syncs end, and the caller's thread must not wait for
         // that.
@@ -545,10 +559,15 @@ impl LayoutService {
 }
 
 impl VotingState {
-    fn ready(&self) -> Result<(), String> {
-        if let Some(why) = self.store.failed() {
-            return Err(format!("its disk failed ({why}); check it, then restart"));
+    fn disk_health(&self) -> Result<(), String> {
+        match self.store.failed() {
+            None => Ok(()),
+            Some(why) => Err(format!("its disk failed ({why}); check it, then restart")),
         }
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        self.disk_health()?;
         if self.acceptor.newest().is_none() {
             return Err("blank; `cluster init` must list it".to_owned());
         }

@@ -190,7 +190,7 @@ async fn after_a_failed_disk_it_never_votes_or_confirms_again() {
     assert!(failed(ask(&server, 0, LayoutRequest::Confirm).await));
     let prepare = LayoutRequest::Prepare { rank: rank(7) };
     assert!(failed(ask(&server, 1, prepare).await));
-    assert!(server.ready().is_err());
+    assert!(server.ready().is_err() && server.disk_health().is_err());
     let newest = ask(&server, 0, LayoutRequest::Newest).await.unwrap();
     assert!(matches!(
         newest,

@@ -211,8 +211,10 @@ impl MachineServers {
         }
     }
 
-    /// Fails if a unit cannot write.
+    /// Fails if the layout server or a unit cannot write.
     pub(super) fn check_disks(&self) -> Result<(), String> {
+        self.layout_server.service.disk_health()?;
+
         let units = self.units.lock();
         let works = units.values().flatten().all(|unit| unit.service.is_ready());
         works
