@@ -52,8 +52,12 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     MetricsRegistry::install()?;
 
     let mut directory = MachineDirectory::open(&settings.dir)?;
-    set_aside::move_if_marked(&mut directory)?;
-    let backup = first_start::open_backup(&settings, &directory).await?;
+    let backup = if set_aside::move_if_marked(&mut directory)? {
+        // It has started itself again, perhaps with the `--restore` of its first start.
+        None
+    } else {
+        first_start::open_backup(&settings, &directory).await?
+    };
     let files = first_start::prepare(&settings, &address, &front_ends, &mut directory).await?;
     let stage = directory.state().stage.clone();
 

@@ -49,10 +49,11 @@ pub(super) fn exists_in(path: &Path) -> bool {
 }
 
 /// Moves the directories of all servers away if the cluster has set them aside. None may run.
-pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome {
+/// True if it has.
+pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome<bool> {
     let path = directory.path().to_owned();
     let Some(cluster) = read_mark(&path)? else {
-        return Ok(());
+        return Ok(false);
     };
 
     directory.update(|state| state.peers = cluster.iter().map(Address::without_path).collect())?;
@@ -63,9 +64,8 @@ pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome {
 
     tracing::error!(
         folder = %folder.display(),
-        "this machine had another history than its cluster; its data is set aside, and it copies the cluster's"
-    );
-    Ok(())
+        "this machine had another history than its cluster; its data is set aside, and it copies the cluster's" );
+    Ok(true)
 }
 
 /// The layout servers of the cluster that has set the machine at `path` aside, if one has.
