@@ -77,9 +77,11 @@ def main():
     with Cluster(options.milonga, kafka=1, etcd=1) as plain, Cluster(options.milonga, kafka=1, etcd=1) as guarded:
         options.load = options.load or build(plain.home)
         add_users(guarded)
-        for front_end in guarded.front_ends:
-            front_end.restart("--require-login")
-        guarded.wait_until_healthy()
+        # Both restart, since that can move the sequencer away from the machine of the front ends.
+        for cluster, flags in (plain, []), (guarded, ["--require-login"]):
+            for front_end in cluster.front_ends:
+                front_end.restart(*flags)
+            cluster.wait_until_healthy()
         login = f"user-0:{PASSWORD}"
         cases = {
             "no logins": [plain],

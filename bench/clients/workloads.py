@@ -61,10 +61,13 @@ def put_beside_bulk(program, system, seconds):
 
 def append(system, flags, seconds):
     rounds = ["--baseline", "false", "--rounds", 1, "--seconds", f"{seconds * 1000:.0f}ms"]
+    # The report has no CPU time for machines.
+    before = system.cpu_seconds()
     report = json.loads(output(*system.command, "bench", "append", *flags, *rounds, "-o", "json"))
+    cpu = (system.cpu_seconds() - before) * 1e6 / report["ops_in_all"]
     assert not report["errors"], report
     times = {key: report["latency_us"][key] / 1000 for key in ("p50", "p99")}
-    return times | {"rate": report["ops_per_s"], "cpu": report.get("server_cpu_us")}
+    return times | {"rate": report["ops_per_s"], "cpu": cpu}
 
 
 def sync_files(folder, seconds):

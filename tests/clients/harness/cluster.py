@@ -135,11 +135,13 @@ class Cluster(RunnerHandle):
         signal.signal(signal.SIGTERM, handler)
 
     def start_machines(self):
+        # Benchmarks also run 0.3.0, whose machines lack the flag.
+        common = [RETURN_SOON] if "--return-after-ms" in output_of([self.program, "start", "--help"]) else []
         machines = []
         for number in range(1, self.machines + 1):
             own = [FrontEnd(self, it, str(number)) for it, count in self.protocols.items() if number <= count]
             admin = f"127.0.0.1:{free_port()}"
-            flags = [RETURN_SOON, f"--admin={admin}", *(f"--{it.protocol}={it.address}" for it in own)]
+            flags = [*common, f"--admin={admin}", *(f"--{it.protocol}={it.address}" for it in own)]
             machines.append(" ".join([*flags, *self.flags]))
             self.front_ends += own
             self.metrics_addresses.append(admin)
