@@ -5,6 +5,8 @@ wide_transactions.py MILONGA
 """
 
 import collections
+import os
+import signal
 import subprocess
 import sys
 import time
@@ -71,8 +73,11 @@ def main(cluster):
     producer.wait()
 
     for number, (share, producer_dies) in enumerate(KILLS, 2):
+        pid = cluster.pid(front_end.name)
         producer = begin_commit(front_end, number)
         time.sleep(share * commit_seconds)
+        # The commit must not go on while the request to kill is on its way.
+        os.kill(pid, signal.SIGSTOP)
         front_end.kill()
         if producer_dies:
             producer.kill()
