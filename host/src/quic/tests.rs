@@ -920,7 +920,7 @@ async fn abandoned_handshakes_keep_no_client_out() {
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
 
-    // Each first datagram goes to an unused address, and on from a port that nobody reads.
+    // Each first datagram goes to an unused address, and on from a port that is never read.
     let unused = SocketAddr::from(([10, 0, 0, 9], 7_000));
     let (collector, mut datagram) = (Plug(unused, ether.clone()), [0; 2_000]);
     let pool = &client.transport.pool;

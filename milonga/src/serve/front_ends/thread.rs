@@ -72,7 +72,7 @@ impl FrontendThread {
         served.map_err(after_panic)?
     }
 
-    /// Only its port and its flags can fail for good. Any other cause lies in the log, and so is
+    /// Only its port and its flags can fail permanently. Any other cause lies in the log, and is
     /// the same for all machines, whose servers are needed to remove it.
     async fn start(&self, log: &Log, run: &FrontendRun) -> Result<OpenFrontend, FrontendFailure> {
         let listener = self

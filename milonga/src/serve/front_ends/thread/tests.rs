@@ -90,7 +90,7 @@ async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
             .unwrap()
     };
 
-    // Regression: this ended every machine, so that nobody could repair the log.
+    // Regression: this ended every machine, so that the log could not be repaired.
     let unreadable = Failure::failed("an update cannot be decoded");
     next_start().await.send(Err(unreadable)).unwrap();
     supervised.until_started().await.unwrap_err();
