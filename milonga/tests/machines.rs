@@ -306,11 +306,30 @@ async fn a_front_end_that_cannot_read_its_state_waits_while_the_servers_run() {
 
     let log = || std::fs::read_to_string(fleet.path("1.log")).unwrap();
     Wait::until("a failed start", || {
-        log().contains("or a repair") || log().contains("has ended")
+        log().contains("cannot start yet") || log().contains("has ended")
     })
     .await;
     assert!(!log().contains("has ended"), "{}", log());
     assert_eq!(fleet.stop(1, Signal::TERM), Some(0));
+}
+
+/// Regression: the machine ended, and with it the servers that the removal needs.
+#[tokio::test]
+async fn a_front_end_whose_name_is_taken_says_so_and_starts_once_it_is_free() {
+    let mut fleet = Fleet::new();
+    let [kafka, admin] = [9092, 9700].map(|port| fleet.port(1, port));
+    fleet.start(1, &["--new-cluster"]);
+    fleet.run(1, &["kv", "put", "--map=kafka", "a", "1"]).done();
+    fleet.stop(1, Signal::TERM);
+
+    fleet.spawn(1, 1, &["--kafka", &kafka, "--admin", &admin]);
+    Wait::until("the probe names the cause", || {
+        fleet.run(1, &["ready", &admin]).err.contains("is a map")
+    })
+    .await;
+
+    fleet.run(1, &["object", "remove", "kafka"]).done();
+    fleet.await_ready(1);
 }
 
 /// NODE-1. Regression: each port took all open files as its own, and appends failed.

@@ -262,13 +262,15 @@ impl Machine {
     }
 
     fn check_own_roles(&self) -> Result<(), String> {
+        // First, since they may be the reason why it has not caught up.
+        self.servers.check_disks()?;
+        self.front_ends()
+            .try_for_each(SupervisedFrontend::check_ready)?;
+
         if !self.has_caught_up.load(Ordering::Relaxed) || !self.service.is_serving() {
             return Err("starting, catching up or stopping; see its log".to_owned());
         }
-
-        self.servers.check_disks()?;
-        self.front_ends()
-            .try_for_each(SupervisedFrontend::check_ready)
+        Ok(())
     }
 
     /// Sends its clients and its work to the other machines. True if those go on without it.
