@@ -29,7 +29,11 @@ issue() { # name, issuer, extension; the key is RSA in PKCS#8, unless it exists
 answers() { # status or 000 for none, certificate or -, flags of curl...
     local identity=()
     [ "$2" = - ] || identity=(--cert "$2.pem" --key "$2.key")
-    [ "$(curl -s -m 30 -o /dev/null -w '%{http_code}' --cacert root.pem "${identity[@]}" "${@:3}" "$log?stream=a")" = "$1" ]
+    local status
+    status=$(curl -sS -m 30 -o answer -w '%{http_code}' --cacert root.pem "${identity[@]}" "${@:3}" "$log?stream=a" || true)
+    [ "$status" != "$1" ] || return 0
+    echo "expected $*, but got $status: $(cat answer)"
+    return 1
 }
 export -f answers
 add_reader() {

@@ -13,3 +13,4 @@ mod read;
 pub(crate) mod routes;
 mod shared_tail;
 mod stream_names;
+mod unread_body;

@@ -26,6 +26,7 @@ use super::cursors::{move_cursor, remove_cursor, show_cursor};
 use super::follow::follow;
 use super::login::{LOGIN_PATH, identify, log_in};
 use super::read::{end, read, streams};
+use super::unread_body::discard_unread_body;
 use crate::protocol::DESCRIPTION;
 use crate::protocol::error::ApiError;
 
@@ -122,7 +123,12 @@ pub(super) fn router(api: LogApi) -> Router {
         let check = from_fn_with_state((api.clone(), route.rule), check_rule);
         router = router.route(route.path, route.handler.route_layer(check));
     }
-    router.route_layer(from_fn(admit)).with_state(api)
+
+    let discard = from_fn_with_state(api.log.host().clock.clone(), discard_unread_body);
+    router
+        .route_layer(from_fn(admit))
+        .route_layer(discard)
+        .with_state(api)
 }
 
 async fn check_rule(
@@ -177,7 +183,9 @@ async fn with_reason(response: Response) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::Version;
     use axum::http::request::Builder;
+    use futures_util::stream;
     use milonga_client::Options;
     use milonga_frontend_server::login::CertifiedName;
     use milonga_wire::Role;
@@ -187,10 +195,14 @@ mod tests {
     use super::*;
 
     async fn status_of(cluster: &Cluster, request: Builder) -> u16 {
+        status_with_body(cluster, request, Body::from("a record")).await
+    }
+
+    async fn status_with_body(cluster: &Cluster, request: Builder, body: Body) -> u16 {
         let (host, caller) = cluster.connect(Role::Trusted);
         let memory = RequestMemory::new(256 << 20, &host.clock);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
-        let mut request = request.body(Body::from("a record")).unwrap();
+        let mut request = request.body(body).unwrap();
         request
             .extensions_mut()
             .get_or_insert(Arc::new(Peer::LOCAL));
@@ -199,6 +211,23 @@ mod tests {
             .await
             .unwrap();
         response.status().as_u16()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_over_http2_reads_the_body_but_does_not_wait_forever() {
+        let cluster = Cluster::new(1, 1, 1, 1);
+        let post = || Request::post("/v1/log").version(Version::HTTP_2);
+        assert_eq!(status_of(&cluster, post()).await, 200);
+
+        let (read, mut was_read) = tokio::sync::oneshot::channel();
+        let endless = Body::from_stream(stream::once(async {
+            read.send(()).unwrap();
+            std::future::pending::<std::io::Result<String>>().await
+        }));
+        let refused = post().header(header::ORIGIN, "https://example.com");
+
+        assert_eq!(status_with_body(&cluster, refused, endless).await, 403);
+        assert_eq!(was_read.try_recv(), Ok(()));
     }
 
     /// The servers of the log see only the front end's own certificate.
