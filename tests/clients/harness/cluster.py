@@ -56,7 +56,7 @@ def scratch_folder(name, keep_logs=False):
     folder = Path(tempfile.mkdtemp(prefix=f"milonga-{name}-", dir=os.environ.get("TMPDIR", "/var/tmp")))
     try:
         yield folder
-    except Exception:
+    except BaseException:  # Also the signal of a time limit.
         keep_logs = True
         raise
     finally:
