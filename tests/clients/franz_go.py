@@ -21,7 +21,8 @@ from harness.outages import server_outages
 SKIPPED = {"TestSCRAMAuth", "TestSCRAMAuthBadCredentials", "TestOAuthAuth"}
 # They need an internal topic, and there is none (KAFKA-46). All their other checks must pass.
 FAILING = {"TestConsumeRegex", "TestConsumeRegexShareSkipsInternal", "Test848RegexBrokerResolves"}
-EXPECTED_MESSAGE = r"(?i)__consumer_offsets|deleting (topic|group) "
+# The last two are remarks of their cleanup. One test may close its client before that has joined its share group.
+EXPECTED_MESSAGE = r"(?i)__consumer_offsets|deleting (topic|group) |unable to delete share group .*GROUP_ID_NOT_FOUND"
 CHAINS = "^(TestGroupETL|TestTxnEtl|TestShareGroupETL)$"
 
 
