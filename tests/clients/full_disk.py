@@ -19,6 +19,8 @@ from harness.kafka import Kafka, NumberedTopic, flush
 
 DISK_BYTES = 512 * MIB
 LEASE_SECONDS = 15
+# Of 1 MB each: two data files.
+APPENDS_MAX = 32
 
 
 class Neighbours:
@@ -81,6 +83,16 @@ def fill(kafka, neighbours, topic):
     return accepted
 
 
+def check_append_refused(cluster):
+    """The disks differ a little. While the head has room, the other units take a new client's first record, too."""
+    for accepted in range(APPENDS_MAX):
+        done = cluster.attempt("log", "append", "--stream", "late", "-", stdin="x" * MB)
+        if done.returncode != 0:
+            print(f"new clients were refused after {accepted} MB", flush=True)
+            break
+    assert "full" in done.stderr, done
+
+
 def free(cluster, kafka, neighbours, topic, size):
     # These records wait in a producer with the usual retries.
     neighbours.topic.produce(neighbours.producer, 1000)
@@ -99,7 +111,7 @@ def main(cluster):
 
     first = fill(kafka, neighbours, "flood-1")
     assert first > DISK_BYTES / 3, "most of the disk is of no use to producers"
-    assert "full" in cluster.attempt("log", "append", "--stream", "audit", "refused").stderr
+    check_append_refused(cluster)
     assert "disk-full" in str(cluster.status()["issues"])
     free(cluster, kafka, neighbours, "flood-1", first)
 
