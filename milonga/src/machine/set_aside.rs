@@ -64,7 +64,8 @@ pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome<bool> 
 
     tracing::error!(
         folder = %folder.display(),
-        "this machine had another history than its cluster; its data is set aside, and it copies the cluster's" );
+        "this machine had another history than its cluster; its data is set aside, and it copies the cluster's"
+    );
     Ok(true)
 }
 
