@@ -69,6 +69,7 @@ fn serving() -> PositionCounter {
         found_lost: vec![],
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
+        incomplete_below: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -14,6 +14,7 @@ fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> Cl
         "2",
     ];
     let dev = Cluster::separate(&[&small[..], &["--spares", "2"]].concat());
+    dev.run(&["cluster", "set", "trust-restarted=never"]).done();
     let lines = "a line\n".repeat(600);
     dev.feed(&["log", "append", "--lines", "-"], lines.as_bytes())
         .done();

@@ -90,6 +90,7 @@ async fn a_record_on_one_unit_is_acknowledged_only_after_healing() {
 async fn a_restarted_cluster_waits_for_the_machine_with_the_newest_records() {
     let field = Field::new(&ONE_CHAIN);
     let dev = &field.dev;
+    dev.run(&["cluster", "set", "trust-restarted=never"]).done();
     let machines = [
         ["unit-1", "layout-1"],
         ["unit-2", "layout-2"],

@@ -59,6 +59,7 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         found_lost: vec![],
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
+        incomplete_below: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -168,8 +168,8 @@ pub struct ClusterSettings {
     /// Units a chain must have for positions to be issued, at most 255. None: the default of
     /// [`ClusterSettings::needed`].
     pub min_replicas: Option<u16>,
-    /// True if two restarted units may continue their chain without the others. That loses records
-    /// if their machines came back with older data, so by default the chain waits for all.
+    /// True if a restarted unit that shows no sign of a loss may continue its chain without the
+    /// others. That assumes that synced data stays; otherwise the chain waits for all its units.
     pub trust_restarted: bool,
     /// Places that the units of each chain must cover.
     pub spread: Spread,
@@ -205,7 +205,7 @@ pub enum ClusterMode {
 }
 
 impl ClusterSettings {
-    /// Settings of a new cluster with chains of `replicas` units.
+    /// The defaults of the first feature level, for chains of `replicas` units.
     pub fn new(replicas: u16) -> Self {
         Self {
             replicas,
@@ -303,6 +303,9 @@ pub struct Layout {
     /// The [digest](Layout::digest) of the layout of the term before. None in term 0, and below
     /// [`FeatureLevel::CHAINED_LAYOUTS`].
     pub previous: Option<ContentDigest>,
+    /// Units that have once reported a loss, each with the start of the segment that followed. Below
+    /// it they may lack acknowledged records. Empty below [`FeatureLevel::MAJORITY_RESTART`].
+    pub incomplete_below: Vec<(Identity, Position)>,
 }
 
 /// Reason why a layout is not valid.
@@ -736,6 +739,7 @@ pub(crate) mod tests {
             found_lost: vec![],
             level: FeatureLevel::FIRST,
             previous: None,
+            incomplete_below: vec![],
             machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

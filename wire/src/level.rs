@@ -24,6 +24,8 @@ impl FeatureLevel {
     pub const CHAINED_LAYOUTS: Self = Self(2);
     /// One update deletes all of Kafka's groups or transactional ids that have been unused.
     pub const BULK_EXPIRY: Self = Self(2);
+    /// Layouts remember the units that have lost data, and the others are trusted after a restart.
+    pub const MAJORITY_RESTART: Self = Self(2);
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

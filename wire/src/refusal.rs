@@ -35,7 +35,7 @@ pub enum Refusal {
     },
     /// The server was restarted after the layout was made. A new term must list it first.
     #[error(
-        "the request names incarnation {asked}, this is {here}; a new term must list it (`cluster rebuild-sequencer`)"
+        "the request names incarnation {asked}, this is {here}; a new term must list it (see `cluster status`)"
     )]
     WrongIncarnation {
         /// Incarnation in the request.

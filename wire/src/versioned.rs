@@ -91,6 +91,7 @@ enum VersionedLayout {
         layout: Layout,
         level: FeatureLevel,
         previous: Option<ContentDigest>,
+        incomplete_below: Vec<(Identity, Position)>,
     },
 }
 
@@ -116,6 +117,8 @@ struct LayoutV1 {
     level: FeatureLevel,
     #[serde(skip)]
     previous: Option<ContentDigest>,
+    #[serde(skip)]
+    incomplete_below: Vec<(Identity, Position)>,
 }
 
 impl From<Layout> for VersionedLayout {
@@ -125,6 +128,7 @@ impl From<Layout> for VersionedLayout {
             level => Self::V2 {
                 level,
                 previous: layout.previous,
+                incomplete_below: layout.incomplete_below.clone(),
                 layout,
             },
         }
@@ -139,9 +143,11 @@ impl From<VersionedLayout> for Layout {
                 layout,
                 level,
                 previous,
+                incomplete_below,
             } => Self {
                 level,
                 previous,
+                incomplete_below,
                 ..layout
             },
         }

@@ -299,17 +299,30 @@ fn blocked_chains(
 
     let waiting = waiting.iter().filter_map(|(_, chain)| {
         let silent = silent_units(layout, probe, chain);
-        let (joint, which) = if layout.settings.trust_restarted {
-            (" or ", "one of them".to_owned())
+        let (doubt, joint, which) = if layout.settings.trust_restarted {
+            (
+                "may have lost records, as its directory shows",
+                " or ",
+                "one of them".to_owned(),
+            )
         } else {
-            (" and ", silent.join(" and "))
+            (
+                "cannot prove alone that it has every acknowledged record",
+                " and ",
+                silent.join(" and "),
+            )
         };
         let text = format!(
-            "was restarted, and cannot prove alone that it has every acknowledged record: its chain waits for {}",
+            "was restarted, and {doubt}: its chain waits for {}",
             silent.join(joint)
         );
         let name = waiting_unit(layout, probe, chain)?.name.as_str();
-        Some(issue("waits", name, text, format!("start {which}; {otherwise}")))
+        Some(issue(
+            "waits",
+            name,
+            text,
+            format!("start {which}; {otherwise}"),
+        ))
     });
     down.into_iter().chain(waiting).collect()
 }
@@ -400,11 +413,18 @@ fn is_awaited(layout: &Layout, probe: &ClusterProbe, unit: &ServerEntry) -> bool
     })
 }
 
-/// True if a unit of `chain` has run since it was listed, and so has all acknowledged records.
+/// True if a unit of `chain` has all acknowledged records: it has run since it was listed, or is
+/// trusted. A restarted unit in a later term was sealed, and no layout has come of its answer.
 fn has_witness(layout: &Layout, probe: &ClusterProbe, chain: &Chain) -> bool {
-    layout
-        .units_of(chain)
-        .any(|unit| probe.unit(unit).is_some_and(ProbedServer::runs_as_listed))
+    let is_trusted = |unit: &ProbedServer| {
+        let is_intact = unit
+            .answer()
+            .is_some_and(|now| now.term == layout.term && now.damaged == 0);
+        layout.settings.trust_restarted && is_intact && !unit.is_replaced()
+    };
+
+    let mut units = layout.units_of(chain).filter_map(|unit| probe.unit(unit));
+    units.any(|unit| unit.runs_as_listed() || is_trusted(unit))
 }
 
 fn give_up_advice(command: &str) -> String {
@@ -413,16 +433,18 @@ fn give_up_advice(command: &str) -> String {
     )
 }
 
-/// The only answering unit of `chain`, if it has restarted and must wait for another one.
+/// A restarted unit of `chain` that must wait for a silent one, unless [`restarted_chains`] says so.
 fn waiting_unit<'a>(
     layout: &'a Layout,
     probe: &ClusterProbe,
     chain: &'a Chain,
 ) -> Option<&'a ServerEntry> {
     let mut up = layout.units_of(chain).filter(|unit| answers(probe, unit));
-    let alone = up.next().filter(|_| up.next().is_none())?;
-    let has_restarted = !probe.unit(alone)?.runs_as_listed();
-    (chain.units.len() > 1 && has_restarted).then_some(alone)
+    let first = up.next()?;
+    let count = 1 + up.count();
+
+    let waits = count < chain.units.len() && !has_witness(layout, probe, chain);
+    (waits && (count == 1 || layout.settings.trust_restarted)).then_some(first)
 }
 
 /// Untrimmed closed chains without an answering unit, each with its first part of the log. No term

@@ -109,6 +109,7 @@ fn decided(term: Term) -> DecidedLayout {
         found_lost: vec![],
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
+        incomplete_below: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

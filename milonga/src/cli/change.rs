@@ -64,7 +64,7 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
   min-replicas=N                Copies that a record needs before it is acknowledged
   stripe-width=N                Consecutive positions that go to one chain
   spread=region=N,zone=M        Regions, and zones in each, that every chain must cover
-  trust-restarted=always|never  `always` does what `heal --trust-restarted` does, after every outage
+  trust-restarted=always|never  After a power cut, a majority serves (the default), or waits for all
   rebuild-after=TIME            Time for which a silent machine keeps its place, e.g. `10m`
   sequencer=STANDBY             Standby that becomes the sequencer
   layout-servers=A,B,C          All layout servers, those that stay and new ones, by name or address
@@ -89,9 +89,8 @@ to their successors while they run.")]
     #[command(after_help = "Example:
   milonga cluster heal --wait")]
     Heal {
-        /// After all units of a chain were down, goes on with two of them instead of waiting for
-        /// all. Loses acknowledged records if their machines came back with older data.
-        /// Needs an admin certificate.
+        /// Goes on once without the units that `trust-restarted=never` waits for. Loses acknowledged
+        /// records if the others came back with older data. Needs an admin certificate.
         #[arg(long)]
         trust_restarted: bool,
         #[command(flatten)]

@@ -236,7 +236,7 @@ impl Cluster {
     }
 
     /// Runs a command against this cluster.
-    async fn ask(&self, args: &[&str]) -> Result<Vec<u8>> {
+    pub(super) async fn ask(&self, args: &[&str]) -> Result<Vec<u8>> {
         let file = self.file("milonga.toml");
         let args = args
             .iter()

@@ -124,6 +124,13 @@ impl Faults {
         random: Random,
         one_in: Option<u64>,
     ) -> Result<()> {
+        // Outages also take synced data away, perhaps without a trace.
+        if one_in.is_some() {
+            cluster
+                .ask(&["cluster", "set", "trust-restarted=never"])
+                .await?;
+        }
+
         let clock = Clock::real();
         let mut outages = Outages::default();
         loop {

@@ -103,6 +103,7 @@ impl Cluster {
             found_lost: vec![],
             level: FeatureLevel::NEWEST,
             previous: None,
+            incomplete_below: vec![],
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),

@@ -22,7 +22,9 @@ impl State {
         if !lost.is_empty() {
             self.budget.losses -= 1;
         }
-        self.units[usize::from(unit)].restart(lost, rules.guards);
+        let unit = &mut self.units[usize::from(unit)];
+        unit.restart(lost, rules.guards);
+        unit.knows_loss |= rules.scope.trust_restarted && !lost.is_empty();
         Some(())
     }
 

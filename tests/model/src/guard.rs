@@ -44,8 +44,10 @@ pub enum Guard {
     ListedIsSealed,
     /// 6.3 The open chain has a complete unit, or all of its units answered.
     SurvivorIsComplete,
-    /// 6.3 A restarted unit alone does not count as complete: its directory may be an older copy.
-    RestartedInPairs,
+    /// 6.3 A restarted unit that knows of a loss does not count as complete.
+    KnownLossIsDistrusted,
+    /// 6.3 It stays incomplete for the positions of that time, though it reports its loss only once.
+    LayoutRemembersLoss,
     /// 6.3 A closed chain drops a silent unit only if a complete one stays.
     ClosedKeepsIncomplete,
     /// 6.4 The new start is above everything that a sealed unit holds.
@@ -100,7 +102,7 @@ pub enum Guard {
     FreedForShortChain,
     /// 6.8 That holds until the open chain has its full length, not only `min-replicas` units.
     FreedUntilFull,
-    /// 6.3 By default two restarted units do not count as complete: the whole chain must answer.
+    /// 6.3 With `trust-restarted=never` no restarted unit is complete: the whole chain must answer.
     /// (The main model has this as the setting `trust_restarted`.)
     RestartedWaitForAll,
     /// 6.2b A proposer checks that the change can succeed before it prepares or seals anything.
@@ -270,7 +272,8 @@ impl Guard {
         Guard::AbsenceConfirmed,
         Guard::ListedIsSealed,
         Guard::SurvivorIsComplete,
-        Guard::RestartedInPairs,
+        Guard::KnownLossIsDistrusted,
+        Guard::LayoutRemembersLoss,
         Guard::ClosedKeepsIncomplete,
         Guard::StartAboveHeld,
         Guard::CopyFollowsResolving,

@@ -106,7 +106,7 @@ impl Layout {
 pub struct Policy {
     /// The rules in force.
     pub guards: Guards,
-    /// Two restarted units together count as complete for an open chain.
+    /// A restarted unit that knows of no loss counts like one that kept running.
     pub trust_restarted: bool,
     /// Units that hold a closed range are listed for it.
     pub lists: bool,
@@ -126,9 +126,7 @@ impl Planning<'_> {
             .collect();
         let survivors = base.open.chain.and(sealed);
         let all = survivors == base.open.chain;
-        let pair = survivors.iter().count() > 1 || !self.hold(Guard::RestartedInPairs);
-        let complete =
-            survivors.iter().any(|unit| self.same(unit)) || self.policy.trust_restarted && pair;
+        let complete = survivors.iter().any(|unit| self.is_intact(unit));
         if survivors.is_empty() || !(complete || all || !self.hold(Guard::SurvivorIsComplete)) {
             return None;
         }
@@ -241,7 +239,9 @@ impl Planning<'_> {
     /// True if `unit` holds every entry of `range` that was ever acknowledged.
     fn complete(&self, unit: UnitId, range: &std::ops::Range<Position>) -> bool {
         let since = self.base.member(unit).map(|member| member.since);
-        let member = self.same(unit) && since.is_some_and(|since| since <= range.start);
+        let forgets = !self.hold(Guard::LayoutRemembersLoss);
+        let member =
+            self.is_intact(unit) && since.is_some_and(|since| since <= range.start || forgets);
         member || self.holds(unit, range) || !self.hold(Guard::ListedIsWhole)
     }
 
@@ -252,10 +252,13 @@ impl Planning<'_> {
         })
     }
 
-    /// True if `unit` has the incarnation that the old layout lists.
-    fn same(&self, unit: UnitId) -> bool {
+    /// True if `unit` has lost nothing since the old layout listed it.
+    fn is_intact(&self, unit: UnitId) -> bool {
         match (self.base.member(unit), self.seal(unit)) {
-            (Some(member), Some(seal)) => member.incarnation == seal.incarnation,
+            (Some(member), Some(seal)) => {
+                let is_behind = seal.knows_loss && self.hold(Guard::KnownLossIsDistrusted);
+                member.incarnation == seal.incarnation || self.policy.trust_restarted && !is_behind
+            }
             (None, _) | (_, None) => false,
         }
     }
@@ -264,7 +267,7 @@ impl Planning<'_> {
         let before = self.base.member(unit);
         match (self.seal(unit), before) {
             (Some(seal), _) => {
-                let stays = before.filter(|_| self.same(unit));
+                let stays = before.filter(|_| self.is_intact(unit));
                 let mut since = stays.map_or(start, |member| member.since);
                 // The naive planner treats joining and listed units as members from the beginning.
                 let fresh = before.is_none() && !self.hold(Guard::JoinerKnowsSince);

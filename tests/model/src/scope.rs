@@ -77,7 +77,8 @@ pub struct Scope {
     pub seal_sequencer: bool,
     /// Seals of a decided term may still arrive.
     pub late_seals: bool,
-    /// The setting of rule 6.3: two restarted units together count as complete for an open chain.
+    /// The setting of rule 6.3, with its assumption: a unit notices each loss, and a restarted one
+    /// that has noticed none counts as complete.
     pub trust_restarted: bool,
     /// The protocol of appends.
     pub writes: Writes,

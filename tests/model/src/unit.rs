@@ -43,6 +43,8 @@ pub struct Unit {
     pub trimmed_stream: Bits,
     /// In memory, for this term: missing positions that their writers may no longer write.
     pub fenced: Bits,
+    /// Durable until the next announcement: the unit has noticed that it lost entries.
+    pub knows_loss: bool,
 }
 
 /// The kind of a write.
@@ -124,6 +126,8 @@ pub struct Sealed {
     pub held: Bits,
     /// Its trim point.
     pub trim: Position,
+    /// It knows of a loss that no announced layout has accounted for.
+    pub knows_loss: bool,
 }
 
 impl Unit {
@@ -137,6 +141,7 @@ impl Unit {
             trim: 0,
             trimmed_stream: Bits::EMPTY,
             fenced: Bits::EMPTY,
+            knows_loss: false,
         }
     }
 
@@ -319,6 +324,7 @@ impl Unit {
             incarnation: self.incarnation,
             held: self.held(),
             trim: self.trim,
+            knows_loss: self.knows_loss,
         })
     }
 
@@ -338,6 +344,7 @@ impl Unit {
         }
         self.term = term;
         self.listing = Some(listing);
+        self.knows_loss = false;
         true
     }
 

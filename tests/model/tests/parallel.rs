@@ -402,7 +402,7 @@ fn the_other_rules_stay_in_force() {
             8,
         ),
         (
-            Guard::RestartedInPairs,
+            Guard::KnownLossIsDistrusted,
             Scope::wide_older_directory(),
             HELD,
             7,

@@ -102,7 +102,7 @@ fn a_restore_goes_down_a_chain_of_three() {
 /// 6.3, H54: all units restart, and one of three has an older directory.
 #[test]
 #[ignore = "wide"]
-fn two_restarted_units_know_what_one_of_them_lost() {
+fn a_restarted_unit_without_a_known_loss_continues_its_chain() {
     let events = [Event::AcknowledgedLost, Event::RestartedListed];
     clean(Guards::ALL, Scope::older_directory(), &events);
 }
@@ -257,10 +257,22 @@ fn without_6_3_completeness_a_restarted_unit_survives_alone() {
 
 /// 6.3; H54: the unit with the older directory starts first.
 #[test]
-fn without_6_3_pairs_an_older_directory_takes_the_log_back() {
-    let guard = Guard::RestartedInPairs;
+fn without_6_3_distrust_an_older_directory_takes_the_log_back() {
+    let guard = Guard::KnownLossIsDistrusted;
     let scope = &Scope::older_directory();
     caught(guard, scope, END_ABOVE, 8);
+}
+
+/// 6.3; H76: the other units fail before the one with a loss has recovered.
+#[test]
+fn without_6_3_memory_a_unit_vouches_for_what_it_lost_earlier() {
+    let scope = Scope {
+        trust_restarted: true,
+        ..Scope::forgetful_for_two_terms()
+    };
+
+    clean(Guards::ALL, scope.clone(), &[Event::AcknowledgedLost]);
+    caught(Guard::LayoutRemembersLoss, &scope, ACKNOWLEDGED_STAYS, 14);
 }
 
 /// 6.3; H35: the last holder of a closed range is dropped in favour of a unit that does not know.

@@ -143,6 +143,7 @@ pub(super) fn unit(bytes: &[u8]) -> bool {
 fn stored_layout() -> DecidedLayout {
     let mut decided = samples::decided();
     decided.layout.level = FeatureLevel::FIRST;
+    decided.layout.settings.trust_restarted = false;
     decided
 }
 

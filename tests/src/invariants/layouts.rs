@@ -135,6 +135,7 @@ mod tests {
             found_lost: vec![],
             level: milonga_wire::FeatureLevel::FIRST,
             previous: None,
+            incomplete_below: vec![],
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use milonga_client::control::Genesis;
+use milonga_client::control::{ChangeRequest, Genesis};
 use milonga_client::{Log, Options};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{BoxFuture, Host, Random, Service};
@@ -131,6 +131,10 @@ impl Cluster {
         );
         let initialised = log.control().init(&genesis).await;
         initialised.map_err(|error| error.to_string())?;
+
+        if profile.forgets_silently || cluster.has_lying_disks() {
+            distrust_restarts(&log).await?;
+        }
         Ok(cluster)
     }
 
@@ -338,6 +342,15 @@ impl Builder<'_> {
         };
         names.iter().enumerate().map(add).unzip()
     }
+}
+
+/// Sets `trust-restarted=never`, as an operator must whose disks may forget synced data.
+pub(super) async fn distrust_restarts(log: &Log) -> Result<(), String> {
+    let set = log
+        .control()
+        .apply(&ChangeRequest::TrustRestarted(false), "disks forget")
+        .await;
+    set.map(drop).map_err(|error| error.to_string())
 }
 
 fn addresses(names: &[String]) -> Vec<Address> {

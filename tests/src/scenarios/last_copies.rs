@@ -21,7 +21,7 @@ use milonga_wire::{
 };
 
 use super::caretaker::take_care;
-use super::cluster::{Cluster, Shape, log};
+use super::cluster::{Cluster, Shape, distrust_restarts, log};
 use super::{damage, records};
 use crate::sim::faults::{flip, pick};
 use crate::sim::{NodeId, Profile, World};
@@ -133,6 +133,7 @@ impl FaultyCluster {
         let log = client("operator", Role::Admin, false);
         let initialised = log.control().init(&genesis).await;
         initialised.map_err(|error| error.to_string())?;
+        distrust_restarts(&log).await?;
         let caretaker = client("caretaker", Role::Control, true);
         world.watch({
             let world = world.clone();

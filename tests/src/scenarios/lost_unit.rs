@@ -73,6 +73,7 @@ pub(super) fn play_on(world: World, profile: Profile, variant: Variant) -> BoxFu
             // then have the only copy.
             profile = profile.without_suspicions();
             profile.crash_every = None;
+            profile.forgets_silently = true;
             profile.torn = false;
         }
         let shape = Shape {

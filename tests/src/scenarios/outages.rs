@@ -124,7 +124,11 @@ impl OutageRun {
             parallel: world.seed().is_multiple_of(2),
         };
         world.note(&format!("{outage:?} {shape:?}"));
-        let cluster = Cluster::start(world, &Profile::calm(), &shape).await?;
+        let profile = Profile {
+            forgets_silently: matches!(outage, Outage::OlderMachine),
+            ..Profile::calm()
+        };
+        let cluster = Cluster::start(world, &profile, &shape).await?;
         let workload = Workload::new(world, &cluster.layout, false);
         let mut caretakers = vec![];
         for index in 0..3 {

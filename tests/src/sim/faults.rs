@@ -53,6 +53,7 @@ impl NetworkFaults {
 
 /// Faults and load of a run. A scenario takes what it can use.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent switches")]
 pub struct Profile {
     /// Network faults.
     pub network: NetworkFaults,
@@ -79,6 +80,9 @@ pub struct Profile {
     /// One disk of each group of replicas lies: it reports bytes as synced and forgets them in a
     /// crash.
     pub lying: bool,
+    /// The scenario takes synced data away, perhaps without a trace. Its cluster trusts no
+    /// restarted unit.
+    pub forgets_silently: bool,
     /// Size of the log units' data files; `None` for small ones.
     pub file_bytes: Option<u64>,
     /// Size of the largest record that log units take; `None` for a small one.
@@ -140,6 +144,7 @@ impl Profile {
             set_wall_every: None,
             torn: false,
             lying: false,
+            forgets_silently: false,
             file_bytes: None,
             entry_bytes_max: None,
             clients: 3,
@@ -198,6 +203,7 @@ impl Profile {
             skew_ppm_max: *pick(random, &[0, 0, 500, 200_000]),
             torn: flip(random),
             lying: chance(random, 300_000),
+            forgets_silently: false,
             file_bytes: None,
             entry_bytes_max: None,
             clients: 1 + random.below(5),

@@ -89,6 +89,7 @@ fn of_term(term: u64) -> DecidedLayout {
         found_lost: vec![],
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
+        incomplete_below: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

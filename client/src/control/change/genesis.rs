@@ -301,10 +301,12 @@ fn first_layout(
         found_lost: vec![],
         level,
         previous: None,
+        incomplete_below: vec![],
         machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {
             spread: genesis.spread,
+            trust_restarted: level >= FeatureLevel::MAJORITY_RESTART,
             ..ClusterSettings::new(longest as u16)
         },
         origin: LayoutOrigin {

@@ -7,9 +7,8 @@
 //!   - A mirror is opened above what *all* units of a chain hold: the copier writes the rest again,
 //!     and is the only writer there.
 //! - P2 Every unit of the new open segment is sealed in its term.
-//! - P3 A unit leaves a chain only if a sealed one that stays is complete there; or, at an admin's
-//!   risk, if two restarted ones stay. Those may have lost what the missing units hold: a directory
-//!   does not show whether it is the newest.
+//! - P3 A unit leaves a chain only if a sealed one that stays is complete there. That one has kept
+//!   running; or restarted units are trusted, and it has shown no sign of a loss since it joined.
 //! - P4 An open segment in which nothing was written is replaced, not closed; no segment is empty.
 //! - P5 Merging closed segments moves no position: width, and number and order of chains and of
 //!   units are equal.
@@ -40,8 +39,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::limits::REMOVED_MAX;
 use milonga_wire::{
     Address, Chain, ClusterMode, ClusterSettings, FeatureLevel, Identity, Incarnation, Layout,
-    LayoutOrigin, MachineTable, Position, SealReply, Segment, ServerEntry, ServerKind, ServerName,
-    Span, Spread, Stripes, TermCause, WriteMode,
+    LayoutOrigin, MachineTable, Position, SealReply, Segment, ServerDescription, ServerEntry,
+    ServerKind, ServerName, Span, Spread, Stripes, TermCause, WriteMode,
 };
 
 use crate::chain::spans;
@@ -99,7 +98,7 @@ pub struct LayoutEdit {
     pub replicas: Option<u16>,
     /// Units that every chain needs for positions to be issued.
     pub min_replicas: Option<u16>,
-    /// True if two restarted units together can vouch for their chain (P3).
+    /// True if a restarted unit that shows no sign of a loss can vouch for its chain (P3).
     pub trust_restarted: Option<bool>,
     /// Like `trust_restarted`, for this change alone; the setting stays.
     pub trusts_once: bool,
@@ -327,6 +326,11 @@ pub(crate) fn next(
         term: old.term.next(),
         level,
         previous: old.link_for(level),
+        incomplete_below: if level >= FeatureLevel::MAJORITY_RESTART {
+            incomplete_units(old, seals, &named, start)
+        } else {
+            vec![]
+        },
         removed: removed_units(old, change, &named, &spares),
         units: units.map(present).collect(),
         spares,
@@ -367,6 +371,33 @@ pub(crate) fn next(
         .map_err(|invalid| PlanError::Refused(invalid.why))?;
     check_min_replicas(old, change, seals, &layout)?;
     Ok(layout)
+}
+
+/// The next value of [`Layout::incomplete_below`]. A unit forgets its loss once a term is announced
+/// to it, which is before it has recovered (H76).
+fn incomplete_units(
+    old: &Layout,
+    seals: &SealAnswers,
+    named: &BTreeSet<Identity>,
+    start: Position,
+) -> Vec<(Identity, Position)> {
+    let bounds = named.iter().map(|unit| match seals.units.get(unit) {
+        Some(sealed) if !sealed.synced => (*unit, start),
+        Some(_) | None => (*unit, last_loss_below(old, *unit)),
+    });
+    bounds
+        .filter(|(_, below)| *below > Position::FIRST)
+        .collect()
+}
+
+/// The position below which `unit` may have lost records before the term of `old`.
+fn last_loss_below(old: &Layout, unit: Identity) -> Position {
+    if old.level < FeatureLevel::MAJORITY_RESTART {
+        return old.open_segment().start;
+    }
+
+    let noted = old.incomplete_below.iter().find(|it| it.0 == unit);
+    noted.map_or(Position::FIRST, |(_, below)| *below)
 }
 
 /// The log units that the next layout may list: present and new ones.
@@ -1037,22 +1068,20 @@ fn remaining_units(
 
     let vouches = |unit: &Identity| {
         let holds_all = is_closed && seals.full_copies.contains(&(segment.start, number, *unit));
-        holds_all || is_complete(old, seals, segment, *unit)
+        let intact = seals
+            .units
+            .get(unit)
+            .filter(|_| !seals.damaged.contains(unit));
+        let trusted_from = intact.and_then(|sealed| trusted_from(old, change, sealed));
+        holds_all
+            || is_complete(old, seals, segment, *unit)
+            || trusted_from.is_some_and(|from| from <= segment.start)
     };
-    // Of two restarted units at most one is assumed to have lost entries of the open segment, which
-    // it recovers from the other. In closed segments a unit may lack what its disk lost earlier, so
-    // one must be known to hold everything.
-    let has_no_loss = |unit: &Identity| seals.units.get(unit).is_some_and(|sealed| sealed.synced);
-    let is_pair = !is_closed
-        && (change.trusts_once || next_settings(old, change).trust_restarted)
-        && staying.len() >= 2
-        && staying.iter().any(has_no_loss);
-
     let is_removed =
         |unit: &&Identity| change.leaves(unit) && answered(unit) && !change.force.contains(unit);
-    if staying.len() == chain.units.len() || is_pair || staying.iter().any(vouches) {
+    if staying.len() == chain.units.len() || staying.iter().any(vouches) {
         let is_sound = |unit: &Identity| {
-            (vouches(unit) || is_pair)
+            vouches(unit)
                 && (!seals.damaged.contains(unit)
                     || seals.full_copies.contains(&(segment.start, number, *unit)))
         };
@@ -1133,6 +1162,26 @@ pub(crate) fn complete_from(old: &Layout, sealed: &SealReply) -> Option<Position
     let listed = old.unit(sealed.identity)?;
     let is_same = listed.incarnation == sealed.incarnation;
     sealed.member_from.filter(|_| is_same)
+}
+
+/// Like [`complete_from`], also across restarts, if the cluster assumes that synced data stays. The
+/// unit must have no damaged records.
+pub(crate) fn trusted_from(
+    old: &Layout,
+    change: &LayoutEdit,
+    sealed: &SealReply,
+) -> Option<Position> {
+    let trusts = change.trusts_once || next_settings(old, change).trust_restarted;
+    // Where positions were given up, units are listed with whatever they hold (P6).
+    let given_up = old.lost.last().map_or(Position::FIRST, |lost| lost.end);
+
+    (trusts && sealed.synced).then(|| last_loss_below(old, sealed.identity).max(given_up))
+}
+
+/// True if `layout` shows that the described unit has an older directory: each unit of the open
+/// segment was durably sealed in its term (P2).
+pub(crate) fn has_older_term(layout: &Layout, unit: &ServerDescription) -> bool {
+    unit.term < layout.term && lists(layout.open_segment(), &unit.identity)
 }
 
 fn unit_name(old: &Layout, unit: Identity) -> String {

@@ -1,12 +1,12 @@
 //! A survey of all servers of a layout: their health, confirmed by the layout servers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
-    DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal,
+    DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal, SealReply,
     ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span,
 };
 
@@ -15,7 +15,7 @@ use crate::cluster::retry::Interruption;
 use crate::control::change::error::ChangeError;
 use crate::control::change::expected_seals::{ServerDescriptions, expected_seals};
 use crate::control::change::layout_servers::LayoutDoubt;
-use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
+use crate::control::change::plan::{LayoutEdit, PlanError, has_older_term, is_closed_only, next};
 use crate::control::change::seal::{SealResult, can_be_sealed};
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{
@@ -247,6 +247,19 @@ impl HealthSurvey {
             Ok(has_restarted && !is_proved && is_foreign(log, layout, unit, units).await?)
         }))
         .await
+    }
+
+    /// Notes a loss for the units that had an older term than `layout`. Their seals have erased that
+    /// sign.
+    pub(crate) fn note_older_terms(
+        &self,
+        layout: &Layout,
+        seals: &mut BTreeMap<Identity, SealReply>,
+    ) {
+        for (unit, sealed) in seals {
+            let before = self.descriptions.get(unit);
+            sealed.synced &= !before.is_some_and(|before| has_older_term(layout, before));
+        }
     }
 
     /// The reason to doubt that `layout` is the newest, though a majority says so (6.2b).

@@ -19,6 +19,7 @@ use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{has_short_chain, is_missed_by_its_chain};
 use crate::control::copy::reset::{reset_unit, was_listed};
+use crate::control::copy::sole_copies::find_sole_copies;
 use crate::control::health::describe::{describe_soon, is_empty};
 use crate::control::health::maintenance::{may_hold_missed_data, return_unit};
 use crate::control::health::supervisor::maintain;
@@ -40,6 +41,8 @@ const PASSED_OVER: Duration = Duration::from_secs(10);
 const RETURN_TIMES: u32 = 3;
 /// Time for which stopped appends wait for a unit that runs, before new ones are opened.
 const RETURN_WITHIN: Duration = Duration::from_secs(15);
+/// Time after which a unit that runs, and has not returned, is searched for the reason.
+const COMPARED_AFTER: Duration = Duration::from_secs(2);
 /// Time for the comparison of a unit with the log, and the pause after one that has failed.
 const RESET_WITHIN: Duration = Duration::from_secs(60);
 
@@ -100,7 +103,8 @@ impl Placer {
         }
 
         let serving = survey(log, layout).await;
-        let facts = self.note(log, layout, &serving);
+        let mut facts = self.note(log, layout, &serving);
+        self.stop_awaiting_kept_units(log, &mut facts).await;
         let Some(step) = next_step(layout, &facts) else {
             self.last_step = None;
             tokio::select! {
@@ -212,6 +216,25 @@ impl Placer {
         self.stopped_since = waits_for_return(layout, &facts).then_some(since);
         facts.is_return_overdue = now.since(since) >= RETURN_WITHIN;
         facts
+    }
+
+    /// Gives up the wait for units with records that the log lacks. Only an operator lets those
+    /// return, and their chains need a copy before that.
+    async fn stop_awaiting_kept_units(&self, log: &Log, facts: &mut MachineFacts) {
+        let now = log.host().clock.now();
+        let is_late =
+            |(serves, since): &(bool, Moment)| *serves && now.since(*since) >= COMPARED_AFTER;
+        let mut awaited = facts
+            .awaited
+            .iter()
+            .filter_map(|unit| self.removed_since.get(unit));
+        if !awaited.any(is_late) {
+            return;
+        }
+
+        for (unit, _) in find_sole_copies(log, log.options.call).await {
+            facts.awaited.remove(&unit.identity);
+        }
     }
 
     /// Frees the space of units that have left permanently, so that they can be used again. A unit

@@ -48,6 +48,7 @@ impl Fleet {
             found_lost: vec![],
             level: milonga_wire::FeatureLevel::FIRST,
             previous: None,
+            incomplete_below: vec![],
             removed: vec![],
             machines: MachineTable::default(),
             settings: ClusterSettings::new(1),

@@ -108,7 +108,7 @@ pub enum ChangeRequest {
     Replicas(u16),
     /// Sets the units that every chain needs for positions to be issued.
     MinReplicas(u16),
-    /// Sets whether two restarted units together can vouch for their chain.
+    /// Sets whether a restarted unit that shows no sign of a loss can vouch for its chain.
     TrustRestarted(bool),
     /// Sets the places that the units of each chain must cover.
     Spread(Spread),

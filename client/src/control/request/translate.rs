@@ -58,6 +58,8 @@ pub(crate) async fn translate(
         ChangeRequest::Upgrade => {
             UpgradeObstacles::find(log, layout).await.check()?;
             change.level = FeatureLevel::NEWEST;
+            change.trust_restarted =
+                (layout.level < FeatureLevel::MAJORITY_RESTART).then_some(true);
         }
         ChangeRequest::Heal => change.heal = true,
         ChangeRequest::ContinueOnTrust => {

@@ -160,7 +160,7 @@ impl Scope {
         }
     }
 
-    /// All units restart, and one directory is an older copy, which no unit can detect.
+    /// All units restart, and one directory is an older copy, which its unit detects.
     pub fn wide_older_directory() -> Scope {
         Scope {
             restarts: 3,

@@ -36,6 +36,7 @@ fn old() -> Layout {
         found_lost: vec![],
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
+        incomplete_below: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(2),
@@ -155,39 +156,49 @@ fn a_unit_that_was_not_sealed_leaves() {
     assert_eq!(next.units.len(), 1);
 }
 
-/// P3; H36, H54: a restarted unit alone cannot vouch for its chain, since its directory may have
-/// lost its newest files. Two can, unless disks are not trusted.
+/// P3; H36, H54.
 #[test]
-fn a_restarted_unit_alone_is_no_survivor_and_two_are() {
+fn a_restarted_unit_continues_its_chain_only_if_trusted_and_without_a_known_loss() {
     let mut old = old();
-    old.settings.trust_restarted = true;
-    let refused = PlanError::NoCompleteUnit {
+    let refused = Err(PlanError::NoCompleteUnit {
         chain: vec!["s-10".to_owned(), "s-11".to_owned()],
         missing: vec!["s-11".to_owned()],
-    };
+    });
+    let unit = Identity([10; 16]);
     let alone = seals(&[(10, 2, 7)], None);
-    assert_eq!(plan(&old, &alone), Err(refused));
+    let (mut behind, mut damaged) = (alone.clone(), alone.clone());
+    behind.units.get_mut(&unit).unwrap().synced = false;
+    damaged.damaged.insert(unit);
+
+    assert_eq!(plan(&old, &alone), refused);
     assert!(plan(&old, &seals(&[(10, 2, 7), (11, 2, 0)], None)).is_ok());
 
-    old.units.push(server(12));
-    old.segments[0].chains[0].units.push(Identity([12; 16]));
-    let two = seals(&[(10, 2, 0), (11, 2, 7)], None);
-    let next = plan(&old, &two).unwrap();
-    assert_eq!(
-        (chain(&next, 0), next.open_segment().start),
-        (vec![10, 11], Position(7))
-    );
-    let mut lost = two.clone();
-    for sealed in lost.units.values_mut() {
-        sealed.synced = false;
+    old.settings.trust_restarted = true;
+    assert_eq!(chain(&plan(&old, &alone).unwrap(), 0), [10]);
+    assert_eq!(plan(&old, &behind), refused);
+    assert_eq!(plan(&old, &damaged), refused);
+}
+
+/// P3; H76: the other unit fails before the closed segment is recovered, two terms later.
+#[test]
+fn a_unit_is_not_trusted_for_the_positions_of_an_earlier_loss() {
+    for (level, synced, listed) in [
+        (FeatureLevel::NEWEST, true, &[10][..]),
+        (FeatureLevel::NEWEST, false, &[10, 11]),
+        (FeatureLevel::FIRST, true, &[10, 11]),
+    ] {
+        let mut layout = Layout { level, ..old() };
+        layout.settings.trust_restarted = true;
+        let both = seals(&[(10, 2, 7), (11, 2, 7)], None);
+        let mut first = both.clone();
+        first.units.get_mut(&Identity([10; 16])).unwrap().synced = synced;
+
+        for seals in [first, both, seals(&[(10, 3, 7)], None)] {
+            layout = plan(&layout, &seals).unwrap();
+        }
+
+        assert_eq!(chain(&layout, 0), listed, "{level} {synced}");
     }
-    let waits = plan(&old, &lost);
-    assert!(matches!(waits, Err(PlanError::NoCompleteUnit { .. })));
-    old.settings.trust_restarted = false;
-    assert!(matches!(
-        plan(&old, &two),
-        Err(PlanError::NoCompleteUnit { .. })
-    ));
 }
 
 /// P7: records that all units of a chain once held and now lack are lost, and never read as
