@@ -303,10 +303,21 @@ fn misplaced(layout: &Layout, members: &[&ServerName]) -> Option<String> {
             return Some(format!("term {term} has {units:?} for {}", stripes.span));
         }
     }
-    let voters = if copies == 3 { 3 } else { 1 };
+    let in_zone = |zone| {
+        members
+            .iter()
+            .filter(|it| it.place().map(|it| it.region) == zone)
+            .count()
+    };
+    let minorities: usize = zones.iter().map(|zone| in_zone(*zone).min(2)).sum();
+    let voters = match members.len() {
+        5.. if zones.len() < 3 || minorities >= 5 => 5,
+        3.. => 3,
+        _ => 1,
+    };
     let chains = &layout.open_segment().chains;
     let is_idle = |machine: &&&ServerName| layout.units.iter().all(|it| !it.name.is_on(machine));
-    if layout.layout_servers.len() != voters || layout.standbys.len() + 1 != copies {
+    if layout.layout_servers.len() != voters || layout.standbys.len() + 1 != copies.max(voters) {
         Some(format!(
             "term {term} has other layout servers or standbys than it should"
         ))

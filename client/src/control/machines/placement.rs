@@ -22,6 +22,8 @@ use crate::control::machines::assign::{Assignment, Site, Standing};
 
 /// Copies, and layout servers, of a cluster with enough machines.
 const USUAL_COPIES: usize = 3;
+/// Layout servers of a cluster with at least as many machines, which then survives any two losses.
+const VOTERS_MAX: usize = 5;
 
 /// The condition of a machine, as a caretaker sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -458,21 +460,9 @@ impl<'a> Planner<'a> {
     fn place_voters(&self, step: &mut PlacementStep) -> Vec<usize> {
         let voters = &self.layout.layout_servers;
         let present: Vec<usize> = voters.iter().map(|it| self.homes[&it.identity]).collect();
-        let is_active = |machine: &&MachineEntry| machine.state == MachineState::Active;
-        let own = voters.iter().filter(|it| !self.is_on_machine(&it.identity));
-        let members = step.table.entries.iter().filter(is_active).count() + own.count();
-        let count = match members {
-            _ if members >= voters.len() && voters.len() > 1 => voters.len(),
-            USUAL_COPIES.. => USUAL_COPIES,
-            // A cluster that wants three copies waits for its third machine.
-            _ if usize::from(self.layout.settings.replicas) >= USUAL_COPIES => voters.len(),
-            _ => 1,
-        };
+        let count = self.count_voters(&step.table, &present);
+        let mut sites = self.spread_voters(&present, count);
 
-        let mut target = Assignment::new(&self.sites, std::iter::once(present.clone()));
-        target.resize(count);
-        target.balance();
-        let mut sites = target.chains.swap_remove(0);
         // Those that have no successor stay.
         let others: Vec<usize> = present
             .iter()
@@ -495,6 +485,47 @@ impl<'a> Planner<'a> {
         let new = sites.iter().filter(|site| !kept.contains(site));
         step.new_voters = new.map(|site| self.names[*site].clone()).collect();
         sites
+    }
+
+    /// The wanted number of layout servers, which are now on the sites `present`.
+    fn count_voters(&self, table: &MachineTable, present: &[usize]) -> usize {
+        // Five may put a majority into the largest zone, where three would have one each.
+        let [usual, most] =
+            [USUAL_COPIES, VOTERS_MAX].map(|count| self.spread_voters(present, count));
+        if most.len() == VOTERS_MAX && self.survives_places(&most) >= self.survives_places(&usual) {
+            return VOTERS_MAX;
+        }
+
+        let is_active = |machine: &&MachineEntry| machine.state == MachineState::Active;
+        let separate = present.iter().filter(|site| **site >= self.machines);
+        match table.entries.iter().filter(is_active).count() + separate.count() {
+            USUAL_COPIES.. => USUAL_COPIES,
+            // A cluster that wants three copies waits for its third machine.
+            _ if usize::from(self.layout.settings.replicas) >= USUAL_COPIES => present.len(),
+            _ => 1,
+        }
+    }
+
+    /// The best sites for up to `count` layout servers. If those become fewer, silent ones go first.
+    fn spread_voters(&self, present: &[usize], count: usize) -> Vec<usize> {
+        let mut kept = present.to_vec();
+        if count < kept.len() {
+            kept.retain(|site| *site >= self.machines || self.facts.is_up(&self.names[*site]));
+        }
+
+        let mut target = Assignment::new(&self.sites, std::iter::once(kept));
+        target.resize(count);
+        target.balance();
+        target.chains.swap_remove(0)
+    }
+
+    /// Tells whether a majority of `voters` outlives any one region, and any one zone.
+    fn survives_places(&self, voters: &[usize]) -> [bool; 2] {
+        let levels: [fn(&Site) -> usize; 2] = [|site| site.region, |site| site.zone];
+        levels.map(|place_of| {
+            let places = || voters.iter().map(|voter| place_of(&self.sites[*voter]));
+            places().all(|lost| 2 * places().filter(|it| *it == lost).count() < voters.len())
+        })
     }
 
     /// Puts a sequencer beside each of the `voters`: if a majority of them runs, so does a

@@ -31,7 +31,7 @@ use crate::log::Log;
 
 /// Pause between two surveys while something is to be done.
 const BUSY_PAUSE: Duration = Duration::from_millis(400);
-/// Pause between two surveys while nothing is to be done. A new term ends it.
+/// Pause between two surveys while nothing is to be done. A new term or an outage ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before a step that has had no effect is made again.
 const REPEAT_PAUSE: Duration = Duration::from_secs(2);
@@ -61,7 +61,11 @@ pub fn place_servers(log: &Log) -> BoxFuture<'_, ()> {
                 Some(_) | None => false,
             };
             let pause = if is_busy { BUSY_PAUSE } else { IDLE_PAUSE };
-            let _ = log.host().clock.within(pause, await_term(log, term)).await;
+            tokio::select! {
+                biased;
+                _ = log.host().clock.within(pause, await_term(log, term)) => {}
+                () = log.shared.supervision.outage_noted.notified(), if !is_busy => {}
+            }
         }
     })
 }

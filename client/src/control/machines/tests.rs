@@ -324,12 +324,10 @@ fn the_share_of_a_dead_machine_is_rebuilt_after_its_grace_period_only() {
 #[test]
 fn a_chain_that_takes_no_appends_gets_a_unit_without_a_grace_period() {
     let mut fleet = Fleet::of(6, 0);
-    let voters = &fleet.layout.layout_servers;
-    let votes = |unit: &ServerEntry| voters.iter().any(|voter| voter.shares_machine(unit));
-    let mut chains = fleet.layout.open_segment().chains.iter();
-    let idle = |chain| fleet.layout.units_of(chain).filter(|it| !votes(it));
-    let chain = chains.find(|chain| idle(chain).count() >= 2).unwrap();
-    for machine in idle(chain)
+    let chain = &fleet.layout.open_segment().chains[0];
+    for machine in fleet
+        .layout
+        .units_of(chain)
         .take(2)
         .map(|it| it.name.on_machine().unwrap().0)
         .collect::<Vec<_>>()
@@ -551,4 +549,19 @@ fn a_number_of_replicas_is_set_only_once_it_is_fixed() {
     assert!(!took_effect(&edit, &old, &new));
     new.machines = fixed;
     assert!(took_effect(&edit, &old, &new));
+}
+
+#[test]
+fn five_machines_have_five_voters_unless_one_zone_would_get_three() {
+    for (count, zones, voters) in [(4, 0, 3), (5, 0, 5), (5, 3, 5), (7, 3, 5)] {
+        assert_eq!(Fleet::of(count, zones).layout.layout_servers.len(), voters);
+    }
+
+    // Machines 1, 4 and 7 share a zone.
+    let mut fleet = Fleet::of(7, 3);
+    fleet.set_state(5, MachineState::Removing);
+    fleet.set_state(6, MachineState::Removing);
+    fleet.converge();
+
+    assert_eq!(fleet.layout.layout_servers.len(), 3);
 }
