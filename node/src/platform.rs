@@ -80,6 +80,12 @@ pub trait MachineFiles: Send + Sync + 'static {
     /// about once a second. It returns no error, since a full disk must not stop the servers.
     fn refresh(&self, peers: Vec<Address>);
 
+    /// Moves the directory of the layout server out of the way, durably, and returns its new path.
+    ///
+    /// # Errors
+    /// If the directory cannot be moved.
+    fn retire_layout_directory(&self) -> Result<String, PlatformError>;
+
     /// True if it keeps data of another history than the cluster's.
     fn has_set_aside(&self) -> bool;
 

@@ -7,6 +7,7 @@
 //! layout/        the layout server
 //! unit-1/ …      the log units
 //! set-aside/     data of another history than the cluster's, if it ever had one
+//! damaged/       directories of the layout server that could not be read, if any
 //! ```
 //! With a certificate from outside it has no `certs/`, and no `milonga.toml`.
 

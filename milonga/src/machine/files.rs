@@ -43,6 +43,11 @@ impl MachineFiles for DirectoryInUse {
         }
     }
 
+    fn retire_layout_directory(&self) -> Result<String, PlatformError> {
+        let moved = set_aside::move_damaged_layout(self.directory.lock().path())?;
+        Ok(moved.display().to_string())
+    }
+
     fn has_set_aside(&self) -> bool {
         set_aside::exists_in(self.directory.lock().path())
     }

@@ -9,7 +9,7 @@
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use milonga_host::Disk;
@@ -67,6 +67,14 @@ pub(super) fn move_if_marked(directory: &mut MachineDirectory) -> Outcome<bool> 
         "this machine had another history than its cluster; its data is set aside, and it copies the cluster's"
     );
     Ok(true)
+}
+
+/// Moves the damaged directory of the layout server away, and returns the folder that has it now.
+pub(super) fn move_damaged_layout(path: &Path) -> Outcome<PathBuf> {
+    let folder = path.join("damaged");
+    move_servers(path, &folder, [MachineServer::Layout].into_iter())
+        .map_err(|why| Failure::file(&folder, why))?;
+    Ok(folder)
 }
 
 /// The layout servers of the cluster that has set the machine at `path` aside, if one has.

@@ -1,12 +1,12 @@
 //! The servers of a machine: a layout server, a sequencer, and as many log units as caretakers
 //! open. All answer on the main thread, and each unit has another for its disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Service, join_all, run_blocking};
-use milonga_layout::LayoutConfig;
+use milonga_layout::{LayoutConfig, OpenError};
 use milonga_logunit::UnitConfig;
 use milonga_logunit::store::UnitStore;
 use milonga_sequencer::SequencerConfig;
@@ -46,10 +46,7 @@ impl MachineServers {
         config: &MachineConfig,
     ) -> Result<Arc<Self>, NodeError> {
         let caller = &assembly.caller;
-        let mut layout_server = assembly.start_layout(&LayoutConfig {
-            name: MachineServer::Layout.name_on(&caller.name),
-            ..config.layout
-        })?;
+        let mut layout_server = start_layout_server(assembly, config)?;
         layout_server.port = assembly.report_expiry(layout_server.port);
 
         // The other servers find the layout through the machine, and through its layout server.
@@ -229,4 +226,41 @@ impl MachineServers {
         join_all(units.iter().map(|unit| unit.finish())).await;
         self.layout_server.service.flush_progress();
     }
+}
+
+/// Starts the machine's layout server, or a blank one if its directory is damaged. That has another
+/// identity, so it votes only once a majority of the others has listed it (6.1).
+fn start_layout_server(
+    assembly: &Assembly,
+    config: &MachineConfig,
+) -> Result<LayoutServer, NodeError> {
+    let settings = LayoutConfig {
+        name: MachineServer::Layout.name_on(&assembly.caller.name),
+        ..config.layout
+    };
+    // In a smaller cluster no other layout server can replace it.
+    let others: BTreeSet<_> = config
+        .peers
+        .iter()
+        .filter(|it| **it != config.address)
+        .collect();
+    let is_replaceable = others.len() >= 2;
+
+    let damage = match assembly.start_layout(&settings) {
+        Err(NodeError::LayoutDirectory(_, OpenError::Damaged { file, why })) if is_replaceable => {
+            format!("{file}: {why}")
+        }
+        Err(NodeError::LayoutDirectory(_, OpenError::History(why))) if is_replaceable => {
+            why.to_string()
+        }
+        started => return started,
+    };
+
+    let kept_in = config.files.retire_layout_directory()?;
+    tracing::error!(
+        damage,
+        kept_in,
+        "the layout server is damaged, and gets replaced; check the disk"
+    );
+    assembly.start_layout(&settings)
 }

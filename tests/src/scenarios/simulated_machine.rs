@@ -59,6 +59,7 @@ struct MachineState {
 struct SimulatedFiles {
     hardware: Arc<Hardware>,
     is_new: AtomicBool,
+    is_layout_damaged: AtomicBool,
 }
 
 impl SimulatedMachine {
@@ -93,6 +94,7 @@ impl SimulatedMachine {
         let files = Arc::new(SimulatedFiles {
             hardware: Arc::clone(&hardware),
             is_new: true.into(),
+            is_layout_damaged: false.into(),
         });
         let state = Arc::new(MachineState {
             id: OnceLock::new(),
@@ -304,6 +306,10 @@ impl SimulatedFiles {
         directories.iter().filter_map(number).collect()
     }
 
+    fn layout_drive(&self) -> &Drive {
+        &self.hardware.drives[&MachineServer::Layout.name_on(&self.hardware.caller.name)]
+    }
+
     fn remove_servers(&self) {
         self.hardware.drives.values().for_each(|drive| drive.wipe());
         self.hardware.directories.lock().clear();
@@ -326,6 +332,16 @@ impl MachineFiles for SimulatedFiles {
 
     /// Its settings name all machines.
     fn refresh(&self, _: Vec<Address>) {}
+
+    fn retire_layout_directory(&self) -> Result<String, PlatformError> {
+        if !self.is_layout_damaged.swap(false, Ordering::Relaxed) {
+            return Err("no fault explains the damage of its layout server".into());
+        }
+
+        self.hardware.world.count("layout server replaced");
+        self.layout_drive().wipe();
+        Ok("nowhere".to_owned())
+    }
 
     /// Data that is set aside is deleted at once.
     fn has_set_aside(&self) -> bool {
