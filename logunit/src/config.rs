@@ -55,6 +55,8 @@ pub struct UnitConfig {
     pub queue_bytes_max: usize,
     /// Layout servers that confirm skipped terms. Without any, seals that skip terms are refused.
     pub layout_servers: Vec<Address>,
+    /// More addresses at which it looks for layout servers that have moved.
+    pub possible_layout_servers: Vec<Address>,
     /// Periodic verification of all records; `None` turns it off.
     pub scrub: Option<ScrubOptions>,
     /// Program version.
@@ -83,6 +85,7 @@ impl UnitConfig {
             entry_bytes_max: settings.entry_bytes_max.0 as u32,
             queue_bytes_max: settings.queue_bytes_max.0 as usize,
             layout_servers,
+            possible_layout_servers: vec![],
             scrub: (!scrub.every.is_zero() && scrub.bytes_per_second > 0).then_some(scrub),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }

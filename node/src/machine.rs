@@ -182,20 +182,46 @@ impl Machine {
     }
 
     async fn enrol(&self) -> Result<Arc<DecidedLayout>, MembershipError> {
-        let MachineConfig { address, files, .. } = &self.config;
+        let MachineConfig {
+            address,
+            peers,
+            files,
+            ..
+        } = &self.config;
 
-        // A layout server that has moved may be needed for the majority that notes its move.
-        if let Some(own) = self.servers.layout()
-            && let Some(listed) = own.layout.machines.get(&self.log.caller().name)
-            && listed.address != *address
-            && self.log.newest_layout().await.is_err()
-        {
-            membership::relocate_machine(&self.log, &own.layout, address).await?;
+        let mut newest = self.log.newest_layout().await;
+        if newest.is_err() && !files.is_new() && self.relocate_without_majority().await? {
+            newest = self.log.newest_layout().await;
         }
 
-        self.servers.note_layout(self.log.newest_layout().await?);
-        membership::enrol_machine(&self.log, address, files.is_new()).await?;
+        self.servers.note_layout(newest?);
+        membership::enrol_machine(&self.log, address, peers, files.is_new()).await?;
         Ok(self.log.newest_layout().await?)
+    }
+
+    /// Makes a term with its new address, if it has one. Layout servers that have moved may be
+    /// needed for the majority that notes their move.
+    async fn relocate_without_majority(&self) -> Result<bool, MembershipError> {
+        let MachineConfig { address, peers, .. } = &self.config;
+
+        // A machine without a vote stores no layout, and its units need one for their seals.
+        if self.servers.layout().is_none()
+            && let Some(hint) = membership::fetch_layout_hint(&self.log, peers).await
+            && hint.layout.machines.get(&self.log.caller().name).is_some()
+            && hint.layout.majority() > 1
+        {
+            self.servers.note_layout(Arc::new(hint));
+        }
+
+        let Some(known) = self.servers.layout() else {
+            return Ok(false);
+        };
+        let listed = known.layout.machines.get(&self.log.caller().name);
+        if listed.is_none_or(|listed| listed.address == *address) {
+            return Ok(false);
+        }
+
+        Ok(membership::relocate_machines(&self.log, &known.layout, address, peers).await?)
     }
 
     /// Follows the newest layout that it knows, or that a majority has if it `must_read`. False if

@@ -70,9 +70,9 @@ pub mod caretaking {
 pub mod membership {
     pub use super::machines::membership::{
         MembershipError, MembershipPreview, admit_machine, ask_machine, enrol_machine,
-        find_machine, found_cluster, plan_machine_state, prepare_first_machine, relocate_machine,
-        set_machine_state,
+        find_machine, found_cluster, plan_machine_state, prepare_first_machine, set_machine_state,
     };
+    pub use super::machines::moved::{fetch_layout_hint, relocate_machines};
     pub use super::machines::placer::place_servers;
     pub use super::machines::restart::{HandOverError, check_machine_ready, hand_over};
     pub use super::machines::survey::describe_machine;

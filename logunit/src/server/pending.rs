@@ -93,9 +93,11 @@ impl PendingConfirmations {
         }
     }
 
-    pub(super) fn push_reset(&self, reset: DirectRequest) {
-        if let Err(reset) = self.add(&self.resets, reset) {
-            reset.respond.send(Err(Refusal::busy("resets to confirm")));
+    pub(super) fn push_direct(&self, request: DirectRequest) {
+        if let Err(request) = self.add(&self.direct, request) {
+            request
+                .respond
+                .send(Err(Refusal::busy("requests to confirm")));
         }
     }
 

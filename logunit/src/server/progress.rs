@@ -7,9 +7,11 @@
 //! Nothing waits for the reports. The last second before a crash may be missing in them, so a busy
 //! unit reports an end ahead of its own, and corrects that when it is idle.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_host::net::{BoxFuture, run_until};
 use milonga_wire::{
     Address, HealthReport, Identity, Layout, LayoutReply, LayoutRequest, Term, UnitProgress,
 };
@@ -77,10 +79,7 @@ impl UnitService {
 
         let unit = self.status.lock().recipient.identity;
         let (servers, layout) = self.fetch_deciding_servers().await;
-        let elsewhere = async {
-            let relocated = self.find_relocated(layout.as_ref()?).await;
-            self.fetch_progress(unit, &relocated).await
-        };
+        let elsewhere = async { self.fetch_progress_elsewhere(unit, layout.as_ref()?).await };
         let latest = tokio::select! {
             biased;
             Some(latest) = self.fetch_progress(unit, &servers) => latest,
@@ -124,20 +123,47 @@ impl UnitService {
         (2 * answers > servers.len() || servers.is_empty()).then_some(latest)
     }
 
-    /// Addresses of the layout servers of `layout`. Those that moved are found among the configured
-    /// addresses.
-    async fn find_relocated(&self, layout: &Layout) -> Vec<Address> {
-        let mut addresses = addresses_of(layout);
-        let known = addresses.clone();
-        let others = self.config.layout_servers.iter();
-        for address in others.filter(|address| !known.contains(address)) {
-            let identity = self.identity_at(address).await;
-            let mut servers = layout.layout_servers.iter();
-            if let Some(number) = servers.position(|server| Some(server.identity) == identity) {
-                addresses[number].clone_from(address);
-            }
+    /// Like [`Self::fetch_progress`], if layout servers of `layout` have moved to configured
+    /// addresses. They are recognised by their identities, and each counts once.
+    async fn fetch_progress_elsewhere(
+        &self,
+        unit: Identity,
+        layout: &Layout,
+    ) -> Option<Option<UnitProgress>> {
+        let listed = addresses_of(layout);
+        let configured = self
+            .config
+            .layout_servers
+            .iter()
+            .chain(&self.config.possible_layout_servers);
+        let all: BTreeSet<&Address> = configured.chain(&listed).collect();
+        if all.len() == listed.len() {
+            return None;
         }
-        addresses
+
+        let calls = all.into_iter().map(|address| -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                let identity = self.identity_at(address).await?;
+                layout
+                    .layout_servers
+                    .iter()
+                    .find(|it| it.identity == identity)?;
+                Some((
+                    identity,
+                    self.fetch_progress(unit, std::slice::from_ref(address))
+                        .await?,
+                ))
+            })
+        });
+        let mut answers = BTreeMap::new();
+        run_until(calls.collect(), |answer| {
+            answers.extend(answer);
+            answers.len() >= layout.majority()
+        })
+        .await;
+
+        (answers.len() >= layout.majority())
+            .then(|| answers.into_values().flatten().max_by_key(|it| it.batch))
     }
 
     /// The layout servers of the newest layout known to a majority of the configured ones, which

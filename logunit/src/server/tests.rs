@@ -171,6 +171,7 @@ impl Node {
         };
         let store = TestStore::format(Identity([3; 16]));
         let config = UnitConfig {
+            possible_layout_servers: vec![],
             name: "unit-1".parse().unwrap(),
             file_bytes: 1 << 20,
             entry_bytes_max: 1_000,

@@ -79,7 +79,8 @@ pub(crate) struct MachineSettings {
     pub(super) front_ends: FrontendSettings,
     #[command(flatten)]
     outside: OutsideCertificates,
-    /// Addresses of other machines of the cluster, separated by commas.
+    /// Addresses of the machines of the cluster, separated by commas. Needed with certificates from
+    /// outside, and after several addresses have changed.
     #[arg(
         long,
         env = "MILONGA_PEERS",

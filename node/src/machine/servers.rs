@@ -33,7 +33,7 @@ pub(super) struct MachineServers {
     units: Mutex<BTreeMap<u16, Option<Arc<UnitServer>>>>,
     /// Held while a unit is opened.
     opening: tokio::sync::Mutex<()>,
-    /// The newest layout that the machine has read from a majority.
+    /// The newest layout that the machine has read: from a majority, once it has entered its cluster.
     read: Mutex<Option<Arc<DecidedLayout>>>,
     /// The feature level that the directory is known to require.
     level: Mutex<FeatureLevel>,
@@ -67,6 +67,11 @@ impl MachineServers {
             assembly,
             unit_config: UnitConfig {
                 layout_servers: seeds,
+                possible_layout_servers: config
+                    .peers
+                    .iter()
+                    .map(|peer| MachineServer::Layout.address_on(&peer.without_path()))
+                    .collect(),
                 ..config.unit.clone()
             },
             layout_server,

@@ -231,6 +231,7 @@ impl Cluster {
             entry_bytes_max: ENTRY_BYTES_MAX as u32,
             queue_bytes_max: 64 << 20,
             layout_servers: self.configured_layout_servers(),
+            possible_layout_servers: vec![],
             scrub: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }

@@ -388,6 +388,7 @@ pub(super) fn unit_config(
         entry_bytes_max: profile.entry_bytes_max.unwrap_or(ENTRY_BYTES_MAX as u32),
         queue_bytes_max: 16 << 20,
         layout_servers: layout.to_vec(),
+        possible_layout_servers: vec![],
         scrub: None,
         version: env!("CARGO_PKG_VERSION").to_owned(),
     }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, join_all};
+use milonga_host::BoxFuture;
 use milonga_wire::limits::{MACHINES_MAX, TOKEN_SECONDS_MAX};
 use milonga_wire::{
     Address, DecidedLayout, InvalidName, JoinRequest, Layout, MachineEntry, MachineReply,
@@ -23,11 +23,10 @@ use crate::control::change::error::ChangeError;
 use crate::control::change::genesis::{Genesis, InitError, init};
 use crate::control::change::plan::LayoutEdit;
 use crate::control::machines::assign::LOAD_MAX;
+use crate::control::machines::moved::relocate_machines;
 use crate::control::machines::placement::{MachineFacts, Presence, next_step};
-use crate::control::machines::survey::{describe_machine, describe_server, survey};
-use crate::control::request::apply::apply_request;
+use crate::control::machines::survey::{describe_machine, survey};
 use crate::control::request::kinds::ChangeRequestError;
-use crate::control::request::relocate::relocate;
 use crate::log::Log;
 
 /// Positions per stripe. Chains take turns so often that a few writers keep all machines busy.
@@ -258,13 +257,14 @@ fn forget_old_tokens(tokens: &mut Vec<UsedToken>, now_ms: u64) {
 }
 
 /// Lists the caller, a machine that listens at `address`, unless the newest layout does. `is_new`
-/// says that its directory has never been part of a cluster.
+/// says that its directory has never been part of a cluster. Others may have moved to `peers`.
 ///
 /// # Errors
 /// [`MembershipError`].
 pub fn enrol_machine<'a>(
     log: &'a Log,
     address: &'a Address,
+    peers: &'a [Address],
     is_new: bool,
 ) -> BoxFuture<'a, Result<(), MembershipError>> {
     Box::pin(async move {
@@ -285,7 +285,9 @@ pub fn enrol_machine<'a>(
                 {
                     return Err(MembershipError::InUse(name.clone(), listed.address.clone()));
                 }
-                Some(_) if !is_new && relocate_machine(log, layout, address).await? => continue,
+                Some(_) if !is_new && relocate_machines(log, layout, address, peers).await? => {
+                    continue;
+                }
                 Some(_) => {
                     let own = table.entries.iter_mut().filter(|it| it.name == *name);
                     own.for_each(|machine| machine.address = address.clone());
@@ -298,42 +300,6 @@ pub fn enrol_machine<'a>(
             }
             change.propose(layout, table).await?;
         }
-    })
-}
-
-/// Gives the servers that `layout` lists on the caller's machine their new `address`. False if it
-/// lists none. This needs no layout server at its former address.
-///
-/// # Errors
-/// [`ChangeRequestError`].
-pub fn relocate_machine<'a>(
-    log: &'a Log,
-    layout: &'a Layout,
-    address: &'a Address,
-) -> BoxFuture<'a, Result<bool, ChangeRequestError>> {
-    Box::pin(async move {
-        let name = &log.caller().name;
-        let all = layout.all_servers().chain(&layout.removed);
-        let machine = &MachineEntry {
-            name: name.clone(),
-            address: address.clone(),
-            state: MachineState::Active,
-        };
-
-        // Servers that have lost their directories stay behind, like failed ones.
-        let found = join_all(all.map(|listed| async move {
-            let (_, server) = listed.name.on_machine().filter(|it| it.0 == *name)?;
-            let (now, _) = describe_server(log, machine, server).await.ok()?;
-            (now.identity == listed.identity).then_some(now.address)
-        }));
-        let addresses: Vec<Address> = found.await.into_iter().flatten().collect();
-        if addresses.is_empty() {
-            return Ok(false);
-        }
-
-        let (moved, request) = relocate(log, &addresses).await?;
-        apply_request(&moved, &request, &format!("{name} is at {address}")).await?;
-        Ok(true)
     })
 }
 

@@ -11,9 +11,11 @@
 //! - `placer.rs` is the caretaker's loop around them, and `survey.rs` asks the machines.
 //! - `membership.rs` begins a cluster, and lets machines join and leave.
 //! - `restart.rs` hands the work of a machine over, and tells when it is back.
+//! - `moved.rs` notes new addresses, and `authors.rs` tells whether a record's writer has ended.
 
 pub(super) mod assign;
 pub(super) mod membership;
+pub(super) mod moved;
 pub(super) mod placement;
 pub(super) mod placer;
 pub(super) mod restart;

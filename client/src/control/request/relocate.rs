@@ -11,8 +11,8 @@ use std::time::Duration;
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{BoxFuture, CallError, Host, Network, Peer, join_all};
 use milonga_wire::{
-    Address, FeatureLevel, Layout, LayoutReply, LayoutRequest, ServerDescription, ServerEntry,
-    ServerKind, ServerName, Term,
+    Address, FeatureLevel, Layout, LayoutReply, LayoutRequest, MachineServer, ServerDescription,
+    ServerEntry, ServerKind, ServerName, Term,
 };
 
 use crate::control::request::kinds::{ChangeRequest, ChangeRequestError};
@@ -58,6 +58,17 @@ pub fn relocate<'a>(
                 (listed.name.clone(), address.clone()),
             );
             servers.push((listed.name.clone(), address.clone()));
+
+            // The proof of a server's history asks its machine, and the layout server there.
+            if let Some((machine, _)) = listed.name.on_machine() {
+                let (from, to) = (listed.address.without_path(), address.without_path());
+                let voter = MachineServer::Layout;
+                moved.insert(
+                    voter.address_on(&from),
+                    (voter.name_on(&machine), voter.address_on(&to)),
+                );
+                moved.insert(from, (machine, to));
+            }
         }
 
         let host = log.host();
@@ -81,7 +92,8 @@ pub fn relocate<'a>(
     })
 }
 
-/// The newest layout that the layout servers in `found` know; without any, that of this client.
+/// The newest layout that this client or the layout servers in `found` know. Those may have been
+/// away while others moved.
 async fn newest_known_layout(
     log: &Log,
     found: &[(ServerDescription, Address)],
@@ -102,7 +114,14 @@ async fn newest_known_layout(
             _ => None,
         });
     match replies.max_by_key(|layout| layout.term) {
-        Some(newest) => Ok(newest),
+        Some(theirs) => {
+            let own = log
+                .shared
+                .layouts
+                .known()
+                .filter(|own| own.layout.term > theirs.term);
+            Ok(own.map_or(theirs, |own| own.layout.clone()))
+        }
         None => Ok(log.newest_layout().await?.layout.clone()),
     }
 }

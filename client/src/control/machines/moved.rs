@@ -1,0 +1,103 @@
+//! Machines that start at other addresses than the layout lists: one, or all at once.
+//!
+//! A machine that has moved asks its peers for their names. It then calls all that have moved at
+//! their new addresses, and makes one term with those. That needs a majority like any other term,
+//! but no server at its former address.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_host::{BoxFuture, join_all};
+use milonga_wire::{
+    Address, DecidedLayout, Layout, MachineEntry, MachineReply, MachineRequest, MachineState,
+    ServerName,
+};
+
+use crate::cluster::history::NewestAnswer;
+use crate::control::machines::survey::{describe_machine, describe_server};
+use crate::control::request::apply::apply_request;
+use crate::control::request::kinds::ChangeRequestError;
+use crate::control::request::relocate::relocate;
+use crate::log::Log;
+
+/// The newest layout that any machine at `peers` knows. No majority has confirmed it, so it only
+/// shows which servers to look for.
+pub fn fetch_layout_hint<'a>(
+    log: &'a Log,
+    peers: &'a [Address],
+) -> BoxFuture<'a, Option<DecidedLayout>> {
+    Box::pin(async move {
+        let asked: Vec<_> = peers
+            .iter()
+            .map(|peer| NewestAnswer::fetch(&log.calls, peer))
+            .collect();
+        let answers = join_all(asked).await.into_iter().flatten().flatten();
+        answers
+            .max_by_key(NewestAnswer::term)
+            .map(|answer| answer.decided)
+    })
+}
+
+/// Gives the servers that `layout` lists on the caller's machine their new `address`, and those of
+/// machines that have moved to one of `peers` theirs. False if no such server runs.
+///
+/// # Errors
+/// [`ChangeRequestError`].
+pub fn relocate_machines<'a>(
+    log: &'a Log,
+    layout: &'a Layout,
+    address: &'a Address,
+    peers: &'a [Address],
+) -> BoxFuture<'a, Result<bool, ChangeRequestError>> {
+    Box::pin(async move {
+        let mut moved = find_moved_peers(log, layout, peers).await;
+        moved.insert(log.caller().name.clone(), address.clone());
+        let moved = &moved;
+
+        // Servers that have lost their directories stay behind, like failed ones.
+        let all = layout.all_servers().chain(&layout.removed);
+        let found = join_all(all.map(|listed| async move {
+            let (name, server) = listed.name.on_machine()?;
+            let machine = MachineEntry {
+                address: moved.get(&name)?.clone(),
+                name,
+                state: MachineState::Active,
+            };
+            let (now, _) = describe_server(log, &machine, server).await.ok()?;
+            (now.identity == listed.identity).then_some(now.address)
+        }));
+        let addresses: Vec<Address> = found.await.into_iter().flatten().collect();
+        if addresses.is_empty() {
+            return Ok(false);
+        }
+
+        let why: Vec<_> = moved
+            .iter()
+            .map(|(name, address)| format!("{name} is at {address}"))
+            .collect();
+        let (relocated, request) = relocate(log, &addresses).await?;
+        apply_request(&relocated, &request, &why.join(", ")).await?;
+        Ok(true)
+    })
+}
+
+/// The members that wait for their cluster at one of `peers`, and not where `layout` lists them.
+async fn find_moved_peers(
+    log: &Log,
+    layout: &Layout,
+    peers: &[Address],
+) -> BTreeMap<ServerName, Address> {
+    let peers: BTreeSet<Address> = peers.iter().map(Address::without_path).collect();
+    let found = join_all(peers.into_iter().map(|address| async move {
+        let asked = log.calls.machine(None, &address, MachineRequest::Describe);
+        let MachineReply::Described(found) = asked.await.ok()? else {
+            return None;
+        };
+
+        // The peer's address may be another name for the listed one.
+        let listed = layout.machines.members().find(|it| it.name == found.name)?;
+        let has_moved =
+            !found.is_new && !found.is_serving && describe_machine(log, listed).await.is_err();
+        has_moved.then_some((found.name, address))
+    }));
+    found.await.into_iter().flatten().collect()
+}
