@@ -157,6 +157,15 @@ impl<F: SimulatedFrontend> ThreeMachines<F> {
         self.await_ready().await;
     }
 
+    /// Kills machine `number`. Its host then says that the port is closed, unless it `is_silent`.
+    pub fn kill(&self, number: usize, is_silent: bool) {
+        self.world.start_faults(NetworkFaults {
+            reports_closed_ports: !is_silent,
+            ..NetworkFaults::none()
+        });
+        self.machines[number].cut_power();
+    }
+
     /// Kills machine `number`, and waits until its new front end has read all from the log.
     pub async fn restart(&self, number: usize) {
         self.machines[number].cut_power();

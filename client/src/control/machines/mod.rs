@@ -14,6 +14,7 @@
 //! - `moved.rs` notes new addresses, and `authors.rs` tells whether a record's writer has ended.
 
 pub(super) mod assign;
+pub(super) mod authors;
 pub(super) mod membership;
 pub(super) mod moved;
 pub(super) mod placement;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
-use milonga_host::Moment;
+use milonga_client::control::membership::has_author_ended;
 use milonga_host::sync::Mutex;
+use milonga_host::{Moment, join_all};
 use milonga_objects::{OpenError, View};
 use milonga_store::topics::catalog::{
     BrokerAddress, Catalog, CatalogOutcome, CatalogUpdate, name_of,
@@ -23,6 +24,10 @@ use crate::service::namespace::Namespace;
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// Time without a heartbeat after which a front end counts as stopped.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Least time between the starts of two searches for front ends whose machine has ended.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
+/// Time from the start of such a search for which answers wait for it.
+const SEARCH_WAIT: Duration = Duration::from_millis(500);
 /// Time for which some clients cache a group's coordinator: 15 minutes, plus a margin.
 const STOPPED_LISTED_MS: u64 = 20 * 60 * 1_000;
 /// Time for the last responses during a graceful shutdown.
@@ -64,6 +69,8 @@ pub(crate) struct Membership {
     stopped_since: Mutex<Position>,
     /// The last heartbeat of each front end, and when it was first seen here.
     heartbeats: Mutex<BTreeMap<i32, (Position, Moment)>>,
+    /// The start of the last search for ended front ends, and a token that its end cancels.
+    search: Mutex<Option<(Moment, CancellationToken)>>,
 }
 
 impl Membership {
@@ -99,6 +106,7 @@ impl Membership {
             shutdown: CancellationToken::new(),
             stopped_since: Mutex::new(adopted.next()),
             heartbeats: Mutex::default(),
+            search: Mutex::default(),
         })
     }
 
@@ -172,6 +180,55 @@ impl Membership {
             brokers.insert(self.broker_id(), self.address.clone());
         }
         (brokers, read)
+    }
+
+    /// Marks the front ends of machines that have ended as stopped, ahead of their timeouts. Call it
+    /// before a client is told where to go: it may ask because it has just lost a connection.
+    pub(crate) async fn drop_ended(&self) {
+        let known = self.namespace.log().layout().await;
+        if !known.is_ok_and(|known| known.layout.has_machines()) {
+            return;
+        }
+
+        let clock = self.namespace.clock();
+        let now = clock.now();
+
+        let (began, done) = {
+            let mut search = self.search.lock();
+            search.take_if(|(began, done)| {
+                done.is_cancelled() && now.since(*began) >= SEARCH_INTERVAL
+            });
+            search
+                .get_or_insert_with(|| (now, self.start_search()))
+                .clone()
+        };
+
+        let _ = clock
+            .within(began.plus(SEARCH_WAIT).since(now), done.cancelled())
+            .await;
+    }
+
+    /// Returns a token that the end of the search cancels.
+    fn start_search(&self) -> CancellationToken {
+        let own = self.broker_id();
+        let list_others = move |catalog: &Catalog| -> Vec<_> {
+            let running = catalog.brokers().map(|(id, _, renewed)| (id, renewed));
+            running.filter(|(id, _)| *id != own).collect()
+        };
+
+        let done = CancellationToken::new();
+        let (guard, namespace) = (done.clone().drop_guard(), Arc::clone(&self.namespace));
+        self.namespace.log().host().tasks.spawn(async move {
+            let others = namespace.read(list_others).await.unwrap_or_default();
+            join_all(
+                others
+                    .into_iter()
+                    .map(|(broker, renewed)| drop_if_ended(&namespace, broker, renewed)),
+            )
+            .await;
+            drop(guard);
+        });
+        done
     }
 
     /// The front ends that stopped lately, for clients that may still wait for them.
@@ -288,6 +345,18 @@ impl Membership {
             }
             Err(error) => tracing::debug!(?error, "cannot write a heartbeat"),
         }
+    }
+}
+
+/// Has no effect if the front end has written a later heartbeat than `renewed`.
+async fn drop_if_ended(namespace: &Namespace, broker: i32, renewed: Position) {
+    if has_author_ended(namespace.log(), renewed).await
+        && namespace
+            .change(&CatalogUpdate::Leave { broker, renewed })
+            .await
+            .is_ok()
+    {
+        tracing::info!(broker, "the machine of a front end has ended");
     }
 }
 

@@ -12,6 +12,8 @@ pub(super) async fn find_coordinator(
     context: RequestContext<'_>,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
+    context.services.membership.drop_ended().await;
+
     let find = |key: String| {
         // The other types are for requests between Kafka's brokers.
         if !matches!(request.key_type, 0 | 1) {

@@ -54,6 +54,7 @@ pub(super) async fn list(
         .filter(|asked| !(asked.is_empty() && request.empty_means_all.holds()))
         .map(|asked| asked.into_iter().map(key_of).collect());
     let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
+    services.membership.drop_ended().await;
     let (brokers, mut found) = services.membership.list_brokers(find).await;
 
     let access = &context.latest_access();

@@ -33,7 +33,7 @@ pub(super) enum Route<'a> {
 pub(super) struct World {
     pub(super) clock: Clock,
     pub(super) random: Random,
-    machines: ThreeMachines<Frontend>,
+    pub(super) machines: ThreeMachines<Frontend>,
     /// The end of the faults.
     until: Moment,
     /// Late requests.
@@ -191,7 +191,7 @@ impl World {
         Some(client)
     }
 
-    async fn find_coordinator(&self, group: &str) -> Option<u16> {
+    pub(super) async fn find_coordinator(&self, group: &str) -> Option<u16> {
         let request = FindCoordinatorRequest {
             key: group.to_owned(),
             ..Default::default()
