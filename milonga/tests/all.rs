@@ -24,6 +24,7 @@ mod kafka;
 mod leases;
 mod log_api;
 mod machines;
+mod majority;
 mod mirror;
 mod mistakes;
 mod moved;

@@ -210,7 +210,7 @@ fn signal_others(fleet: &mut Fleet, signal: Signal) {
 }
 
 /// Makes the directory `to` a copy of `from`.
-fn replace(from: &Path, to: &Path) {
+pub(crate) fn replace(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(copied.unwrap().success());

@@ -141,6 +141,19 @@ fn machines_start_from_old_directories_and_spread_nothing() {
     hold_and_meet("old_directories", 8, &events);
 }
 
+/// P3; I1 to I14, I24, I26.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_majority_of_the_machines_serves_while_the_others_are_away() {
+    let events = [
+        "all machines lost power",
+        "an outdated machine made the majority",
+        "all addresses changed",
+        "layout server replaced",
+    ];
+    hold_and_meet("majority", 10, &events);
+}
+
 /// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of
 /// later copies.
 #[test]

@@ -46,7 +46,7 @@ pub(super) struct DirectoryCopy {
 struct MachineState {
     id: OnceLock<NodeId>,
     files: Arc<SimulatedFiles>,
-    config: MachineConfig,
+    config: Mutex<MachineConfig>,
     front_ends: FrontendFactory,
     /// True from a start with an old directory on. Nothing else may get its data set aside.
     was_put_back: AtomicBool,
@@ -98,7 +98,7 @@ impl SimulatedMachine {
         });
         let state = Arc::new(MachineState {
             id: OnceLock::new(),
-            config: MachineConfig {
+            config: Mutex::new(MachineConfig {
                 address: World::address_of(text),
                 peers: peers.to_vec(),
                 layout: layout_config(text),
@@ -107,7 +107,7 @@ impl SimulatedMachine {
                 return_after: Options::default().return_after,
                 front_ends: vec![],
                 files: files.clone(),
-            },
+            }),
             files,
             front_ends,
             was_put_back: false.into(),
@@ -135,7 +135,7 @@ impl SimulatedMachine {
     }
 
     pub(super) fn address(&self) -> Address {
-        self.state.config.address.clone()
+        self.state.config.lock().address.clone()
     }
 
     pub(super) async fn start(&self) {
@@ -211,6 +211,25 @@ impl SimulatedMachine {
             .store(copy.is_new, Ordering::Relaxed);
     }
 
+    /// Gives the machine, which must be off, another address and other peers.
+    pub(super) fn relocate(&self, address: &Address, peers: &[Address]) {
+        let mut config = self.state.config.lock();
+        config.address = address.clone();
+        config.peers = peers.to_vec();
+        self.hardware()
+            .world
+            .set_address(self.node, address.clone());
+    }
+
+    /// Flips bits in the directory of its layout server. The machine must be off.
+    pub(super) fn damage_layout(&self, random: &Random) {
+        self.state.files.layout_drive().rot(random);
+        self.state
+            .files
+            .is_layout_damaged
+            .store(true, Ordering::Relaxed);
+    }
+
     /// Gives the machine, which must be off, an empty disk.
     pub(super) fn wipe(&self) {
         self.state.files.remove_servers();
@@ -266,7 +285,7 @@ impl Machine for Arc<MachineState> {
             let hardware = &self.files.hardware;
             let config = MachineConfig {
                 front_ends: (self.front_ends)(&host),
-                ..self.config.clone()
+                ..self.config.lock().clone()
             };
             let node = Arc::new(hardware.start(&host, &Roles::Machine(Box::new(config)))?);
 

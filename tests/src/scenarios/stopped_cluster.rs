@@ -31,6 +31,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         let random = world.random("scenario");
         let profile = Profile {
             lying: false,
+            forgets_silently: true,
             torn: false,
             ..profile.without_suspicions()
         };

@@ -51,13 +51,8 @@ impl Drop for Abandon<'_> {
 }
 
 impl Network for SimNetwork {
-    /// The clusters of every fourth seed begin at the level of the first release.
     fn level_of(&self, _: &Peer) -> Option<FeatureLevel> {
-        Some(if self.shared.seed.is_multiple_of(4) {
-            FeatureLevel::FIRST
-        } else {
-            FeatureLevel::NEWEST
-        })
+        Some(self.shared.lock().level)
     }
 
     fn round_trip(&self, peer: &Peer) -> Option<Duration> {

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use milonga_host::net::NetworkResponse;
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{Clock, Moment, Random, Tasks};
-use milonga_wire::{Address, MachineServer, Payload, Position, Request, Term};
+use milonga_wire::{Address, FeatureLevel, MachineServer, Payload, Position, Request, Term};
 use tokio::sync::{Notify, oneshot};
 
 use super::authority::Authority;
@@ -36,6 +36,8 @@ type Lane = (NodeId, NodeId, Option<MachineServer>, u64);
 pub(super) struct State {
     pub(super) random: Random,
     pub(super) faults: NetworkFaults,
+    /// The feature level that all programs claim. Every fourth seed begins with the lowest.
+    pub(super) level: FeatureLevel,
     pub(super) nodes: Vec<Node>,
     pub(super) addresses: BTreeMap<Address, NodeId>,
     pub(super) blocked: BTreeSet<(NodeId, NodeId)>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Host, Network, Random, Service, Tasks};
-use milonga_wire::{Address, Caller, ClusterId, Request, Role, ServerName};
+use milonga_wire::{Address, Caller, ClusterId, FeatureLevel, Request, Role, ServerName};
 use tokio::sync::Notify;
 
 use super::authority::Authority;
@@ -65,6 +65,11 @@ impl World {
             copies: Arc::default(),
             state: Mutex::new(State {
                 random: seeded(seed, "network", 0),
+                level: if seed.is_multiple_of(4) {
+                    FeatureLevel::FIRST
+                } else {
+                    FeatureLevel::NEWEST
+                },
                 faults: NetworkFaults::none(),
                 nodes: vec![],
                 addresses: BTreeMap::new(),
@@ -282,6 +287,14 @@ impl World {
         self.0.lock().node(id).address.clone()
     }
 
+    /// Lets server `id` be reached at `address` alone, in place of any other server there.
+    pub fn set_address(&self, id: NodeId, address: Address) {
+        let mut state = self.0.lock();
+        state.addresses.retain(|_, node| *node != id);
+        state.addresses.insert(address.clone(), id);
+        state.node_mut(id).address = Some(address);
+    }
+
     /// The name of node `id`.
     pub fn name(&self, id: NodeId) -> ServerName {
         self.0.lock().node(id).name.clone()
@@ -396,6 +409,11 @@ impl World {
     /// Makes every further promise or acceptance of layout server `id` a violation.
     pub fn take_vote(&self, id: NodeId) {
         self.0.lock().voteless.insert(id);
+    }
+
+    /// Lets all programs support the newest feature level.
+    pub fn upgrade_programs(&self) {
+        self.0.lock().level = FeatureLevel::NEWEST;
     }
 
     /// Allows refusals that only an incorrect client causes.

@@ -162,7 +162,7 @@ impl Operator {
     }
 
     /// Waits until all machines have their copies.
-    async fn recover(&self) -> Result<(), String> {
+    pub(super) async fn recover(&self) -> Result<(), String> {
         let clock = self.world.clock();
         let began = clock.now();
         while let Some(why) = self.imbalance().await {
