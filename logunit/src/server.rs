@@ -377,9 +377,11 @@ impl GuardedServer for UnitService {
                 respond.send(Ok(Reply::Unit(UnitReply::Noted)));
             }
             WireRequest::Unit(request) => {
-                let is_reset = matches!(
+                let needs_layout_servers = matches!(
                     request,
-                    UnitRequest::Reset { .. } | UnitRequest::Rewind { .. }
+                    UnitRequest::Reset { .. }
+                        | UnitRequest::Rewind { .. }
+                        | UnitRequest::CheckDirectory { .. }
                 );
                 let request = DirectRequest {
                     request,
@@ -388,8 +390,8 @@ impl GuardedServer for UnitService {
                     recipient,
                     respond,
                 };
-                if is_reset {
-                    self.confirmations.push_reset(request);
+                if needs_layout_servers {
+                    self.confirmations.push_direct(request);
                 } else {
                     self.serve_direct(request);
                 }
@@ -436,6 +438,7 @@ impl UnitService {
         let mut totals = self.metrics.totals();
         let reads = self.reads.load(Ordering::Relaxed);
         totals.insert("reads".to_owned(), reads);
+        totals.insert("lacks-records".to_owned(), self.status.lock().lacks.into());
         let free = self.status.lock().free_bytes;
         totals.extend(free.map(|free| ("disk-free-bytes".to_owned(), free)));
         totals
@@ -548,6 +551,13 @@ impl UnitService {
                     tracing::error!(server = %self.config.name, %why, "cannot save trimmed streams");
                 }
                 respond.send(learnt.map(Reply::Unit));
+            }
+            UnitRequest::CheckDirectory { sealed_in } => {
+                let UnitCore { unit, storage } = core;
+                let checked = recipient
+                    .check(unit)
+                    .and_then(|()| unit.check_directory(&mut **storage, sealed_in));
+                respond.send(checked.map(Reply::Unit));
             }
             UnitRequest::Reset { of } | UnitRequest::Rewind { of, .. } => {
                 let kept_below = match request {

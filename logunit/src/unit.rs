@@ -304,6 +304,29 @@ impl Unit {
         Ok(())
     }
 
+    /// Answers [`UnitRequest::CheckDirectory`]. An older term is recorded as a loss, since the next
+    /// seal erases that sign.
+    ///
+    /// # Errors
+    /// [`Refusal::Busy`] before [`Unit::check_progress`], or the errors of that.
+    pub fn check_directory(
+        &mut self,
+        storage: &mut dyn Storage,
+        sealed_in: Term,
+    ) -> Result<UnitReply, Refusal> {
+        if self.state.term < sealed_in && !storage.durable().lacks {
+            let noted = storage.note_lacking(self.start_batch);
+            noted.map_err(|error| self.refuse(error))?;
+            self.state.blank = storage.durable().blank;
+        }
+
+        let is_intact = !storage.durable().lacks;
+        if is_intact && !self.checked {
+            return Err(Refusal::busy("questions to the layout servers"));
+        }
+        Ok(UnitReply::DirectoryChecked { is_intact })
+    }
+
     /// Checks that [`UnitRequest::Reset`] or [`UnitRequest::Rewind`] of `of` is allowed in `term`
     /// (U12).
     ///
@@ -477,6 +500,7 @@ impl Unit {
             | UnitRequest::Outline { .. }
             | UnitRequest::Reset { .. }
             | UnitRequest::Rewind { .. }
+            | UnitRequest::CheckDirectory { .. }
             | UnitRequest::StreamTrims { .. }
             | UnitRequest::StreamUsage { .. }
             | UnitRequest::StreamBytes { .. }

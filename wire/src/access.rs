@@ -101,6 +101,7 @@ impl RequiredRole {
                 | UnitRequest::Outline { .. }
                 | UnitRequest::Reset { .. }
                 | UnitRequest::Rewind { .. }
+                | UnitRequest::CheckDirectory { .. }
                 | UnitRequest::TrimStreams { .. }
                 | UnitRequest::LearnTrims { .. }
                 | UnitRequest::CopyTombstones { .. }

@@ -414,12 +414,12 @@ fn is_awaited(layout: &Layout, probe: &ClusterProbe, unit: &ServerEntry) -> bool
 }
 
 /// True if a unit of `chain` has all acknowledged records: it has run since it was listed, or is
-/// trusted. A restarted unit in a later term was sealed, and no layout has come of its answer.
+/// trusted.
 fn has_witness(layout: &Layout, probe: &ClusterProbe, chain: &Chain) -> bool {
     let is_trusted = |unit: &ProbedServer| {
         let is_intact = unit
             .answer()
-            .is_some_and(|now| now.term == layout.term && now.damaged == 0);
+            .is_some_and(|now| now.damaged == 0 && !unit.knows_loss);
         layout.settings.trust_restarted && is_intact && !unit.is_replaced()
     };
 

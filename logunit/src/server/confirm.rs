@@ -14,7 +14,7 @@ use milonga_host::BoxFuture;
 use milonga_host::net::{self, NetworkRequest, Peer};
 use milonga_wire::{
     Address, Identity, Layout, LayoutReply, LayoutRequest, Refusal, Reply, Request as WireRequest,
-    ServerKind, Term,
+    RequestTarget, ServerKind, Term, UnitRequest,
 };
 
 use super::UnitService;
@@ -29,8 +29,19 @@ impl UnitService {
     pub(super) async fn run_confirmations(self: Arc<Self>) {
         loop {
             self.confirmations.work.notified().await;
-            let resets = std::mem::take(&mut *self.confirmations.resets.lock());
+            let direct = std::mem::take(&mut *self.confirmations.direct.lock());
+            let (checks, resets): (Vec<_>, Vec<_>) = direct
+                .into_iter()
+                .partition(|it| matches!(it.request, UnitRequest::CheckDirectory { .. }));
             let waiting = std::mem::take(&mut *self.confirmations.waiting.lock());
+
+            if !waiting.is_empty() || !checks.is_empty() {
+                self.check_progress().await;
+            }
+            for check in checks {
+                self.serve_direct(check);
+            }
+
             let enough = waiting
                 .iter()
                 .map(|(_, least)| *least)
@@ -38,9 +49,6 @@ impl UnitService {
                 .max();
             let Some(enough) = enough else { continue };
 
-            if !waiting.is_empty() {
-                self.check_progress().await;
-            }
             let newest = if enough > Term::GENESIS || !resets.is_empty() {
                 self.newest_layout(enough).await
             } else {
@@ -156,16 +164,18 @@ impl UnitService {
     /// The answer of `address`: `None` for silence, `Some(None)` for a refusal.
     async fn ask(&self, address: &Address, request: &LayoutRequest) -> Option<Option<LayoutReply>> {
         let request = WireRequest::Layout(request.clone());
-        Some(match self.call_layout_server(address, request).await? {
-            Ok(Reply::Layout(reply)) => Some(reply),
-            Ok(_) | Err(_) => None,
-        })
+        Some(
+            match self.call_layout_server(address, None, request).await? {
+                Ok(Reply::Layout(reply)) => Some(reply),
+                Ok(_) | Err(_) => None,
+            },
+        )
     }
 
     /// Identity of the layout server at `address`.
     pub(super) async fn identity_at(&self, address: &Address) -> Option<Identity> {
         match self
-            .call_layout_server(address, WireRequest::Describe)
+            .call_layout_server(address, None, WireRequest::Describe)
             .await?
         {
             Ok(Reply::Described(described)) => Some(described.identity),
@@ -173,13 +183,14 @@ impl UnitService {
         }
     }
 
-    async fn call_layout_server(
+    pub(super) async fn call_layout_server(
         &self,
         address: &Address,
+        to: Option<RequestTarget>,
         request: WireRequest,
     ) -> Option<Result<Reply, Refusal>> {
         let peer = Peer::at(address.clone(), Some(ServerKind::Layout));
-        let request = NetworkRequest::new(self.cluster, None, Term::GENESIS, request);
+        let request = NetworkRequest::new(self.cluster, to, Term::GENESIS, request);
         let response = self.net.call(&peer, request, CALL_TIMEOUT).await.ok()?;
         Some(response.reply)
     }

@@ -75,14 +75,14 @@ impl QueuedCommand {
     }
 }
 
-/// Seals and resets that may wait for a confirmation.
+/// Requests that may wait for a confirmation.
 const WAITING_MAX: usize = 64;
 
-/// Seals, each with the term that a layout server must know as decided; and resets.
+/// Seals, each with the term that a layout server must know as decided; resets and checks.
 #[derive(Default)]
 pub(super) struct PendingConfirmations {
     pub(super) waiting: Mutex<Vec<(QueuedCommand, Term)>>,
-    pub(super) resets: Mutex<Vec<DirectRequest>>,
+    pub(super) direct: Mutex<Vec<DirectRequest>>,
     pub(super) work: Notify,
 }
 

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use milonga_host::net::{BoxFuture, run_until};
 use milonga_wire::{
-    Address, HealthReport, Identity, Layout, LayoutReply, LayoutRequest, Term, UnitProgress,
+    Address, HealthReport, Identity, Layout, LayoutReply, LayoutRequest, Refusal, Reply, Request,
+    RequestTarget, ServerEntry, Term, UnitProgress,
 };
 
-use super::confirm::addresses_of;
 use super::{UnitService, UnitStatus};
 
 /// Shortest interval between two reports.
@@ -78,13 +78,13 @@ impl UnitService {
         }
 
         let unit = self.status.lock().recipient.identity;
-        let (servers, layout) = self.fetch_deciding_servers().await;
-        let elsewhere = async { self.fetch_progress_elsewhere(unit, layout.as_ref()?).await };
-        let latest = tokio::select! {
-            biased;
-            Some(latest) = self.fetch_progress(unit, &servers) => latest,
-            Some(latest) = elsewhere => latest,
-            else => return false,
+        let latest = match self.fetch_deciding_layout().await {
+            (_, Some(layout)) => self.fetch_progress(unit, &layout).await,
+            // A cluster without a layout has had no records.
+            (has_majority, None) => has_majority.then_some(None),
+        };
+        let Some(latest) = latest else {
+            return false;
         };
 
         let core = self.core.lock().await;
@@ -101,57 +101,37 @@ impl UnitService {
         })
     }
 
-    /// The latest progress of `unit` known to a majority of `servers`; `None` if fewer answer.
+    /// The latest progress of `unit` known to a majority of the layout servers of `layout`; `None` if
+    /// fewer answer. They count by identity, since a wiped one knows nothing, and may have moved.
     async fn fetch_progress(
-        &self,
-        unit: Identity,
-        servers: &[Address],
-    ) -> Option<Option<UnitProgress>> {
-        let mut answers = 0;
-        let mut latest = None::<UnitProgress>;
-        let request = LayoutRequest::Progress { unit };
-        self.ask_until(servers, &request, |reply| {
-            if let Some(LayoutReply::Progress(progress)) = reply
-                && progress.map(|progress| progress.batch) > latest.map(|latest| latest.batch)
-            {
-                latest = progress;
-            }
-            answers += 1;
-            2 * answers > servers.len()
-        })
-        .await;
-        (2 * answers > servers.len() || servers.is_empty()).then_some(latest)
-    }
-
-    /// Like [`Self::fetch_progress`], if layout servers of `layout` have moved to configured
-    /// addresses. They are recognised by their identities, and each counts once.
-    async fn fetch_progress_elsewhere(
         &self,
         unit: Identity,
         layout: &Layout,
     ) -> Option<Option<UnitProgress>> {
-        let listed = addresses_of(layout);
+        let voters = &layout.layout_servers;
         let configured = self
             .config
             .layout_servers
             .iter()
             .chain(&self.config.possible_layout_servers);
-        let all: BTreeSet<&Address> = configured.chain(&listed).collect();
-        if all.len() == listed.len() {
-            return None;
-        }
+        let addresses: BTreeSet<&Address> = configured
+            .chain(voters.iter().map(|it| &it.address))
+            .collect();
 
-        let calls = all.into_iter().map(|address| -> BoxFuture<'_, _> {
+        let calls = addresses.into_iter().map(|address| -> BoxFuture<'_, _> {
             Box::pin(async move {
+                let listed = voters.iter().find(|it| it.address == *address);
+                if let Some(voter) = listed
+                    && let Ok(progress) = self.ask_progress(unit, voter, address).await?
+                {
+                    return Some((voter.identity, progress));
+                }
+
                 let identity = self.identity_at(address).await?;
-                layout
-                    .layout_servers
-                    .iter()
-                    .find(|it| it.identity == identity)?;
+                let voter = voters.iter().find(|it| it.identity == identity)?;
                 Some((
                     identity,
-                    self.fetch_progress(unit, std::slice::from_ref(address))
-                        .await?,
+                    self.ask_progress(unit, voter, address).await?.ok()?,
                 ))
             })
         });
@@ -166,18 +146,39 @@ impl UnitService {
             .then(|| answers.into_values().flatten().max_by_key(|it| it.batch))
     }
 
-    /// The layout servers of the newest layout known to a majority of the configured ones, which
-    /// may have been replaced; and that layout.
-    async fn fetch_deciding_servers(&self) -> (Vec<Address>, Option<Layout>) {
+    /// The answer of `voter` at `address`, or `None` for silence.
+    async fn ask_progress(
+        &self,
+        unit: Identity,
+        voter: &ServerEntry,
+        address: &Address,
+    ) -> Option<Result<Option<UnitProgress>, Refusal>> {
+        let request = Request::Layout(LayoutRequest::Progress { unit });
+        match self
+            .call_layout_server(address, Some(RequestTarget::listed(voter)), request)
+            .await?
+        {
+            Ok(Reply::Layout(LayoutReply::Progress(progress))) => Some(Ok(progress)),
+            Ok(_) => None,
+            Err(refusal) => Some(Err(refusal)),
+        }
+    }
+
+    /// True if a majority of the configured layout servers has answered, and the newest layout that
+    /// they know. That may name others.
+    async fn fetch_deciding_layout(&self) -> (bool, Option<Layout>) {
         let configured = &self.config.layout_servers;
         let mut answers = 0;
         let is_majority = |_| {
             answers += 1;
             2 * answers > configured.len()
         };
+
         let newest = self.fetch_newest_of(configured, is_majority).await;
-        let addresses = newest.as_ref().map(addresses_of);
-        (addresses.unwrap_or_else(|| configured.clone()), newest)
+        (
+            2 * answers > configured.len() || configured.is_empty(),
+            newest,
+        )
     }
 
     /// The layout servers of the newest known layout, else the configured ones.

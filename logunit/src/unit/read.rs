@@ -106,6 +106,7 @@ impl Unit {
             | UnitRequest::Probe
             | UnitRequest::Reset { .. }
             | UnitRequest::Rewind { .. }
+            | UnitRequest::CheckDirectory { .. }
             | UnitRequest::TrimStreams { .. }
             | UnitRequest::LearnTrims { .. }
             | UnitRequest::CopyTombstones { .. }

@@ -29,6 +29,7 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::Outline { .. }
         | UnitRequest::Reset { .. }
         | UnitRequest::Rewind { .. }
+        | UnitRequest::CheckDirectory { .. }
         | UnitRequest::LearnStreams { .. }
         | UnitRequest::WriteVouched(_)
         | UnitRequest::Unused { .. }

@@ -106,6 +106,9 @@ fn to_a_unit() -> Vec<UnitRequest> {
             span: SPAN,
             count_max: 5,
         },
+        UnitRequest::CheckDirectory {
+            sealed_in: crate::Term(1),
+        },
         UnitRequest::Rewind {
             of: Identity([1; 16]),
             to: POSITION,

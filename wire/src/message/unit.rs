@@ -270,6 +270,12 @@ pub enum UnitRequest {
         /// The positions.
         spans: Vec<Span>,
     },
+    /// Asks a restarted unit whether its directory shows any sign of a loss (6.3). It refuses while it
+    /// cannot ask a majority of the layout servers for its progress. Control only; idempotent.
+    CheckDirectory {
+        /// A term in which it is known to have been sealed. If it has a lower one, it records a loss.
+        sealed_in: Term,
+    },
 }
 
 impl UnitRequest {
@@ -308,6 +314,7 @@ impl UnitRequest {
             Self::StreamBytes { .. } => "stream-bytes",
             Self::Outline { .. } => "outline",
             Self::Rewind { .. } => "rewind",
+            Self::CheckDirectory { .. } => "check a directory",
         }
     }
 }
@@ -521,4 +528,9 @@ pub enum UnitReply {
     },
     /// Reply to [`UnitRequest::Unused`].
     Unused(Vec<Span>),
+    /// Reply to [`UnitRequest::CheckDirectory`].
+    DirectoryChecked {
+        /// True if there is no sign of a loss.
+        is_intact: bool,
+    },
 }

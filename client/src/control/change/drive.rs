@@ -449,7 +449,7 @@ fn seal_and_plan<'a>(
         }
 
         let (missing, reported_end) = find_missing(log, old, term, &units).await?;
-        survey.note_older_terms(old, &mut units);
+        survey.distrust_unchecked(old, change, &mut units);
         let full_copies = find_full_copies(log, old, term, change, &units, &damaged).await;
 
         // Only the old sequencer's counter counts; a standby's is of an earlier term. The first

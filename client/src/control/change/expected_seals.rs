@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::{Identity, Layout, Position, SealReply, ServerDescription};
 
-use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, has_older_term, lists};
+use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, lists};
 
 /// Descriptions of the servers that answer with their listed identity, by identity.
 pub(crate) type ServerDescriptions = BTreeMap<Identity, ServerDescription>;
@@ -35,7 +35,7 @@ pub(crate) fn expected_seals(
             end: description.end,
             trimmed: description.trimmed,
             member_from: listing.next().map(|segment| segment.start),
-            synced: !has_older_term(layout, description),
+            synced: true,
             watermark: Position::FIRST,
             held: vec![],
             announced: None,

@@ -39,8 +39,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::limits::REMOVED_MAX;
 use milonga_wire::{
     Address, Chain, ClusterMode, ClusterSettings, FeatureLevel, Identity, Incarnation, Layout,
-    LayoutOrigin, MachineTable, Position, SealReply, Segment, ServerDescription, ServerEntry,
-    ServerKind, ServerName, Span, Spread, Stripes, TermCause, WriteMode,
+    LayoutOrigin, MachineTable, Position, SealReply, Segment, ServerEntry, ServerKind, ServerName,
+    Span, Spread, Stripes, TermCause, WriteMode,
 };
 
 use crate::chain::spans;
@@ -1068,10 +1068,11 @@ fn remaining_units(
 
     let vouches = |unit: &Identity| {
         let holds_all = is_closed && seals.full_copies.contains(&(segment.start, number, *unit));
+        let accepts_damage = change.trusts_once && !is_closed;
         let intact = seals
             .units
             .get(unit)
-            .filter(|_| !seals.damaged.contains(unit));
+            .filter(|_| accepts_damage || !seals.damaged.contains(unit));
         let trusted_from = intact.and_then(|sealed| trusted_from(old, change, sealed));
         holds_all
             || is_complete(old, seals, segment, *unit)
@@ -1165,7 +1166,7 @@ pub(crate) fn complete_from(old: &Layout, sealed: &SealReply) -> Option<Position
 }
 
 /// Like [`complete_from`], also across restarts, if the cluster assumes that synced data stays. The
-/// unit must have no damaged records.
+/// caller checks for damaged records.
 pub(crate) fn trusted_from(
     old: &Layout,
     change: &LayoutEdit,
@@ -1176,12 +1177,6 @@ pub(crate) fn trusted_from(
     let given_up = old.lost.last().map_or(Position::FIRST, |lost| lost.end);
 
     (trusts && sealed.synced).then(|| last_loss_below(old, sealed.identity).max(given_up))
-}
-
-/// True if `layout` shows that the described unit has an older directory: each unit of the open
-/// segment was durably sealed in its term (P2).
-pub(crate) fn has_older_term(layout: &Layout, unit: &ServerDescription) -> bool {
-    unit.term < layout.term && lists(layout.open_segment(), &unit.identity)
 }
 
 fn unit_name(old: &Layout, unit: Identity) -> String {

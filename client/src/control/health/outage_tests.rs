@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_wire::{Role, UnitRequest};
+use milonga_wire::{Role, UnitReply, UnitRequest};
 
 use crate::control::change::drive::reconfigure;
 use crate::control::health::maintenance::maintain;
@@ -224,4 +224,53 @@ async fn an_admin_can_trust_fewer_units_than_min_replicas() {
     done(&log, ChangeRequest::MinReplicas(2)).await;
 
     fill_up(&log, 0, 1).await;
+}
+
+/// U13: a unit that could not compare its directory proves nothing, and nothing is sealed for it.
+#[tokio::test(start_paused = true)]
+async fn restarted_units_are_trusted_only_after_the_check_of_their_directories() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Admin);
+    done(&log, ChangeRequest::TrustRestarted(true)).await;
+    fill_up(&log, 0, 3).await;
+    cluster.restart_unit("u-00");
+    cluster.restart_unit("u-02");
+    dead(&cluster, "u-01");
+    cluster.rule(|_, request| (request.verb() == "check a directory").then_some(Fault::Down));
+    cluster.forget();
+
+    reconfigure(&log, "a test", None).await.unwrap_err();
+    assert_eq!(cluster.seen("u-00", "seal"), 0);
+
+    cluster.heal();
+    dead(&cluster, "u-01");
+    reconfigure(&log, "a test", None).await.unwrap();
+    assert_eq!(records(&log).await, numbers(3));
+}
+
+/// The next seal erases the sign, and its proposer may die.
+#[tokio::test(start_paused = true)]
+async fn a_unit_remembers_that_it_had_too_low_a_term() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    let layout = cluster.layout();
+    let ask = |request| {
+        log.calls
+            .unit(&layout.units[0], layout.term.next(), request)
+    };
+    let check = async |sealed_in| {
+        ask(UnitRequest::CheckDirectory { sealed_in })
+            .await
+            .unwrap()
+    };
+
+    let before = check(layout.term).await;
+    check(layout.term.next()).await;
+    ask(UnitRequest::Seal).await.unwrap();
+    let after = check(layout.term).await;
+
+    assert_eq!(
+        [before, after],
+        [true, false].map(|is_intact| UnitReply::DirectoryChecked { is_intact })
+    );
 }

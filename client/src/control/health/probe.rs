@@ -10,7 +10,7 @@ use milonga_wire::{
 };
 
 use crate::control::change::trimmed_segments::trimmed_segments_end;
-use crate::control::health::describe::describe;
+use crate::control::health::describe::{describe, metrics};
 use crate::log::Log;
 
 /// Everything that may change between two probes: incarnation, term and state of each server.
@@ -25,6 +25,8 @@ pub struct ProbedServer {
     pub kind: ServerKind,
     /// Description by the server, or the reason for its absence.
     pub description: Result<ServerDescription, String>,
+    /// True for a restarted log unit that knows that its directory has lost data.
+    pub knows_loss: bool,
 }
 
 impl ProbedServer {
@@ -276,9 +278,20 @@ async fn probe(
     within: Duration,
 ) -> ProbedServer {
     let description = describe(log, listed, kind, within).await;
+
+    let has_restarted = description
+        .as_ref()
+        .is_ok_and(|now| now.incarnation != listed.incarnation);
+    let knows_loss = kind == ServerKind::LogUnit
+        && has_restarted
+        && metrics(log, listed, kind, within)
+            .await
+            .is_ok_and(|all| all.get("lacks-records") == Some(&1));
+
     ProbedServer {
         listed: listed.clone(),
         kind,
+        knows_loss,
         description: description.map_err(|error| error.to_string()),
     }
 }

@@ -7,7 +7,8 @@ use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
     DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal, SealReply,
-    ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span,
+    ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span, Term, UnitReply,
+    UnitRequest,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -15,11 +16,11 @@ use crate::cluster::retry::Interruption;
 use crate::control::change::error::ChangeError;
 use crate::control::change::expected_seals::{ServerDescriptions, expected_seals};
 use crate::control::change::layout_servers::LayoutDoubt;
-use crate::control::change::plan::{LayoutEdit, PlanError, has_older_term, is_closed_only, next};
+use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
 use crate::control::change::seal::{SealResult, can_be_sealed};
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{
-    describe_soon, describe_writable, is_empty, within_short_timeout,
+    describe_soon, describe_writable, described_server, is_empty, within_short_timeout,
 };
 use crate::control::health::other_histories::is_on_other_history;
 use crate::control::health::unit_history::{ReadableUnit, is_foreign};
@@ -46,6 +47,8 @@ pub(crate) struct HealthSurvey {
     descriptions: ServerDescriptions,
     /// Restarted units that have proved their history, each with its end at that time.
     proved: BTreeSet<(Incarnation, Position)>,
+    /// The results of the restarted units that have checked their directories.
+    is_intact: BTreeMap<Incarnation, bool>,
 }
 
 /// True if `unit`, listed for closed segments only, took no part in the term of `layout` and might
@@ -123,6 +126,8 @@ impl HealthSurvey {
             }
             survey.descriptions.insert(server.identity, *description);
         }
+
+        survey.check_directories(log, layout).await;
 
         // Only units that a later term can seal: others would seem to return in every term.
         let back = join_all(back.into_iter().map(|(server, kind)| async move {
@@ -249,16 +254,57 @@ impl HealthSurvey {
         .await
     }
 
-    /// Notes a loss for the units that had an older term than `layout`. Their seals have erased that
-    /// sign.
-    pub(crate) fn note_older_terms(
+    /// Has the restarted units look for signs of a loss, before any seal (6.3).
+    async fn check_directories(&mut self, log: &Log, layout: &Layout) {
+        let descriptions = &self.descriptions;
+        let checked = join_all(layout.units.iter().map(|listed| async move {
+            let now = descriptions
+                .get(&listed.identity)
+                .filter(|now| now.incarnation != listed.incarnation)?;
+            let unit = described_server(now, &listed.address);
+
+            // P2.
+            let sealed_in = if is_closed_only(layout, listed) {
+                Term::GENESIS
+            } else {
+                layout.term
+            };
+            match log
+                .calls
+                .unit(
+                    &unit,
+                    layout.term,
+                    UnitRequest::CheckDirectory { sealed_in },
+                )
+                .await
+            {
+                Ok(UnitReply::DirectoryChecked { is_intact }) => {
+                    Some((unit.incarnation, is_intact))
+                }
+                Ok(_) | Err(_) => None,
+            }
+        }));
+        self.is_intact = checked.await.into_iter().flatten().collect();
+    }
+
+    /// Assumes a loss for each restarted unit that has not passed the check of its directory. An admin
+    /// may trust those that could not make it.
+    pub(crate) fn distrust_unchecked(
         &self,
         layout: &Layout,
+        change: &LayoutEdit,
         seals: &mut BTreeMap<Identity, SealReply>,
     ) {
         for (unit, sealed) in seals {
-            let before = self.descriptions.get(unit);
-            sealed.synced &= !before.is_some_and(|before| has_older_term(layout, before));
+            if layout
+                .unit(*unit)
+                .is_some_and(|listed| listed.incarnation != sealed.incarnation)
+            {
+                sealed.synced &= self
+                    .is_intact
+                    .get(&sealed.incarnation)
+                    .unwrap_or(&change.trusts_once);
+            }
         }
     }
 
@@ -305,7 +351,9 @@ impl HealthSurvey {
 
     /// The reason why too few units answer for `change`, if that is so (P3, P11).
     pub(crate) fn missing_units(&self, layout: &Layout, change: &LayoutEdit) -> Option<PlanError> {
-        let seals = expected_seals(layout, &self.descriptions, change);
+        let mut seals = expected_seals(layout, &self.descriptions, change);
+        self.distrust_unchecked(layout, change, &mut seals.units);
+
         let planned = next(
             layout,
             change,

@@ -41,8 +41,8 @@ const PASSED_OVER: Duration = Duration::from_secs(10);
 const RETURN_TIMES: u32 = 3;
 /// Time for which stopped appends wait for a unit that runs, before new ones are opened.
 const RETURN_WITHIN: Duration = Duration::from_secs(15);
-/// Time after which a unit that runs, and has not returned, is searched for the reason.
-const COMPARED_AFTER: Duration = Duration::from_secs(2);
+/// Interval at which a unit that runs, and has not returned, is compared with the log.
+const COMPARED_EVERY: Duration = Duration::from_secs(3);
 /// Time for the comparison of a unit with the log, and the pause after one that has failed.
 const RESET_WITHIN: Duration = Duration::from_secs(60);
 
@@ -93,6 +93,9 @@ struct Placer {
     last_step: Option<PlacementStep>,
     /// The last failed attempt to empty each unit.
     kept_at: BTreeMap<Identity, Moment>,
+    /// Removed units with records that the log lacks, and the time of the last search for such.
+    with_sole_copies: BTreeSet<Identity>,
+    compared_at: Option<Moment>,
 }
 
 impl Placer {
@@ -224,21 +227,29 @@ impl Placer {
 
     /// Gives up the wait for units with records that the log lacks. Only an operator lets those
     /// return, and their chains need a copy before that.
-    async fn stop_awaiting_kept_units(&self, log: &Log, facts: &mut MachineFacts) {
+    async fn stop_awaiting_kept_units(&mut self, log: &Log, facts: &mut MachineFacts) {
         let now = log.host().clock.now();
-        let is_late =
-            |(serves, since): &(bool, Moment)| *serves && now.since(*since) >= COMPARED_AFTER;
-        let mut awaited = facts
+        let is_late = |unit| {
+            self.removed_since.get(unit).is_some_and(|(serves, since)| {
+                *serves
+                    && now.since(self.compared_at.map_or(*since, |at| at.max(*since)))
+                        >= COMPARED_EVERY
+            })
+        };
+
+        if facts
             .awaited
-            .iter()
-            .filter_map(|unit| self.removed_since.get(unit));
-        if !awaited.any(is_late) {
-            return;
+            .difference(&self.with_sole_copies)
+            .any(is_late)
+        {
+            let found = find_sole_copies(log, log.options.call).await;
+            self.with_sole_copies
+                .extend(found.iter().map(|(unit, _)| unit.identity));
+            self.compared_at = Some(log.host().clock.now());
         }
 
-        for (unit, _) in find_sole_copies(log, log.options.call).await {
-            facts.awaited.remove(&unit.identity);
-        }
+        self.with_sole_copies
+            .retain(|unit| facts.awaited.remove(unit));
     }
 
     /// Frees the space of units that have left permanently, so that they can be used again. A unit
