@@ -28,8 +28,8 @@
 //!   trim point, and have learnt the trimmed streams without a restart since (H39); or if an admin
 //!   gives up all other units that knew those streams.
 //! - P11 No change takes an open chain below `min-replicas`, or further below it, unless an admin
-//!   accepts a loss, or units that answer can join in the next term. Silent units that stay
-//!   listed serve again the moment they return; removed ones must be emptied first.
+//!   accepts a loss, machines have moved, or units that answer can join in the next term. Silent
+//!   units that stay listed serve again at once; removed ones must be emptied first.
 //! - P12 Other closed segments go to the chains of the open segment only if all their units got
 //!   complete copies in the term before, and have neither restarted nor found damage since.
 //! - P13 No open chain has two units of one machine: they would count as two copies.
@@ -473,6 +473,12 @@ fn check_min_replicas(
 ) -> Result<(), PlanError> {
     if change.trusts_once {
         // The chain has stopped, and P3 refuses every other change that would get it going.
+        return Ok(());
+    }
+
+    let has_moved = |voter: &ServerEntry| change.relocate.contains_key(&voter.identity);
+    if old.has_machines() && old.layout_servers.iter().any(has_moved) {
+        // Machines open no units before they are listed at their addresses.
         return Ok(());
     }
 

@@ -173,20 +173,36 @@ impl MajorityRun<'_> {
                 }
 
                 // They return, since the other clients know only the usual addresses.
-                self.move_all(&new).await?;
-                self.move_all(&own).await?;
+                self.move_all(&new);
+                self.start_and_check(majority).await?;
+                self.start_and_check(away).await?;
+                self.await_ready().await?;
+                self.move_all(&own);
+                self.start_and_check(&[away, majority].concat()).await?;
             }
         }
         Ok(())
     }
 
-    async fn move_all(&self, addresses: &[Address]) -> Result<(), String> {
-        let all: Vec<_> = self.operator.machines.iter().collect();
-        for (machine, address) in all.iter().zip(addresses) {
+    fn move_all(&self, addresses: &[Address]) {
+        for (machine, address) in self.operator.machines.iter().zip(addresses) {
             machine.cut_power();
             machine.relocate(address, addresses);
         }
-        self.start_and_check(&all).await
+    }
+
+    async fn await_ready(&self) -> Result<(), String> {
+        let clock = self.operator.world.clock();
+        let until = clock.now().plus(self.limit * 20);
+        for machine in &self.operator.machines {
+            while let Err(why) = machine.check_ready().await {
+                if clock.now() > until {
+                    return Err(format!("I24: {} is not ready: {why}", machine.name));
+                }
+                self.operator.pause(1_000).await;
+            }
+        }
+        Ok(())
     }
 
     async fn start_and_check(&self, machines: &[&SimulatedMachine]) -> Result<(), String> {
