@@ -81,10 +81,11 @@ pub trait MachineFiles: Send + Sync + 'static {
     fn refresh(&self, peers: Vec<Address>);
 
     /// Moves the directory of the layout server out of the way, durably, and returns its new path.
+    /// Does nothing if the cluster had fewer than three machines: no majority could replace it.
     ///
     /// # Errors
     /// If the directory cannot be moved.
-    fn retire_layout_directory(&self) -> Result<String, PlatformError>;
+    fn retire_layout_directory(&self) -> Result<Option<String>, PlatformError>;
 
     /// True if it keeps data of another history than the cluster's.
     fn has_set_aside(&self) -> bool;

@@ -43,9 +43,14 @@ impl MachineFiles for DirectoryInUse {
         }
     }
 
-    fn retire_layout_directory(&self) -> Result<String, PlatformError> {
-        let moved = set_aside::move_damaged_layout(self.directory.lock().path())?;
-        Ok(moved.display().to_string())
+    fn retire_layout_directory(&self) -> Result<Option<String>, PlatformError> {
+        let directory = self.directory.lock();
+        if directory.state().peers.len() < 2 {
+            return Ok(None);
+        }
+
+        let moved = set_aside::move_damaged_layout(directory.path())?;
+        Ok(Some(moved.display().to_string()))
     }
 
     fn has_set_aside(&self) -> bool {

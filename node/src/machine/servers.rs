@@ -1,7 +1,7 @@
 //! The servers of a machine: a layout server, a sequencer, and as many log units as caretakers
 //! open. All answer on the main thread, and each unit has another for its disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
@@ -243,25 +243,22 @@ fn start_layout_server(
         name: MachineServer::Layout.name_on(&assembly.caller.name),
         ..config.layout
     };
-    // In a smaller cluster no other layout server can replace it.
-    let others: BTreeSet<_> = config
-        .peers
-        .iter()
-        .filter(|it| **it != config.address)
-        .collect();
-    let is_replaceable = others.len() >= 2;
 
-    let damage = match assembly.start_layout(&settings) {
-        Err(NodeError::LayoutDirectory(_, OpenError::Damaged { file, why })) if is_replaceable => {
+    let started = assembly.start_layout(&settings);
+    let damage = match &started {
+        Err(NodeError::LayoutDirectory(_, OpenError::Damaged { file, why })) => {
             format!("{file}: {why}")
         }
-        Err(NodeError::LayoutDirectory(_, OpenError::History(why))) if is_replaceable => {
-            why.to_string()
+        Err(NodeError::LayoutDirectory(_, OpenError::History(why))) => why.to_string(),
+        Err(NodeError::LayoutDirectory(_, OpenError::Foreign { .. })) => {
+            "it has no identity".to_owned()
         }
-        started => return started,
+        Ok(_) | Err(_) => return started,
+    };
+    let Some(kept_in) = config.files.retire_layout_directory()? else {
+        return started;
     };
 
-    let kept_in = config.files.retire_layout_directory()?;
     tracing::error!(
         damage,
         kept_in,

@@ -352,14 +352,14 @@ impl MachineFiles for SimulatedFiles {
     /// Its settings name all machines.
     fn refresh(&self, _: Vec<Address>) {}
 
-    fn retire_layout_directory(&self) -> Result<String, PlatformError> {
+    fn retire_layout_directory(&self) -> Result<Option<String>, PlatformError> {
         if !self.is_layout_damaged.swap(false, Ordering::Relaxed) {
             return Err("no fault explains the damage of its layout server".into());
         }
 
         self.hardware.world.count("layout server replaced");
         self.layout_drive().wipe();
-        Ok("nowhere".to_owned())
+        Ok(Some("nowhere".to_owned()))
     }
 
     /// Data that is set aside is deleted at once.
