@@ -303,8 +303,8 @@ pub struct Layout {
     /// The [digest](Layout::digest) of the layout of the term before. None in term 0, and below
     /// [`FeatureLevel::CHAINED_LAYOUTS`].
     pub previous: Option<ContentDigest>,
-    /// Units that have once reported a loss, each with the start of the segment that followed. Below
-    /// it they may lack acknowledged records. Empty below [`FeatureLevel::MAJORITY_RESTART`].
+    /// Units that have once reported a loss, each with the start of the segment that followed.
+    /// Below it they may lack acknowledged records. Empty below [`FeatureLevel::MAJORITY_RESTART`].
     pub incomplete_below: Vec<(Identity, Position)>,
 }
 

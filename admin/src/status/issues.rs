@@ -433,7 +433,8 @@ fn give_up_advice(command: &str) -> String {
     )
 }
 
-/// A restarted unit of `chain` that must wait for a silent one, unless [`restarted_chains`] says so.
+/// A restarted unit of `chain` that must wait for a silent one, unless [`restarted_chains`] says
+/// so.
 fn waiting_unit<'a>(
     layout: &'a Layout,
     probe: &ClusterProbe,

@@ -101,8 +101,9 @@ impl UnitService {
         })
     }
 
-    /// The latest progress of `unit` known to a majority of the layout servers of `layout`; `None` if
-    /// fewer answer. They count by identity, since a wiped one knows nothing, and may have moved.
+    /// The latest progress of `unit` known to a majority of the layout servers of `layout`; `None`
+    /// if fewer answer. They count by identity, since a wiped one knows nothing, and may have
+    /// moved.
     async fn fetch_progress(
         &self,
         unit: Identity,

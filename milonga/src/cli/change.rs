@@ -89,8 +89,9 @@ to their successors while they run.")]
     #[command(after_help = "Example:
   milonga cluster heal --wait")]
     Heal {
-        /// Goes on once without the units that `trust-restarted=never` waits for. Loses acknowledged
-        /// records if the others came back with older data. Needs an admin certificate.
+        /// Goes on once without the units that `trust-restarted=never` waits for. Loses
+        /// acknowledged records if the others came back with older data. Needs an admin
+        /// certificate.
         #[arg(long)]
         trust_restarted: bool,
         #[command(flatten)]

@@ -33,7 +33,8 @@ pub(super) struct MachineServers {
     units: Mutex<BTreeMap<u16, Option<Arc<UnitServer>>>>,
     /// Held while a unit is opened.
     opening: tokio::sync::Mutex<()>,
-    /// The newest layout that the machine has read: from a majority, once it has entered its cluster.
+    /// The newest layout that the machine has read: from a majority, once it has entered its
+    /// cluster.
     read: Mutex<Option<Arc<DecidedLayout>>>,
     /// The feature level that the directory is known to require.
     level: Mutex<FeatureLevel>,

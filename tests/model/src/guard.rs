@@ -46,7 +46,8 @@ pub enum Guard {
     SurvivorIsComplete,
     /// 6.3 A restarted unit that knows of a loss does not count as complete.
     KnownLossIsDistrusted,
-    /// 6.3 It stays incomplete for the positions of that time, though it reports its loss only once.
+    /// 6.3 It stays incomplete for the positions of that time, though it reports its loss only
+    /// once.
     LayoutRemembersLoss,
     /// 6.3 A closed chain drops a silent unit only if a complete one stays.
     ClosedKeepsIncomplete,

@@ -270,10 +270,11 @@ pub enum UnitRequest {
         /// The positions.
         spans: Vec<Span>,
     },
-    /// Asks a restarted unit whether its directory shows any sign of a loss (6.3). It refuses while it
-    /// cannot ask a majority of the layout servers for its progress. Control only; idempotent.
+    /// Asks a restarted unit whether its directory shows any sign of a loss (6.3). It refuses while
+    /// it cannot ask a majority of the layout servers for its progress. Control only; idempotent.
     CheckDirectory {
-        /// A term in which it is known to have been sealed. If it has a lower one, it records a loss.
+        /// A term in which it is known to have been sealed. If it has a lower one, it records a
+        /// loss.
         sealed_in: Term,
     },
 }

@@ -287,8 +287,8 @@ impl HealthSurvey {
         self.is_intact = checked.await.into_iter().flatten().collect();
     }
 
-    /// Assumes a loss for each restarted unit that has not passed the check of its directory. An admin
-    /// may trust those that could not make it.
+    /// Assumes a loss for each restarted unit that has not passed the check of its directory. An
+    /// admin may trust those that could not make it.
     pub(crate) fn distrust_unchecked(
         &self,
         layout: &Layout,

@@ -506,7 +506,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The best sites for up to `count` layout servers. If those become fewer, silent ones go first.
+    /// The best sites for up to `count` layout servers. If those become fewer, silent ones go
+    /// first.
     fn spread_voters(&self, present: &[usize], count: usize) -> Vec<usize> {
         let mut kept = present.to_vec();
         if count < kept.len() {

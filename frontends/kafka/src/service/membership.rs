@@ -182,8 +182,8 @@ impl Membership {
         (brokers, read)
     }
 
-    /// Marks the front ends of machines that have ended as stopped, ahead of their timeouts. Call it
-    /// before a client is told where to go: it may ask because it has just lost a connection.
+    /// Marks the front ends of machines that have ended as stopped, ahead of their timeouts. Call
+    /// it before a client is told where to go: it may ask because it has just lost a connection.
     pub(crate) async fn drop_ended(&self) {
         let known = self.namespace.log().layout().await;
         if !known.is_ok_and(|known| known.layout.has_machines()) {

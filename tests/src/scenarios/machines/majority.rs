@@ -16,7 +16,8 @@ use crate::scenarios::workload::{Client, Workload};
 use crate::sim::faults::{flip, pick};
 use crate::sim::{Profile, World};
 
-/// Time in which each machine of a majority must serve, and the delays of messages that come on top.
+/// Time in which each machine of a majority must serve, and the delays of messages that come on
+/// top.
 const SERVES_WITHIN: Duration = Duration::from_secs(12);
 const MESSAGE_DELAYS: u32 = 300;
 
