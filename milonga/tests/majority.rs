@@ -81,6 +81,12 @@ async fn a_late_machine_keeps_the_records_that_the_majority_lacks() {
     fleet.start(1, &[]);
 
     await_issue(&fleet, "set-aside: node-1.unit-1").await;
+
+    // Its new unit makes it ready, also while the chain is short.
+    fleet.stop(3, Signal::TERM);
+    fleet.start(1, &[]);
+    fleet.start(3, &[]);
+
     let unit = format!("{}/unit-1", fleet.address(1));
     fleet
         .run(2, &["cluster", "reset-unit", &unit, "--append"])

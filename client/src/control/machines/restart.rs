@@ -19,7 +19,7 @@ use crate::cluster::retry::Interruption;
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::{LayoutEdit, is_closed_only};
-use crate::control::copy::heal::{gaps, has_short_chain};
+use crate::control::copy::heal::gaps;
 use crate::control::health::describe::describe_soon;
 use crate::control::health::readiness::{NotReady, check_unit_ready};
 use crate::control::machines::survey::describe_server;
@@ -163,7 +163,11 @@ pub fn check_machine_ready(log: &Log) -> BoxFuture<'_, Result<(), NotReady>> {
         let layout = &newest.layout;
         let machine = layout.machines.get(name).ok_or(NotReady::NotListed)?;
         let is_own = |server: &&ServerEntry| server.name.is_on(name);
-        let is_returning = has_short_chain(layout) && layout.removed.iter().any(|it| is_own(&it));
+        let lacks_own_unit = layout.open_segment().chains.iter().any(|chain| {
+            chain.units.len() < layout.settings.replicas.into()
+                && !layout.units_of(chain).any(|it| is_own(&it))
+        });
+        let is_returning = lacks_own_unit && layout.removed.iter().any(|it| is_own(&it));
         match machine.state {
             MachineState::Joining => return Err(NotReady::Unreached(machine.address.clone())),
             MachineState::Active if is_returning => return Err(NotReady::Returning),
