@@ -72,8 +72,8 @@ fn other_history(layout: &Layout, name: &ServerName) -> ClusterIssue {
 }
 
 fn folder_set_aside(name: &ServerName) -> ClusterIssue {
-    let text = "had another history than the cluster, as after a start from an old copy of its directory; what it took meanwhile is set aside, and not in the log";
-    let fix = "delete the folder `set-aside` in its directory; to keep those records, first run `milonga cluster backup TARGET --dirs set-aside/1/*` there";
+    let text = "had another history than the cluster, since it or another machine was started from an old copy of its directory; its records are set aside, and may be acknowledged ones that the log lacks";
+    let fix = "save them with `milonga cluster backup TARGET --dirs set-aside/1/*` in its directory, then delete the folder `set-aside`";
     issue("other-history", name.as_str(), text, fix)
 }
 
