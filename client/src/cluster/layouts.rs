@@ -7,6 +7,7 @@
 //! that ever was a layout server, and trusts none of them alone. It never changes to another
 //! history (HISTORY-1).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,6 +22,8 @@ use crate::cluster::history::{AnswerGroups, NewestAnswer, fetch_layout, leads_to
 
 /// Changes of the layout servers that one read follows.
 const HOPS_MAX: u32 = 16;
+/// Earlier layouts that a client keeps once it has fetched them. The return of a unit reads 32.
+const EARLIER_MAX: usize = 40;
 
 /// The answer of a majority of the layout servers.
 #[derive(Clone, Debug)]
@@ -90,6 +93,8 @@ pub(crate) struct Layouts {
     /// The addresses to ask before a layout is known.
     configured: Vec<Address>,
     newest: Mutex<Option<Arc<DecidedLayout>>>,
+    /// Layouts before that one, which never change (HISTORY-1).
+    earlier: Mutex<BTreeMap<Term, DecidedLayout>>,
     /// Notified when a newer layout is known.
     pub(crate) adopted: Notify,
     /// Number of shared reads begun so far.
@@ -104,6 +109,7 @@ impl Layouts {
             calls,
             configured,
             newest: Mutex::new(None),
+            earlier: Mutex::default(),
             adopted: Notify::new(),
             begun: AtomicU64::new(0),
             ended: tokio::sync::Mutex::default(),
@@ -224,6 +230,24 @@ impl Layouts {
         &self,
         term: Term,
     ) -> Result<Option<DecidedLayout>, LayoutsError> {
+        if let Some(kept) = self.earlier.lock().get(&term) {
+            return Ok(Some(kept.clone()));
+        }
+
+        let is_earlier = self.known().is_some_and(|known| known.layout.term > term);
+        let found = self.fetch_decided(term).await?;
+
+        if is_earlier && let Some(found) = &found {
+            let mut earlier = self.earlier.lock();
+            earlier.insert(term, found.clone());
+            if earlier.len() > EARLIER_MAX {
+                earlier.pop_first();
+            }
+        }
+        Ok(found)
+    }
+
+    async fn fetch_decided(&self, term: Term) -> Result<Option<DecidedLayout>, LayoutsError> {
         let known = self.known();
         if let Some(known) = known.as_deref().filter(|known| known.layout.term == term) {
             return Ok(Some(known.clone()));

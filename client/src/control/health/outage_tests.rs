@@ -274,3 +274,16 @@ async fn a_unit_remembers_that_it_had_too_low_a_term() {
         [true, false].map(|is_intact| UnitReply::DirectoryChecked { is_intact })
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_layout_is_fetched_once() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    let first = cluster.layout();
+    done(&log, ChangeRequest::Rebuild).await;
+    log.layout_of(first.term).await.unwrap();
+
+    dead(&cluster, "l-0");
+
+    assert_eq!(log.layout_of(first.term).await.unwrap().layout, first);
+}
