@@ -449,7 +449,9 @@ fn seal_and_plan<'a>(
         }
 
         let (missing, reported_end) = find_missing(log, old, term, &units).await?;
-        survey.distrust_unchecked(old, change, &mut units);
+        survey
+            .directories
+            .distrust_unchecked(old, change, &mut units);
         let full_copies = find_full_copies(log, old, term, change, &units, &damaged).await;
 
         // Only the old sequencer's counter counts; a standby's is of an earlier term. The first

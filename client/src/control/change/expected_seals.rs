@@ -5,17 +5,47 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_wire::{Identity, Layout, Position, SealReply, ServerDescription};
+use milonga_wire::{Identity, Incarnation, Layout, Position, SealReply, ServerDescription};
 
 use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, lists};
 
 /// Descriptions of the servers that answer with their listed identity, by identity.
 pub(crate) type ServerDescriptions = BTreeMap<Identity, ServerDescription>;
 
+/// The answers of restarted units to [`milonga_wire::UnitRequest::CheckDirectory`].
+#[derive(Debug, Default)]
+pub(crate) struct DirectoryChecks {
+    pub is_intact: BTreeMap<Incarnation, bool>,
+}
+
+impl DirectoryChecks {
+    /// Assumes a loss for each restarted unit that has not passed the check of its directory. An
+    /// admin may trust those that could not make it.
+    pub(crate) fn distrust_unchecked(
+        &self,
+        layout: &Layout,
+        change: &LayoutEdit,
+        seals: &mut BTreeMap<Identity, SealReply>,
+    ) {
+        for (unit, sealed) in seals {
+            if layout
+                .unit(*unit)
+                .is_some_and(|listed| listed.incarnation != sealed.incarnation)
+            {
+                sealed.synced &= self
+                    .is_intact
+                    .get(&sealed.incarnation)
+                    .unwrap_or(&change.trusts_once);
+            }
+        }
+    }
+}
+
 /// The expected answers to the seals.
 pub(crate) fn expected_seals(
     layout: &Layout,
     descriptions: &ServerDescriptions,
+    directories: &DirectoryChecks,
     change: &LayoutEdit,
 ) -> SealAnswers {
     let units = layout
@@ -42,7 +72,8 @@ pub(crate) fn expected_seals(
         };
         Some((unit.identity, sealed))
     });
-    let units: BTreeMap<Identity, SealReply> = units.collect();
+    let mut units: BTreeMap<Identity, SealReply> = units.collect();
+    directories.distrust_unchecked(layout, change, &mut units);
 
     let is_damaged = |unit: &&Identity| {
         let description = descriptions.get(*unit);

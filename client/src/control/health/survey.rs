@@ -1,12 +1,12 @@
 //! A survey of all servers of a layout: their health, confirmed by the layout servers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
 
 use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
-    DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal, SealReply,
+    DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal,
     ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span, Term, UnitReply,
     UnitRequest,
 };
@@ -14,7 +14,7 @@ use milonga_wire::{
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::retry::Interruption;
 use crate::control::change::error::ChangeError;
-use crate::control::change::expected_seals::{ServerDescriptions, expected_seals};
+use crate::control::change::expected_seals::{DirectoryChecks, ServerDescriptions, expected_seals};
 use crate::control::change::layout_servers::LayoutDoubt;
 use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
 use crate::control::change::seal::{SealResult, can_be_sealed};
@@ -48,7 +48,7 @@ pub(crate) struct HealthSurvey {
     /// Restarted units that have proved their history, each with its end at that time.
     proved: BTreeSet<(Incarnation, Position)>,
     /// The results of the restarted units that have checked their directories.
-    is_intact: BTreeMap<Incarnation, bool>,
+    pub directories: DirectoryChecks,
 }
 
 /// True if `unit`, listed for closed segments only, took no part in the term of `layout` and might
@@ -127,7 +127,7 @@ impl HealthSurvey {
             survey.descriptions.insert(server.identity, *description);
         }
 
-        survey.check_directories(log, layout).await;
+        survey.directories = check_directories(log, layout, &survey.descriptions).await;
 
         // Only units that a later term can seal: others would seem to return in every term.
         let back = join_all(back.into_iter().map(|(server, kind)| async move {
@@ -254,60 +254,6 @@ impl HealthSurvey {
         .await
     }
 
-    /// Has the restarted units look for signs of a loss, before any seal (6.3).
-    async fn check_directories(&mut self, log: &Log, layout: &Layout) {
-        let descriptions = &self.descriptions;
-        let checked = join_all(layout.units.iter().map(|listed| async move {
-            let now = descriptions
-                .get(&listed.identity)
-                .filter(|now| now.incarnation != listed.incarnation)?;
-            let unit = described_server(now, &listed.address);
-
-            // P2.
-            let sealed_in = if is_closed_only(layout, listed) {
-                Term::GENESIS
-            } else {
-                layout.term
-            };
-            match log
-                .calls
-                .unit(
-                    &unit,
-                    layout.term,
-                    UnitRequest::CheckDirectory { sealed_in },
-                )
-                .await
-            {
-                Ok(UnitReply::DirectoryChecked { is_intact }) => {
-                    Some((unit.incarnation, is_intact))
-                }
-                Ok(_) | Err(_) => None,
-            }
-        }));
-        self.is_intact = checked.await.into_iter().flatten().collect();
-    }
-
-    /// Assumes a loss for each restarted unit that has not passed the check of its directory. An
-    /// admin may trust those that could not make it.
-    pub(crate) fn distrust_unchecked(
-        &self,
-        layout: &Layout,
-        change: &LayoutEdit,
-        seals: &mut BTreeMap<Identity, SealReply>,
-    ) {
-        for (unit, sealed) in seals {
-            if layout
-                .unit(*unit)
-                .is_some_and(|listed| listed.incarnation != sealed.incarnation)
-            {
-                sealed.synced &= self
-                    .is_intact
-                    .get(&sealed.incarnation)
-                    .unwrap_or(&change.trusts_once);
-            }
-        }
-    }
-
     /// The reason to doubt that `layout` is the newest, though a majority says so (6.2b).
     pub(crate) fn doubt(&self, layout: &Layout, change: &LayoutEdit) -> Option<LayoutDoubt> {
         let described = |server: &ServerEntry| self.descriptions.get(&server.identity);
@@ -351,8 +297,7 @@ impl HealthSurvey {
 
     /// The reason why too few units answer for `change`, if that is so (P3, P11).
     pub(crate) fn missing_units(&self, layout: &Layout, change: &LayoutEdit) -> Option<PlanError> {
-        let mut seals = expected_seals(layout, &self.descriptions, change);
-        self.distrust_unchecked(layout, change, &mut seals.units);
+        let seals = expected_seals(layout, &self.descriptions, &self.directories, change);
 
         let planned = next(
             layout,
@@ -459,6 +404,42 @@ impl HealthSurvey {
 
         self.missing_units(layout, change)
             .map_or(Ok(()), |error| Err(error.into()))
+    }
+}
+
+/// Has the restarted units look for signs of a loss, before any seal (6.3).
+pub(crate) async fn check_directories(
+    log: &Log,
+    layout: &Layout,
+    descriptions: &ServerDescriptions,
+) -> DirectoryChecks {
+    let checked = join_all(layout.units.iter().map(|listed| async move {
+        let now = descriptions
+            .get(&listed.identity)
+            .filter(|now| now.incarnation != listed.incarnation)?;
+        let unit = described_server(now, &listed.address);
+
+        // P2.
+        let sealed_in = if is_closed_only(layout, listed) {
+            Term::GENESIS
+        } else {
+            layout.term
+        };
+        match log
+            .calls
+            .unit(
+                &unit,
+                layout.term,
+                UnitRequest::CheckDirectory { sealed_in },
+            )
+            .await
+        {
+            Ok(UnitReply::DirectoryChecked { is_intact }) => Some((unit.incarnation, is_intact)),
+            Ok(_) | Err(_) => None,
+        }
+    }));
+    DirectoryChecks {
+        is_intact: checked.await.into_iter().flatten().collect(),
     }
 }
 

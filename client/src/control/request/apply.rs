@@ -24,6 +24,7 @@ use crate::control::copy::heal::{
 use crate::control::copy::moved_segments::{move_edit, move_segments};
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
+use crate::control::health::survey::check_directories;
 use crate::control::request::effect::{is_already_set, took_effect};
 use crate::control::request::kinds::{ChangeRequest, ChangeRequestError};
 use crate::control::request::lookup::is_named;
@@ -313,7 +314,8 @@ async fn preview_change(
         _ => (vec![change.clone()], BTreeSet::new()),
     };
 
-    let shown = preview(layout, &changes, &leaving, &descriptions)
+    let directories = check_directories(log, layout, &descriptions).await;
+    let shown = preview(layout, &changes, &leaving, &descriptions, &directories)
         .map_err(|error| explain_refusal(layout, change, error))?;
 
     // A silent unit that closed segments need cannot be removed: a term would change nothing.

@@ -13,7 +13,7 @@ use milonga_wire::{
 use serde::Serialize;
 
 use crate::chain::spans;
-use crate::control::change::expected_seals::{ServerDescriptions, expected_seals};
+use crate::control::change::expected_seals::{DirectoryChecks, ServerDescriptions, expected_seals};
 use crate::control::change::plan::{LayoutEdit, PlanError, next};
 use crate::control::change::summary;
 use crate::control::copy::heal::{MissingCopy, gaps_without};
@@ -88,6 +88,7 @@ pub(crate) fn preview(
     changes: &[LayoutEdit],
     leaving: &BTreeSet<Identity>,
     descriptions: &ServerDescriptions,
+    directories: &DirectoryChecks,
 ) -> Result<ChangePreview, PlanError> {
     // Positions that were declared lost may still have a copy, which this change can give up.
     let mut layout = Layout {
@@ -96,7 +97,7 @@ pub(crate) fn preview(
     };
     let mut given = vec![];
     let mut make = |layout: &mut Layout, change: &LayoutEdit| -> Result<(), PlanError> {
-        let seals = expected_seals(layout, descriptions, change);
+        let seals = expected_seals(layout, descriptions, directories, change);
         let sequencer = next_sequencer(layout, change, descriptions);
         *layout = next(layout, change, &seals, &sequencer, LayoutOrigin::default())?;
         given.extend(change.list.iter().copied());
