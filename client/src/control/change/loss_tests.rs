@@ -746,7 +746,7 @@ async fn a_copy_that_differs_in_a_lost_span_is_not_listed() {
     assert_eq!(layout.segment_of(Position(6)).chains[0].units.len(), 1);
 }
 
-/// P6, H61: the hole has more stripes than one query names.
+/// P6, H61: the hole has more stripes than a query may have spans.
 #[tokio::test(start_paused = true)]
 async fn an_unfinished_copy_counts_above_a_long_hole() {
     let cluster = Cluster::new(1, 1, 1);
