@@ -5,9 +5,10 @@
 //!                             └─ command ─▶ queue ◀── layout servers confirm ◀─┐
 //!                                             │                                │
 //!                                        commit task ── seal that skips terms ─┘
-//!                                             │ all waiting commands: admitted, one commit, all
-//! answers ``` There is no timer: the next commit starts when the last one ends, with the commands
-//! that arrived meanwhile. `unit.rs` decides.
+//!                                             │ all waiting commands: one commit, all answers
+//! ```
+//! There is no timer: the next commit starts when the last one ends, with the commands that arrived
+//! meanwhile. `unit.rs` decides.
 //!
 //! A sync, a long read or the deletion of files can block the store for seconds. So the tasks that
 //! do that have a thread of their own. The network's thread goes on: it receives requests,
