@@ -5,9 +5,10 @@
 //! trouble. While there is none, the caretakers together make about one check a second. It starts a
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
-//! the sequencer to the region of most clients. In a cluster of machines it places the servers. It
-//! compares replicas and histories, and exports the cluster's status as metrics. Several caretakers
-//! may act at once: each step is idempotent, and random pauses usually let one be first.
+//! the sequencer to the region of most clients. It leaves out servers that hold up appends. In a
+//! cluster of machines it places the servers. It compares replicas and histories, and exports the
+//! cluster's status as metrics. Several caretakers may act at once: each step is idempotent, and
+//! random pauses usually let one be first.
 
 mod grants;
 mod placement;
@@ -21,7 +22,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use metrics::{describe_gauge, gauge};
 use milonga_client::Log;
 use milonga_client::control::caretaking::{
-    CheckOutcome, ClusterWatchdog, replace_slow_units, set_other_histories_aside,
+    CheckOutcome, ClusterWatchdog, eject_outliers, set_other_histories_aside,
 };
 use milonga_client::control::membership::place_servers;
 use milonga_client::control::transfer::pending_restore;
@@ -134,6 +135,10 @@ impl Caretaker {
                 restart_after_panic(clock, (&log, Arc::clone(&reports)), |(log, reports)| {
                     Box::pin(compare_replicas(log, reports))
                 });
+            let ejections =
+                restart_after_panic(clock, (&log, Arc::clone(&reports)), |(log, reports)| {
+                    eject_outliers(log, reports.slow_appends())
+                });
             let grants = restart_after_panic(clock, (&log, reports), |(log, reports)| {
                 Box::pin(answer_grants(log, reports))
             });
@@ -146,7 +151,7 @@ impl Caretaker {
                 () = grants => {}
                 () = comparisons => {}
                 () = restart_after_panic(clock, &log, |log| set_other_histories_aside(log)) => {}
-                () = restart_after_panic(clock, &log, |log| Box::pin(replace_slow_units(log))) => {}
+                () = ejections => {}
                 () = restart_after_panic(clock, &log, |log| place_servers(log)) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(export_status(log))) => {}
@@ -241,7 +246,8 @@ fn split_reports(
             // The unit remembers the damage and reports it to the next check.
             HealthReport::Damaged { .. }
             | HealthReport::Restarting { .. }
-            | HealthReport::Progress(_) => {}
+            | HealthReport::Progress(_)
+            | HealthReport::SlowAppends => {}
         }
     }
     (suspects, holes)

@@ -46,6 +46,7 @@ pub(crate) fn layout(
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
         incomplete_below: vec![],
+        ejections: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         origin: LayoutOrigin::default(),

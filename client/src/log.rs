@@ -5,7 +5,7 @@
 //! imports show which depends on which. Each part of the shared state has a type that owns it.
 
 mod ends;
-mod latency;
+pub(crate) mod latency;
 mod supervision;
 
 use std::future::Future;
@@ -435,6 +435,9 @@ impl Log {
                 backoff.expect_layout();
             }
             RetryAction::Supervise => {
+                if failure.refusal().is_none() {
+                    self.report_obstacle();
+                }
                 self.handle_failure(backoff, term, &failure).await;
                 backoff.expect_layout();
             }

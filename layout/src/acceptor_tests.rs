@@ -47,6 +47,7 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
         incomplete_below: vec![],
+        ejections: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -40,6 +40,7 @@ pub struct ReportList {
     list: Mutex<VecDeque<ReceivedReport>>,
     count_max: usize,
     arrived: Notify,
+    slow_appends: Notify,
     questions: Mutex<Option<mpsc::Sender<GrantsQuestion>>>,
     divergence: Mutex<Option<Divergence>>,
 }
@@ -51,6 +52,7 @@ impl ReportList {
             list: Mutex::default(),
             count_max: count_max.max(1),
             arrived: Notify::new(),
+            slow_appends: Notify::new(),
             questions: Mutex::default(),
             divergence: Mutex::default(),
         }
@@ -63,6 +65,11 @@ impl ReportList {
     /// [`Refusal::TooLarge`] above the limits of a report.
     pub fn note(&self, by: ServerName, report: HealthReport) -> Result<(), Refusal> {
         check(&report)?;
+        if report == HealthReport::SlowAppends {
+            self.slow_appends.notify_one();
+            return Ok(());
+        }
+
         let mut list = self.list.lock();
         list.retain(|noted| !(noted.by == by && subject(&noted.report) == subject(&report)));
         list.push_back(ReceivedReport { by, report });
@@ -74,6 +81,11 @@ impl ReportList {
         drop(list);
         self.arrived.notify_one();
         Ok(())
+    }
+
+    /// Notified at each report of slow appends. These have no content, and are not listed.
+    pub fn slow_appends(&self) -> &Notify {
+        &self.slow_appends
     }
 
     /// Removes and returns all reports, oldest first.
@@ -149,7 +161,9 @@ fn check(report: &HealthReport) -> Result<(), Refusal> {
         HealthReport::Suspect { why, .. } => {
             Refusal::check_count("bytes of text in a report", why.len(), 0..=TEXT_BYTES_MAX)
         }
-        HealthReport::Restarting { .. } | HealthReport::Progress(_) => Ok(()),
+        HealthReport::Restarting { .. } | HealthReport::Progress(_) | HealthReport::SlowAppends => {
+            Ok(())
+        }
     }
 }
 
@@ -159,7 +173,9 @@ fn subject(report: &HealthReport) -> (Discriminant<HealthReport>, Option<&Server
         HealthReport::Suspect { server, .. } => (Some(server), &[][..]),
         HealthReport::Holes { spans, .. } => (None, &spans[..]),
         HealthReport::Damaged { server, spans } => (Some(server), &spans[..]),
-        HealthReport::Restarting { .. } | HealthReport::Progress(_) => (None, &[][..]),
+        HealthReport::Restarting { .. } | HealthReport::Progress(_) | HealthReport::SlowAppends => {
+            (None, &[][..])
+        }
     };
     (discriminant(report), server, spans)
 }

@@ -70,6 +70,7 @@ fn serving() -> PositionCounter {
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
         incomplete_below: vec![],
+        ejections: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

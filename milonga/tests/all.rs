@@ -20,6 +20,7 @@ mod etcd;
 mod failures;
 mod full_disks;
 mod hostile;
+mod illness;
 mod kafka;
 mod leases;
 mod log_api;

@@ -13,6 +13,7 @@ use crate::support::field::Field;
 use crate::support::load::{Wait, connect, is_full, layout, lists};
 use crate::support::volume::Volume;
 use bytes::Bytes;
+use milonga_client::control::ChangeRequest;
 use milonga_client::{AppendError, Log, Position, RecordOutcome, SavedAppend, Span, Unavailable};
 use milonga_wire::Refusal;
 
@@ -139,16 +140,32 @@ impl Filler {
     }
 }
 
+/// Keeps a full unit from being ejected (EJECT-2). The cluster must have no spare.
+async fn require_all_units(field: &Field) {
+    let replicas = field
+        .log
+        .newest_layout()
+        .await
+        .unwrap()
+        .layout
+        .settings
+        .replicas;
+    let admin = connect(&field.dev.dir().join("milonga.toml"));
+    let request = ChangeRequest::MinReplicas(replicas);
+    admin.control().apply(&request, "a test").await.unwrap();
+}
+
 /// 3.8, H33: a unit with a full disk refuses new records, continues to read, seal and trim, and
-/// keeps its place. Refused records are not in the log, acknowledged ones are, and freed space is
-/// used again.
+/// keeps its place if its chain needs it. Refused records are not in the log, acknowledged ones
+/// are, and freed space is used again.
 async fn fills_up(name: &str) {
     let Some(volume) = Volume::new(DISK) else {
         return;
     };
     volume.take(OTHERS);
-    let shape = ["--chains", "2", "--stripe-width", "1"];
+    let shape = ["--chains", "2", "--stripe-width", "1", "--spares", "0"];
     let field = Field::new_on(&shape, &[(name, volume.dir())]);
+    require_all_units(&field).await;
     let before = field.log.newest_layout().await.unwrap();
     assert_eq!(before.layout.open_segment().chains.len(), 2);
     let its_chain = |position: Position| {

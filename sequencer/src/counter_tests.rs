@@ -60,6 +60,7 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
         incomplete_below: vec![],
+        ejections: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -1,6 +1,7 @@
 //! A fixed set of simulated runs for every change. `.ci/run` runs new seeds.
 
 use tests::scenarios;
+use tests::scenarios::machines::illness::{Course, Illness, play_course};
 use tests::scenarios::outages::{Outage, play_outage};
 use tests::sim::{Level, Profile, Scenario, run};
 
@@ -463,4 +464,90 @@ fn a_slow_unit_is_replaced_head_to_tail() {
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn a_slow_unit_is_replaced_in_parallel() {
     outlives(|world, _| play_outage(world, Outage::SlowDisk), PARALLEL);
+}
+
+/// H77; I27.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_slow_disk_holds_up_no_other_machine() {
+    outlives_in_runs(
+        |world, _| play_course(world, Course::Recovery(Illness::SlowDisk)),
+        1,
+        3,
+    );
+}
+
+/// H77; I27.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_machine_that_stutters_holds_up_no_other_machine() {
+    outlives_in_runs(
+        |world, _| play_course(world, Course::Recovery(Illness::Stutter)),
+        1,
+        3,
+    );
+}
+
+/// H77; I27.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_full_disk_holds_up_no_other_machine() {
+    outlives_in_runs(
+        |world, _| play_course(world, Course::Recovery(Illness::FullDisk)),
+        1,
+        3,
+    );
+}
+
+/// H77; I27.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_broken_link_holds_up_no_other_machine() {
+    outlives_in_runs(
+        |world, _| play_course(world, Course::Recovery(Illness::BrokenLink)),
+        1,
+        3,
+    );
+}
+
+/// EJECT-3.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn an_ejected_machine_returns_when_it_is_needed() {
+    for play in [
+        |world, _| play_course(world, Course::SecondFailure(Illness::SlowDisk)),
+        |world, _| play_course(world, Course::SecondFailure(Illness::BrokenLink)),
+    ] {
+        outlives(play, 1);
+    }
+}
+
+/// EJECT-4.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_machine_that_is_ill_every_other_minute_stays_out() {
+    outlives_in_runs(|world, _| play_course(world, Course::Flapping), 1, 1);
+}
+
+/// EJECT-1. The hour has two halves, since no run may last that long.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn an_hour_of_jitter_and_overload_ejects_no_machine() {
+    outlives_in_runs(|world, _| play_course(world, Course::Overload(30)), 1, 2);
+}
+
+/// 6.8b.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_machine_that_has_crashed_often_soon_has_its_copies_again() {
+    outlives_in_runs(|world, _| play_course(world, Course::Crashes), 1, 3);
+}
+
+/// H77: separate servers, without a spare.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_unit_or_sequencer_that_stutters_is_left_out() {
+    for first_seed in [HEAD_TO_TAIL, PARALLEL] {
+        outlives(|world, _| play_outage(world, Outage::Stutter), first_seed);
+    }
 }

@@ -366,6 +366,14 @@ impl ServerName {
         Some((format!("{machine}{place}").parse().ok()?, server))
     }
 
+    /// The machine of the server with this name; or the name itself, if it is that of a machine, or
+    /// of a server that is a process of its own.
+    #[must_use]
+    pub fn site(&self) -> ServerName {
+        self.on_machine()
+            .map_or_else(|| self.clone(), |(machine, _)| machine)
+    }
+
     /// True if this is the name of one of the servers of `machine`.
     pub fn is_on(&self, machine: &ServerName) -> bool {
         self.on_machine().is_some_and(|(name, _)| name == *machine)

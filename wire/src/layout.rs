@@ -16,11 +16,11 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{
-    REMOVED_MAX, SEGMENTS_MAX, SERVERS_MAX, STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN, TEXT_BYTES_MAX,
-    WINDOW_POSITIONS,
+    EJECTIONS_MAX, REMOVED_MAX, SEGMENTS_MAX, SERVERS_MAX, STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN,
+    TEXT_BYTES_MAX, WINDOW_POSITIONS,
 };
 use crate::{
-    Address, ClusterId, ContentDigest, FeatureLevel, Identity, Incarnation, InvalidName,
+    Address, ClusterId, ContentDigest, Ejection, FeatureLevel, Identity, Incarnation, InvalidName,
     MachineEntry, MachineTable, Position, ServerName, Span, Spread, Stripes, Term,
 };
 
@@ -306,6 +306,8 @@ pub struct Layout {
     /// Units that have once reported a loss, each with the start of the segment that followed.
     /// Below it they may lack acknowledged records. Empty below [`FeatureLevel::MAJORITY_RESTART`].
     pub incomplete_below: Vec<(Identity, Position)>,
+    /// The last ejection of each site that has had one. Empty below [`FeatureLevel::EJECTIONS`].
+    pub ejections: Vec<Ejection>,
 }
 
 /// Reason why a layout is not valid.
@@ -486,6 +488,9 @@ impl Layout {
         }
         if self.removed.len() > REMOVED_MAX {
             return Err(wrong(format!("more than {REMOVED_MAX} removed units")));
+        }
+        if self.ejections.len() > EJECTIONS_MAX {
+            return Err(wrong(format!("more than {EJECTIONS_MAX} ejections")));
         }
         let mut names = BTreeSet::new();
         let mut identities = BTreeSet::new();
@@ -700,6 +705,16 @@ impl Layout {
     pub fn has_machines(&self) -> bool {
         !self.machines.entries.is_empty()
     }
+
+    /// The ejections that are in effect.
+    pub fn active_ejections(&self) -> impl Iterator<Item = &Ejection> {
+        self.ejections.iter().filter(|it| !it.is_over)
+    }
+
+    /// The ejection that keeps out the machine or server with this `name`, if any.
+    pub fn ejection_of(&self, name: &ServerName) -> Option<&Ejection> {
+        self.active_ejections().find(|it| it.site == name.site())
+    }
 }
 
 #[cfg(test)]
@@ -740,6 +755,7 @@ pub(crate) mod tests {
             level: FeatureLevel::FIRST,
             previous: None,
             incomplete_below: vec![],
+            ejections: vec![],
             machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -26,6 +26,8 @@ impl FeatureLevel {
     pub const BULK_EXPIRY: Self = Self(2);
     /// Layouts remember the units that have lost data, and the others are trusted after a restart.
     pub const MAJORITY_RESTART: Self = Self(2);
+    /// Layouts name the sites that are left out, and clients report slow appends.
+    pub const EJECTIONS: Self = Self(2);
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

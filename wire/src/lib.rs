@@ -13,6 +13,7 @@ mod access;
 mod codec;
 mod description;
 mod digest;
+mod ejection;
 mod entry;
 mod identity;
 mod layout;
@@ -37,6 +38,7 @@ pub use description::{
     CaretakerStatus, ServerDescription, ServerKind, ServerState, SpaceClass, TokenRequests,
 };
 pub use digest::ContentDigest;
+pub use ejection::{Ejection, Symptom};
 pub use entry::{BatchSlice, EntryHead, PositionHolder, Session, Stamp};
 pub use identity::{
     Address, ClusterId, Identity, Incarnation, InvalidName, MachineServer, ServerName, TraceId,

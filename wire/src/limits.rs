@@ -59,6 +59,8 @@ pub const TOKEN_SECONDS_MAX: u32 = 7 * 86_400;
 
 /// Removed units that a layout remembers.
 pub const REMOVED_MAX: usize = 64;
+/// Ejections that a layout remembers.
+pub const EJECTIONS_MAX: usize = 64;
 /// Segments that one layout may have.
 pub const SEGMENTS_MAX: usize = 4_096;
 /// Smallest stripe width. Narrow stripes scatter batches and cost the units' indexes more memory.

@@ -10,8 +10,8 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest, FeatureLevel,
-    Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position, Segment,
+    CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest, Ejection,
+    FeatureLevel, Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position, Segment,
     ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, SpaceClass, Span, Spread,
     Term, TokenRequests,
 };
@@ -92,6 +92,7 @@ enum VersionedLayout {
         level: FeatureLevel,
         previous: Option<ContentDigest>,
         incomplete_below: Vec<(Identity, Position)>,
+        ejections: Vec<Ejection>,
     },
 }
 
@@ -119,6 +120,8 @@ struct LayoutV1 {
     previous: Option<ContentDigest>,
     #[serde(skip)]
     incomplete_below: Vec<(Identity, Position)>,
+    #[serde(skip)]
+    ejections: Vec<Ejection>,
 }
 
 impl From<Layout> for VersionedLayout {
@@ -129,6 +132,7 @@ impl From<Layout> for VersionedLayout {
                 level,
                 previous: layout.previous,
                 incomplete_below: layout.incomplete_below.clone(),
+                ejections: layout.ejections.clone(),
                 layout,
             },
         }
@@ -144,10 +148,12 @@ impl From<VersionedLayout> for Layout {
                 level,
                 previous,
                 incomplete_below,
+                ejections,
             } => Self {
                 level,
                 previous,
                 incomplete_below,
+                ejections,
                 ..layout
             },
         }

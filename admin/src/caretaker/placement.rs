@@ -85,7 +85,10 @@ fn nearer_standby<'a>(
     if total < REQUESTS_MIN || since(region) <= total / 2 || since(region) <= own * 2 {
         return None;
     }
-    let mut standbys = layout.standbys.iter();
+    let mut standbys = layout
+        .standbys
+        .iter()
+        .filter(|it| layout.ejection_of(&it.name).is_none());
     Some((region, standbys.find(|it| region_of(it) == Some(region))?))
 }
 

@@ -10,8 +10,8 @@ use milonga_client::control::caretaking::{ClusterProbe, ProbedServer};
 use milonga_client::control::{caretaking, transfer};
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines};
 use milonga_wire::{
-    Chain, ClusterMode, Layout, ServerEntry, ServerKind, ServerName, ServerState, Span, Spread,
-    Stripes, Term,
+    Chain, ClusterMode, Ejection, Layout, ServerEntry, ServerKind, ServerName, ServerState, Span,
+    Spread, Stripes, Symptom, Term,
 };
 use serde::Serialize;
 
@@ -152,7 +152,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
         format!("or continue without it: {commands}")
     };
 
-    let mut found: Vec<ClusterIssue> = vec![];
+    let mut found: Vec<ClusterIssue> = layout.active_ejections().map(ejected_site).collect();
     for probed in &probe.layout_servers {
         found.extend(with(probed, deciding.to_owned()));
         found.extend(lagging_server(probed, layout));
@@ -216,6 +216,26 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(handed_over(layout));
     found.extend(inconsistent_mirror(layout));
     found
+}
+
+fn ejected_site(ejection: &Ejection) -> ClusterIssue {
+    let cure = match ejection.symptom {
+        Symptom::SlowDisk { .. } => "check its disk, and other programs that use it".to_owned(),
+        Symptom::Stalls { .. } => "check its processors, its memory and its network".to_owned(),
+        Symptom::Unreachable => {
+            format!("check the link (UDP) between it and {}", ejection.observer)
+        }
+        Symptom::FullDisk => {
+            "free space there, or give it a disk as large as the others".to_owned()
+        }
+    };
+
+    issue(
+        "ejected",
+        ejection.site.as_str(),
+        format!("is left out, since it {ejection}"),
+        format!("{cure}; it returns by itself once it works like the others"),
+    )
 }
 
 fn inconsistent_mirror(layout: &Layout) -> Option<ClusterIssue> {

@@ -21,8 +21,8 @@ pub struct MachineRow {
     pub name: String,
     /// Its address in the layout.
     pub address: String,
-    /// `up`, `joining`, `starting`, `draining`, `drained`, `removing`, or `down` if it does not
-    /// answer.
+    /// `up`, `joining`, `starting`, `ejected`, `draining`, `drained`, `removing`, or `down` if it
+    /// does not answer.
     pub state: String,
     /// Those of `layout`, `sequencer` and `standby` that the layout gives it.
     pub roles: Vec<&'static str>,
@@ -62,6 +62,9 @@ impl MachineRow {
         let state = match (&described, machine.state) {
             (Err(_), _) => "down".to_owned(),
             (Ok(found), _) if !found.is_serving => "starting".to_owned(),
+            (Ok(_), MachineState::Active) if layout.ejection_of(&machine.name).is_some() => {
+                "ejected".to_owned()
+            }
             (Ok(_), MachineState::Active) => "up".to_owned(),
             (Ok(_), MachineState::Draining) if !layout.all_servers().any(is_own) => {
                 "drained".to_owned()
@@ -112,11 +115,12 @@ pub(super) fn explain_by_machines(
     // A machine that is down while it has no part, as one that never came, explains no shortage.
     let mut servers = layout.all_servers().chain(&layout.removed);
     let is_explained = servers.any(|server| is_down(&server.name));
+    let is_any_ejected = layout.active_ejections().next().is_some();
 
     issues.retain(|issue| {
         let is_own =
             issue.code == "silent" && issue.subject.parse().is_ok_and(|name| is_down(&name));
-        !(is_own || is_explained && lacks_copies(issue))
+        !(is_own || (is_explained || is_any_ejected) && lacks_copies(issue))
     });
     let mut seen = BTreeSet::new();
     issues.retain(|issue| !lacks_copies(issue) || seen.insert(issue.code));
@@ -124,7 +128,9 @@ pub(super) fn explain_by_machines(
     let is_any_full = issues.iter().any(|issue| issue.code == "disk-full");
     let for_full_disk = fix_for_full_disk(layout, rows, issues);
     for issue in issues.iter_mut() {
-        if issue.code == "disk-full" {
+        if issue.code == "ejected" && short {
+            issue.text += "; some records have fewer copies";
+        } else if issue.code == "disk-full" {
             issue.fix.clone_from(&for_full_disk);
         } else if let Some(fix) = fix_with_machines(issue.code, is_any_full) {
             fix.clone_into(&mut issue.fix);

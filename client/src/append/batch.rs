@@ -37,6 +37,7 @@ use crate::append::saved::{RecordOutcome, RecordRange};
 use crate::append::search::find_batch;
 use crate::append::shared_write::write_shared;
 use crate::append::token::token_request;
+use crate::append::trouble::find_broken_link;
 use crate::chain::{ChainClient, NewSlice, WriteResult};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::metrics::observe;
@@ -242,6 +243,7 @@ impl<'a> BatchAppend<'a> {
         }
 
         let time = self.log.host().clock.now().since(began);
+        self.log.note_append_time(time);
         self.log.shared.latency.record(time);
         let metrics = &self.log.shared.metrics;
         observe(&metrics.append, time);
@@ -437,6 +439,11 @@ impl<'a> BatchAppend<'a> {
             {
                 return Err(why);
             }
+            if layout.active_ejections().next().is_some()
+                && let Some(why) = Box::pin(find_broken_link(self.log, layout)).await
+            {
+                return Err(why);
+            }
 
             let unlocated = self.unlocated;
             if let Some(posted) = &self.posted {
@@ -506,6 +513,7 @@ impl<'a> BatchAppend<'a> {
     fn finish(self, mut unknown: Vec<RecordRange>, why: Option<Unavailable>) -> BatchOutcome {
         if why.is_some() {
             self.log.shared.metrics.failed_appends.increment(1);
+            self.log.report_obstacle();
         }
         unknown.extend(self.unlocated.map(|(term, first)| RecordRange {
             term,

@@ -52,12 +52,12 @@ pub mod caretaking {
     pub use super::health::describe::{
         describe, is_empty, listed_servers, metrics, moved_layout_servers,
     };
+    pub use super::health::ejection::eject_outliers;
     pub use super::health::other_histories::{
         fetch_findings, find_dissenters, find_other_histories, set_other_histories_aside,
     };
     pub use super::health::probe::{ClusterProbe, ProbedServer, probe_all};
     pub use super::health::readiness::{NotReady, check_standby_ready, check_unit_ready};
-    pub use super::health::slow_units::replace_slow_units;
     pub use super::health::supervisor::changes;
     pub use super::health::watchdog::{CheckOutcome, ClusterWatchdog};
     pub use super::request::relocate::relocate;

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::cluster::options::Options;
 
+/// The shortest delay that is reported, and that counts against a server.
+pub(crate) const DELAY_MIN: Duration = Duration::from_millis(25);
+
 /// The latency that is assumed until one has been measured.
 const INITIAL_US: u64 = 2_000;
 
@@ -30,10 +33,14 @@ impl UsualLatency {
             .store(old - old / 8 + sample / 8, Ordering::Relaxed);
     }
 
+    /// The average time of the last appends.
+    pub(crate) fn usual(&self) -> Duration {
+        Duration::from_micros(self.average_us.load(Ordering::Relaxed))
+    }
+
     /// Time for which a hole is left to its writer: a small multiple of the usual latency.
     pub(crate) fn hole_wait(&self, options: &Options) -> Duration {
-        let usual = Duration::from_micros(self.average_us.load(Ordering::Relaxed));
         let most = options.hole_wait_max;
-        (usual * 8).clamp(options.hole_wait_min.min(most), most)
+        (self.usual() * 8).clamp(options.hole_wait_min.min(most), most)
     }
 }

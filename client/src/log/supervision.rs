@@ -26,6 +26,8 @@ pub(crate) struct Supervision {
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
     /// Limits reports of servers that do not answer.
     pub(crate) suspect_reports: Throttle,
+    /// Limits reports of slow appends.
+    pub(crate) delay_reports: Throttle,
     /// Limits reports of damaged records.
     pub(crate) damage_reports: Throttle,
 }

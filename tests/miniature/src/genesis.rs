@@ -104,6 +104,7 @@ impl Cluster {
             level: FeatureLevel::NEWEST,
             previous: None,
             incomplete_below: vec![],
+            ejections: vec![],
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),

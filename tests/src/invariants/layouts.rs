@@ -136,6 +136,7 @@ mod tests {
             level: milonga_wire::FeatureLevel::FIRST,
             previous: None,
             incomplete_below: vec![],
+            ejections: vec![],
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -38,8 +38,11 @@
 //! - I24 Once faults have stopped, a cluster of machines has each copy on another machine, in as
 //!   many zones as possible, and nothing on machines that have left (`scenarios/machines.rs`).
 //! - I25 Reboots give no machine a second unit for a chain
-//! - I26 While a majority of the machines runs, and has a copy of each record, each of them serves
 //!   (`scenarios/machines/old_directories.rs`).
+//! - I26 While a majority of the machines runs, and has a copy of each record, each of them serves
+//!   (`scenarios/machines/majority.rs`).
+//! - I27 Within seconds, an ill machine delays no append on the others, and it returns once it is
+//!   well (`scenarios/machines/illness.rs`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

@@ -2,7 +2,8 @@
 //!
 //! A caretaker gets the reports of one layout server, as in the binary. But it has a node of its
 //! own, so it may also crash, freeze or be cut off while that server runs. Reports are only hints:
-//! in half of the runs all are lost, and the caretakers must find each failure by themselves.
+//! in half of the runs all are lost, and the caretakers must find each failure by themselves. Those
+//! of slow appends arrive in all runs, since clients repeat them at every layout server.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -29,7 +30,8 @@ pub fn add_caretaker(workload: &Workload, cluster: &Cluster, index: usize) -> No
     let machine = CaretakerMachine {
         workload: workload.clone(),
         name: name.parse().expect("a server name"),
-        server: cluster.layout_process(index).filter(|_| gets_reports),
+        server: cluster.layout_process(index),
+        gets_reports,
     };
     workload
         .world
@@ -40,6 +42,7 @@ struct CaretakerMachine {
     workload: Workload,
     name: ServerName,
     server: Option<LayoutProcess>,
+    gets_reports: bool,
 }
 
 impl Machine for CaretakerMachine {
@@ -55,7 +58,10 @@ impl Machine for CaretakerMachine {
         let tasks = host.tasks.clone();
         let log = Log::new(host, caller, self.workload.layout.clone(), options);
         let workload = self.workload.clone();
-        let server = self.server.clone();
+        let server = self
+            .server
+            .clone()
+            .map(|server| (server, self.gets_reports));
         tasks.spawn(async move {
             let goes_on = || !workload.stop.load(Ordering::Relaxed);
             take_care(&workload.world, &log, server, &goes_on).await;
@@ -68,12 +74,12 @@ impl Machine for CaretakerMachine {
     fn crashed(&self, _: &Random) {}
 }
 
-/// Runs a caretaker with the reports of `server`, for as long as `goes_on` says so after each
-/// check.
+/// Runs a caretaker for as long as `goes_on` says so after each check. It gets the reports of
+/// `server`; if that comes with false, only those of slow appends.
 pub async fn take_care(
     world: &World,
     log: &Log,
-    server: Option<LayoutProcess>,
+    server: Option<(LayoutProcess, bool)>,
     goes_on: &(dyn Fn() -> bool + Sync),
 ) {
     let reports = Arc::new(ReportList::new(LayoutConfig::REPORTS_MAX));
@@ -84,8 +90,8 @@ pub async fn take_care(
     };
     let caretaker = Caretaker::new(log, Arc::clone(&reports), health).expect("a control client");
     let relay = async {
-        if let Some(server) = server {
-            relay_reports(world, server, &reports).await;
+        if let Some((server, gets_reports)) = server {
+            relay_reports(world, server, gets_reports, &reports).await;
         }
         std::future::pending::<()>().await;
     };
@@ -97,11 +103,25 @@ pub async fn take_care(
 }
 
 /// Passes on the reports that `server` gets, through all its restarts.
-async fn relay_reports(world: &World, mut server: LayoutProcess, to: &ReportList) {
+async fn relay_reports(
+    world: &World,
+    mut server: LayoutProcess,
+    gets_reports: bool,
+    to: &ReportList,
+) {
     loop {
         // The service itself must not be held: it has to end when its machine crashes.
         let list = server.borrow_and_update().upgrade().map(|it| it.reports());
-        let next = async { Some(list?.next().await) };
+        let next = async {
+            let list = list?;
+            loop {
+                tokio::select! {
+                    biased;
+                    received = list.next(), if gets_reports => return Some(received),
+                    () = list.slow_appends().notified() => to.slow_appends().notify_one(),
+                }
+            }
+        };
         let received = tokio::select! {
             biased;
             Ok(()) = server.changed() => continue,

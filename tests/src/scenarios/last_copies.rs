@@ -137,7 +137,7 @@ impl FaultyCluster {
         let caretaker = client("caretaker", Role::Control, true);
         world.watch({
             let world = world.clone();
-            let server = cluster.layout_process(0);
+            let server = cluster.layout_process(0).map(|server| (server, true));
             async move { take_care(&world, &caretaker, server, &|| true).await }
         });
         let has_read = Arc::new(AtomicBool::new(false));

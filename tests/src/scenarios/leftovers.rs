@@ -43,7 +43,7 @@ async fn check_leftovers(world: &World) -> Checked {
     let (_, caretaker) = connect(world, &cluster, "caretaker", Role::Control);
     world.watch({
         let world = world.clone();
-        let server = cluster.layout_process(0);
+        let server = cluster.layout_process(0).map(|server| (server, true));
         async move { take_care(&world, &caretaker, server, &|| true).await }
     });
 

@@ -4,6 +4,7 @@
 //! In half of the runs everything else fails meanwhile. In the others machines die permanently, or
 //! lose their disks: a second fault at that moment might leave a chain without a complete unit.
 
+pub mod illness;
 pub mod majority;
 pub mod old_directories;
 

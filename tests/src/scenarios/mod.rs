@@ -48,7 +48,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 31] = [
+pub const ALL: [(&str, Scenario); 32] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -59,6 +59,7 @@ pub const ALL: [(&str, Scenario); 31] = [
     ("machines", machines::play),
     ("old_directories", machines::old_directories::play),
     ("majority", machines::majority::play),
+    ("illness", machines::illness::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),

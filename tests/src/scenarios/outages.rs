@@ -43,6 +43,8 @@ pub enum Outage {
     OneAfterAnother,
     /// The disk of one unit takes 700 ms for each sync.
     SlowDisk,
+    /// A unit or the sequencer stands still for 100 ms in each 300, and there is no spare.
+    Stutter,
 }
 
 /// Runs the scenario with an outage and a write mode that the seed chooses, and no other faults.
@@ -55,6 +57,7 @@ pub fn play(world: World, _: Profile) -> BoxFuture<'static, ()> {
         Outage::Pause,
         Outage::OneAfterAnother,
         Outage::SlowDisk,
+        Outage::Stutter,
     ];
     let outage = *pick(&world.random("outage"), &all);
     play_outage(world, outage)
@@ -79,12 +82,13 @@ pub fn play_outage(world: World, outage: Outage) -> BoxFuture<'static, ()> {
             Outage::Pause => run.pause().await,
             Outage::OneAfterAnother => run.one_after_another().await,
             Outage::SlowDisk => run.slow_disk().await,
+            Outage::Stutter => run.stutter().await,
         }
         check_appends(&run.workload, &run.cluster).await;
         check_replication(&run.workload, &run.cluster, REPLICATION_WITHIN).await;
         if matches!(
             outage,
-            Outage::TwoUnitsDie | Outage::Pause | Outage::SlowDisk
+            Outage::TwoUnitsDie | Outage::Pause | Outage::SlowDisk | Outage::Stutter
         ) {
             run.check_no_term_stopped_appends().await;
         }
@@ -116,7 +120,7 @@ impl OutageRun {
             chains: 1,
             replicas: 3,
             spares: match outage {
-                Outage::OneAfterAnother => 0,
+                Outage::OneAfterAnother | Outage::Stutter => 0,
                 Outage::PartialBatch | Outage::SourcesDie | Outage::SlowDisk => 1 + random.below(2),
                 Outage::TwoUnitsDie | Outage::OlderMachine | Outage::Pause => random.below(2),
             },
@@ -311,6 +315,34 @@ impl OutageRun {
                 self.world
                     .violation(format!("{slow:?} is slow, and {before:?} became {chain:?}"));
             }
+        }
+    }
+
+    async fn stutter(&self) {
+        self.world.upgrade_programs();
+        let (_, admin) = connect(&self.workload, &self.cluster, Role::Admin);
+        if let Err(error) = admin
+            .control()
+            .apply(&ChangeRequest::Upgrade, "new programs")
+            .await
+        {
+            return self
+                .world
+                .violation(format!("the feature level stays: {error}"));
+        }
+
+        let mut needed = self.chain().await;
+        needed.push(self.cluster.servers[1][0]);
+        let ill = *pick(&self.random, &needed);
+        for _ in 0..300 {
+            self.world.freeze(ill, Duration::from_millis(100));
+            self.wait_ms(280..320).await;
+        }
+
+        let name = self.world.name(ill);
+        if self.chain().await.contains(&ill) || self.layout().await.sequencer.name == name {
+            self.world
+                .violation(format!("{name} stutters, and appends still wait for it"));
         }
     }
 

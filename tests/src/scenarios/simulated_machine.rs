@@ -230,6 +230,22 @@ impl SimulatedMachine {
             .store(true, Ordering::Relaxed);
     }
 
+    /// Makes each sync of its log units take `time`.
+    pub(super) fn set_sync_time(&self, time: Duration) {
+        self.hardware()
+            .drives
+            .values()
+            .for_each(|drive| drive.set_sync_time(time));
+    }
+
+    /// Fills its disk, as another program would, or frees it.
+    pub(super) fn set_full(&self, is_full: bool) {
+        self.hardware()
+            .drives
+            .values()
+            .for_each(|drive| drive.set_full(is_full));
+    }
+
     /// Gives the machine, which must be off, an empty disk.
     pub(super) fn wipe(&self) {
         self.state.files.remove_servers();

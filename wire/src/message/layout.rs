@@ -65,6 +65,9 @@ pub enum HealthReport {
     /// Sent by a log unit: its progress. Kept on disk, and read back by
     /// [`LayoutRequest::Progress`].
     Progress(UnitProgress),
+    /// Appends are slow, or fail at a server. The caretakers find out whether one site is to blame.
+    /// Sent only from [`crate::FeatureLevel::EJECTIONS`] on.
+    SlowAppends,
 }
 
 impl HealthReport {
@@ -72,7 +75,7 @@ impl HealthReport {
     pub fn needs(&self) -> Role {
         match self {
             Self::Holes { .. } | Self::Damaged { .. } => Role::Reader,
-            Self::Suspect { .. } => Role::Writer,
+            Self::Suspect { .. } | Self::SlowAppends => Role::Writer,
             Self::Restarting { .. } | Self::Progress(_) => Role::Control,
         }
     }

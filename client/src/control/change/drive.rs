@@ -178,7 +178,7 @@ async fn survey_cluster(
 ) -> Result<(DecidedLayout, HealthSurvey), ChangeError> {
     let known = log.shared.layouts.read().await?;
     let accepted = known.progress.iter().any(|next| next.accepted.is_some());
-    let mut survey = HealthSurvey::collect(log, &known.decided, suspect).await;
+    let mut survey = HealthSurvey::collect(log, &known.decided, suspect, &BTreeSet::new()).await;
     survey.unfinished_term |= accepted;
     Ok((known.decided, survey))
 }
@@ -244,7 +244,8 @@ async fn make_layout_with(
         let old = &known.decided.layout;
         let survey = match &mut survey {
             Some(survey) => survey,
-            None => survey.insert(HealthSurvey::collect(log, &known.decided, None).await),
+            None => survey
+                .insert(HealthSurvey::collect(log, &known.decided, None, &change.unsealed).await),
         };
 
         let mut is_newest = Ok(());

@@ -302,6 +302,7 @@ fn first_layout(
         level,
         previous: None,
         incomplete_below: vec![],
+        ejections: vec![],
         machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {

@@ -36,11 +36,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_wire::limits::REMOVED_MAX;
+use milonga_wire::limits::{EJECTIONS_MAX, REMOVED_MAX};
 use milonga_wire::{
-    Address, Chain, ClusterMode, ClusterSettings, FeatureLevel, Identity, Incarnation, Layout,
-    LayoutOrigin, MachineTable, Position, SealReply, Segment, ServerEntry, ServerKind, ServerName,
-    Span, Spread, Stripes, TermCause, WriteMode,
+    Address, Chain, ClusterMode, ClusterSettings, Ejection, FeatureLevel, Identity, Incarnation,
+    Layout, LayoutOrigin, MachineState, MachineTable, Position, SealReply, Segment, ServerEntry,
+    ServerKind, ServerName, Span, Spread, Stripes, TermCause, WriteMode,
 };
 
 use crate::chain::spans;
@@ -62,7 +62,7 @@ pub struct LayoutEdit {
     pub leave: BTreeSet<Identity>,
     /// True if these units may return automatically, after a reset.
     pub may_return: bool,
-    /// Units that are treated like failed ones, though they answer: no seal waits for them.
+    /// Servers that are treated like failed ones, though they answer: no seal waits for them.
     pub unsealed: BTreeSet<Identity>,
     /// Units that are replaced in the open segment, with their replacements.
     pub replace: BTreeMap<Identity, ServerEntry>,
@@ -129,6 +129,8 @@ pub struct LayoutEdit {
     pub relocate: BTreeMap<Identity, Address>,
     /// The table of machines. Set it only for the term after the one that it was made from.
     pub machines: Option<MachineTable>,
+    /// The next entry of its site among the ejections.
+    pub ejection: Option<Ejection>,
     /// Seconds for which a silent machine keeps its place.
     pub rebuild_after_seconds: Option<u32>,
     /// The least feature level. Set it only if all servers support it (LEVEL-1).
@@ -331,6 +333,11 @@ pub(crate) fn next(
         } else {
             vec![]
         },
+        ejections: if level >= FeatureLevel::EJECTIONS {
+            next_ejections(old, change)
+        } else {
+            vec![]
+        },
         removed: removed_units(old, change, &named, &spares),
         units: units.map(present).collect(),
         spares,
@@ -348,6 +355,10 @@ pub(crate) fn next(
     if matches!(layout.settings.mode, ClusterMode::Inconsistent { below } if below <= start) {
         layout.settings.mode = ClusterMode::Mirror;
     }
+    // The first standby that answers takes over after a failure.
+    let mut standbys = std::mem::take(&mut layout.standbys);
+    standbys.sort_by_key(|it| layout.ejection_of(&it.name).is_some());
+    layout.standbys = standbys;
     layout.placeholders.retain(|unit| named.contains(unit));
     if let Some(servers) = &change.layout_servers {
         layout.layout_servers.clone_from(servers);
@@ -398,6 +409,34 @@ fn last_loss_below(old: &Layout, unit: Identity) -> Position {
 
     let noted = old.incomplete_below.iter().find(|it| it.0 == unit);
     noted.map_or(Position::FIRST, |(_, below)| *below)
+}
+
+/// The next value of [`Layout::ejections`]. A site is readmitted as soon as any of its units is
+/// listed again (EJECT-3), or another machine takes its name. It is forgotten once it has left.
+fn next_ejections(old: &Layout, change: &LayoutEdit) -> Vec<Ejection> {
+    let servers = old.all_servers().chain(&old.removed);
+    let sites: BTreeSet<ServerName> = servers.map(|server| server.name.site()).collect();
+    let changed_site = change.ejection.as_ref().map(|it| &it.site);
+
+    let mut all = old.ejections.clone();
+    all.retain(|it| sites.contains(&it.site) && Some(&it.site) != changed_site);
+    all.extend(change.ejection.clone());
+
+    let machines = change.machines.as_ref().unwrap_or(&old.machines);
+    for ejection in &mut all {
+        let site = &ejection.site;
+        let is_new = machines.get(site).is_some_and(|now| {
+            now.state == MachineState::Joining
+                || old
+                    .machines
+                    .get(site)
+                    .is_some_and(|before| before.address != now.address)
+        });
+        ejection.is_over |= is_new || change.arrivals().any(|unit| unit.name.site() == *site);
+    }
+
+    all.drain(..all.len().saturating_sub(EJECTIONS_MAX));
+    all
 }
 
 /// The log units that the next layout may list: present and new ones.

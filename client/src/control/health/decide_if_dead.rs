@@ -54,13 +54,14 @@ fn majority_verdict(results: &[ProbeResult]) -> DeathVerdict {
 }
 
 /// Has every layout server of `layout` probe `suspect`, which is listed as a `kind`. Returns one
-/// result for each, in the layout's order. Stops early once the [`majority_verdict`] is certain or
-/// a newer layout is known.
+/// result for each, in the layout's order. Stops early once the [`majority_verdict`] is certain,
+/// the results are `enough`, or a newer layout is known.
 async fn probe_suspect(
     log: &Log,
     layout: &Layout,
     suspect: &ServerEntry,
     kind: ServerKind,
+    enough: fn(&[ProbeResult]) -> bool,
 ) -> Vec<ProbeResult> {
     let calls = log.calls.with_timeout(log.calls.within.max(WAIT));
     let request = LayoutRequest::ProbeSuspect {
@@ -94,6 +95,7 @@ async fn probe_suspect(
 
     let mut results = vec![ProbeResult::Missing; layout.layout_servers.len()];
     while majority_verdict(&results) == DeathVerdict::Undecided
+        && !enough(&results)
         && !log.is_newer_than(layout.term)
         && let Some((index, result)) = running.next().await
     {
@@ -110,12 +112,24 @@ pub(crate) async fn decide_if_dead(
     suspect: &ServerEntry,
     kind: ServerKind,
 ) -> DeathVerdict {
-    let results = probe_suspect(log, layout, suspect, kind).await;
+    let results = probe_suspect(log, layout, suspect, kind, |_| false).await;
     let verdict = majority_verdict(&results);
     if !layout.is_placeholder(suspect) {
         tracing::info!(server = %suspect.name, ?verdict, "failure confirmation");
     }
     verdict
+}
+
+/// True if `suspect` passes the probe of any layout server. Behind a broken link between two of
+/// three machines, neither end gets a majority for any verdict.
+pub(crate) async fn is_reached_by_any(
+    log: &Log,
+    layout: &Layout,
+    suspect: &ServerEntry,
+    kind: ServerKind,
+) -> bool {
+    let is_reached = |results: &[ProbeResult]| results.contains(&ProbeResult::Healthy);
+    is_reached(&probe_suspect(log, layout, suspect, kind, is_reached).await)
 }
 
 #[cfg(test)]
@@ -154,7 +168,10 @@ mod tests {
     /// Probes the first unit of `cluster` through the layout servers.
     async fn on_unit(cluster: &Cluster, log: &Log) -> Vec<ProbeResult> {
         let layout = cluster.layout();
-        probe_suspect(log, &layout, &layout.units[0], ServerKind::LogUnit).await
+        probe_suspect(log, &layout, &layout.units[0], ServerKind::LogUnit, |_| {
+            false
+        })
+        .await
     }
 
     async fn reaches_unit(cluster: &Cluster, log: &Log) -> bool {
@@ -255,7 +272,8 @@ mod tests {
             (&layout.sequencer, [HEALTHY]),
             (&layout.standbys[0], [HEALTHY]),
         ] {
-            let results = probe_suspect(&log, &layout, sequencer, ServerKind::Sequencer).await;
+            let results =
+                probe_suspect(&log, &layout, sequencer, ServerKind::Sequencer, |_| false).await;
             assert_eq!(results, expected);
         }
     }

@@ -10,7 +10,8 @@
 //!
 //! A unit that has restarted takes its free place back without waiting, unless it keeps failing. So
 //! does any unit of a machine that serves: no spare takes its place, so waiting would cost a copy.
-//! While a chain is below `min-replicas`, as many units as appends need return without waiting.
+//! The units of an ejected site stay out until it is readmitted (`ejection.rs`). While a chain is
+//! below `min-replicas`, as many units as appends need return without waiting, ejected or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,6 +46,9 @@ const RETURNS_MAX: u32 = 5;
 const STAYS: u32 = 2;
 /// Flaps after which a unit that has restarted still returns at once.
 const QUICK_FLAPS_MAX: u32 = 2;
+/// Time for which a machine must serve after one more flap, before its units return. It doubles
+/// with each further one, so it soon exceeds the time for which a flapping machine stays.
+const FLAP_WAIT: Duration = Duration::from_secs(5);
 
 /// The longest pause between two checks of a removed unit that answers.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -76,6 +80,8 @@ pub(crate) async fn maintain(log: &Log) {
 async fn return_restarted(log: &Log, own_return: &OwnReturn) {
     // Units that were tried, and are left to the ordinary return while they keep this identity.
     let mut waiting = BTreeMap::new();
+    // The first of the rounds in a row that have found each unit in its present incarnation.
+    let mut answering_since = BTreeMap::new();
     loop {
         log.pause(PAUSE_MIN).await;
         let Some(known) = log.shared.layouts.known() else {
@@ -88,18 +94,34 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
         }
 
         let tried = &waiting;
-        let restarted = join_all(layout.removed.iter().map(|unit| async move {
+        let admitted = layout
+            .removed
+            .iter()
+            .filter(|unit| layout.ejection_of(&unit.name).is_none());
+        let restarted = join_all(admitted.map(|unit| async move {
             let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
             if tried.get(&unit.identity) == Some(&now.identity) {
                 return None;
             }
             let has_restarted = now.incarnation != unit.incarnation;
-            (has_restarted || is_on_serving_machine(log, layout, unit).await)
-                .then_some((unit, now.identity))
+            (has_restarted || is_on_serving_machine(log, layout, unit).await).then_some((
+                unit,
+                now.identity,
+                now.incarnation,
+            ))
         }));
 
-        for (unit, identity) in restarted.await.into_iter().flatten() {
+        let earlier = std::mem::take(&mut answering_since);
+        for (unit, identity, incarnation) in restarted.await.into_iter().flatten() {
             let began = log.host().clock.now();
+            let since = *earlier.get(&(identity, incarnation)).unwrap_or(&began);
+            answering_since.insert((identity, incarnation), since);
+            if layout.machines.host_of(unit).is_some()
+                && began.since(since) < flap_wait(log, layout, unit).await
+            {
+                continue;
+            }
+
             // Both conditions may change at any moment, so the next round checks them again.
             if describe_writable(log, unit, layout.term).await.is_none()
                 || may_hold_missed_data(log, layout, unit).await
@@ -122,6 +144,16 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
     }
 }
 
+/// The time for which the `unit` of a machine must answer before it returns.
+async fn flap_wait(log: &Log, layout: &Layout, unit: &ServerEntry) -> Duration {
+    let excess = count_flaps(log, layout, unit)
+        .await
+        .checked_sub(QUICK_FLAPS_MAX + 1);
+    excess.map_or(Duration::ZERO, |excess| {
+        FLAP_WAIT * (1 << excess.min(RETURNS_MAX))
+    })
+}
+
 /// False for a machine that stops: its units still answer for a moment after the hand-over.
 async fn is_on_serving_machine(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
     let Some(machine) = layout.machines.host_of(unit) else {
@@ -138,11 +170,11 @@ async fn return_at_once(
     layout: &Layout,
     unit: &ServerEntry,
 ) -> Result<bool, ReturnError> {
-    if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX {
-        return Ok(false);
-    }
     if layout.machines.host_of(unit).is_some() {
         return return_unit(log, unit).await.map(|()| true);
+    }
+    if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX {
+        return Ok(false);
     }
     Ok(Box::pin(rewind_and_list(log, unit)).await?.is_some())
 }
@@ -247,7 +279,7 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
 
     for unit in &answering {
         let since = *answering_since.entry(unit.identity).or_insert(now);
-        if now.since(since) < log.options.return_after {
+        if now.since(since) < log.options.return_after || layout.ejection_of(&unit.name).is_some() {
             continue;
         }
         // A unit that soon was removed again, as behind a flapping link, has to answer for longer
@@ -317,7 +349,10 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
             && let Some(returned) = returned.take()
         {
             let stayed = origin.at_ms.saturating_sub(returned);
-            count = if u128::from(stayed) < stay && origin.cause != TermCause::MachineStopped {
+            // Ejections have their own count.
+            let has_failed = origin.cause != TermCause::MachineStopped
+                && decided.layout.ejection_of(&unit.name).is_none();
+            count = if u128::from(stayed) < stay && has_failed {
                 count + 1
             } else {
                 count / 2

@@ -1,10 +1,12 @@
 //! Failure detection, and the reactions to a failure.
 //!
-//! A change begins with the periodic check of a caretaker (`watchdog.rs`, `slow_units.rs`), or with
-//! a failed call of a client (`supervisor.rs`). `survey.rs` then asks every server for its state. A
-//! server that does not answer is only a suspect: `decide_if_dead.rs` judges it dead once the
-//! layout servers cannot reach it either. Afterwards `maintenance.rs` brings the cluster back to
-//! full replication.
+//! A change begins with the periodic check of a caretaker (`watchdog.rs`), or with a failed call of
+//! a client (`supervisor.rs`). `survey.rs` then asks every server for its state. A server that does
+//! not answer is only a suspect: `decide_if_dead.rs` judges it dead once the layout servers cannot
+//! reach it either. Afterwards `maintenance.rs` brings the cluster back to full replication.
+//!
+//! A server that lives, but works much worse than the others, is found by `outliers.rs`, and left
+//! out by `ejection.rs`.
 //!
 //! `appendable.rs` and `readiness.rs` change nothing. They answer the health checks of front ends
 //! and of servers.
@@ -12,11 +14,12 @@
 pub(crate) mod appendable;
 pub(crate) mod decide_if_dead;
 pub(crate) mod describe;
+pub(crate) mod ejection;
 pub(crate) mod maintenance;
 pub(crate) mod other_histories;
+mod outliers;
 pub(crate) mod probe;
 pub(crate) mod readiness;
-pub(crate) mod slow_units;
 pub(crate) mod supervisor;
 pub(crate) mod survey;
 pub(crate) mod unit_history;

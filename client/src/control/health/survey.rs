@@ -71,16 +71,20 @@ enum ServerHealth {
 
 impl HealthSurvey {
     /// Asks every server of the newest layout, and has the layout servers check `suspect` and those
-    /// that do not answer.
+    /// that do not answer. The `unsealed` servers are not asked, and count as failed.
     pub(crate) async fn collect(
         log: &Log,
         known: &DecidedLayout,
         suspect: Option<&ServerName>,
+        unsealed: &BTreeSet<Identity>,
     ) -> Self {
         let layout = &known.layout;
         let units = layout.units.iter().map(|unit| (unit, ServerKind::LogUnit));
         let servers = units.chain([(&layout.sequencer, ServerKind::Sequencer)]);
         let found = join_all(servers.map(|(server, kind)| async move {
+            if unsealed.contains(&server.identity) {
+                return (server, kind, ServerHealth::Failed);
+            }
             let is_suspect = suspect == Some(&server.name);
             (
                 server,
@@ -94,6 +98,9 @@ impl HealthSurvey {
             .map(|one| (one, ServerKind::Sequencer));
         let spares = layout.spares.iter().map(|one| (one, ServerKind::LogUnit));
         let ready = join_all(standbys.chain(spares).map(|(server, kind)| async move {
+            if unsealed.contains(&server.identity) {
+                return (server, None);
+            }
             (server, describe_reserve(log, layout, server, kind).await)
         }));
         let (mut found, ready) = join(found, ready).await;
@@ -283,11 +290,8 @@ impl HealthSurvey {
         }
     }
 
-    /// Adds the new units of `change` that answer, and counts those that it does not seal as down.
+    /// Adds the new units of `change` that answer.
     pub(crate) async fn adapt_to(&mut self, log: &Log, change: &LayoutEdit) {
-        self.down.extend(&change.unsealed);
-        self.descriptions
-            .retain(|unit, _| !change.unsealed.contains(unit));
         let describe = |unit| log.calls.describe_listed(unit, ServerKind::LogUnit);
         let arrivals: Vec<_> = change.arrivals().map(describe).collect();
         for description in join_all(arrivals).await.into_iter().flatten() {

@@ -599,7 +599,7 @@ impl<'a> Planner<'a> {
 
 /// True if the new unit `target` can copy all that `source` holds, and then take further records
 /// (PLACE-6). A disk as large as that of the source always can.
-pub(super) fn has_room_for_copy(target: &ServerDescription, source: &ServerDescription) -> bool {
+pub(crate) fn has_room_for_copy(target: &ServerDescription, source: &ServerDescription) -> bool {
     let margin = (source.bytes / 4).min(source.free_bytes / 2);
     target.free_bytes >= source.bytes + margin
 }

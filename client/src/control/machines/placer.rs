@@ -109,7 +109,8 @@ impl Placer {
             return is_busy;
         }
 
-        let serving = survey(log, layout).await;
+        let mut serving = survey(log, layout).await;
+        leave_out_ejected(layout, &mut serving);
         let mut facts = self.note(log, layout, &serving);
         self.stop_awaiting_kept_units(log, &mut facts).await;
         let Some(step) = next_step(layout, &facts) else {
@@ -282,10 +283,32 @@ impl Placer {
     }
 }
 
-/// True unless the machine of an earlier layout server than the caller's serves.
+/// Has ejected machines count as away, unless appends have stopped without them (EJECT-3).
+fn leave_out_ejected(layout: &Layout, serving: &mut BTreeMap<ServerName, ServingMachine>) {
+    let works = |unit: &&ServerEntry| {
+        layout
+            .machines
+            .host_of(unit)
+            .is_none_or(|it| serving.contains_key(&it.name))
+    };
+    let mut chains = layout.open_segment().chains.iter();
+    if chains.all(|chain| {
+        layout.units_of(chain).filter(works).count() >= layout.settings.needed().into()
+    }) {
+        serving.retain(|machine, _| layout.ejection_of(machine).is_none());
+    }
+}
+
+/// True unless the machine of an earlier layout server than the caller's serves. Ejected machines
+/// come last.
 async fn is_first_caretaker(log: &Log, layout: &Layout) -> bool {
     let voters = layout.layout_servers.iter();
-    for machine in voters.filter_map(|voter| layout.machines.host_of(voter)) {
+    let mut machines: Vec<_> = voters
+        .filter_map(|voter| layout.machines.host_of(voter))
+        .collect();
+    machines.sort_by_key(|machine| layout.ejection_of(&machine.name).is_some());
+
+    for machine in machines {
         if machine.name == log.caller().name {
             break;
         }

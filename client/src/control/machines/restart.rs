@@ -21,7 +21,9 @@ use crate::control::change::error::ChangeError;
 use crate::control::change::plan::{LayoutEdit, is_closed_only};
 use crate::control::copy::heal::gaps;
 use crate::control::health::describe::describe_soon;
+use crate::control::health::maintenance::return_removed_now;
 use crate::control::health::readiness::{NotReady, check_unit_ready};
+use crate::control::health::supervisor::maintain;
 use crate::control::machines::survey::describe_server;
 use crate::log::Log;
 
@@ -67,6 +69,14 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
                         Err(error) => error.into(),
                     }
                 }
+                // A slow machine is better than none (EJECT-3).
+                None if silent.is_empty()
+                    && layout.active_ejections().next().is_some()
+                    && return_removed_now(log).await =>
+                {
+                    maintain(log);
+                    HandOverError::Needed
+                }
                 None if silent.is_empty() && is_worth_waiting(layout) => HandOverError::Needed,
                 None if !silent.is_empty() && clock.now().since(began) < SILENCE_WAIT => {
                     HandOverError::Needed
@@ -87,8 +97,12 @@ fn is_worth_waiting(layout: &Layout) -> bool {
     layout.layout_servers.len() > 1 && !gaps(layout).is_empty()
 }
 
-/// The servers of other machines that do not answer.
-async fn silent_servers(log: &Log, layout: &Layout, machine: &ServerName) -> BTreeSet<Identity> {
+/// The servers of other sites that do not answer.
+pub(crate) async fn silent_servers(
+    log: &Log,
+    layout: &Layout,
+    site: &ServerName,
+) -> BTreeSet<Identity> {
     let voters = layout
         .layout_servers
         .iter()
@@ -98,7 +112,7 @@ async fn silent_servers(log: &Log, layout: &Layout, machine: &ServerName) -> BTr
     let others = voters
         .chain(standbys)
         .chain(units)
-        .filter(|(it, _)| !it.name.is_on(machine));
+        .filter(|(it, _)| it.name.site() != *site);
 
     let silent = others.map(|(server, kind)| async move {
         let description = describe_soon(log, server, kind).await;
@@ -111,19 +125,30 @@ async fn silent_servers(log: &Log, layout: &Layout, machine: &ServerName) -> BTr
         .collect()
 }
 
-/// The edit that frees `machine` of all that appends wait for; `None` if the cluster cannot do
-/// without it (STOP-1). Pure.
+/// The edit that frees `site` of all that appends wait for; `None` if the cluster cannot do without
+/// it (STOP-1). Pure.
 pub(super) fn plan_hand_over(
     layout: &Layout,
-    machine: &ServerName,
+    site: &ServerName,
     silent: &BTreeSet<Identity>,
 ) -> Option<LayoutEdit> {
-    let goes_on = |it: &&ServerEntry| !it.name.is_on(machine) && !silent.contains(&it.identity);
+    plan_hand_over_keeping(layout.settings.needed(), layout, site, silent)
+}
+
+/// [`plan_hand_over`], where each position must keep `copies_min` copies.
+pub(crate) fn plan_hand_over_keeping(
+    copies_min: u16,
+    layout: &Layout,
+    site: &ServerName,
+    silent: &BTreeSet<Identity>,
+) -> Option<LayoutEdit> {
+    let is_there = |server: &ServerEntry| server.name.site() == *site;
+    let goes_on = |it: &&ServerEntry| !is_there(it) && !silent.contains(&it.identity);
     if layout.layout_servers.iter().filter(goes_on).count() < layout.majority() {
         return None;
     }
 
-    let is_own = |unit: &&ServerEntry| unit.name.is_on(machine) && !is_closed_only(layout, unit);
+    let is_own = |unit: &&ServerEntry| is_there(unit) && !is_closed_only(layout, unit);
     let leave: BTreeSet<Identity> = layout
         .units
         .iter()
@@ -132,14 +157,14 @@ pub(super) fn plan_hand_over(
         .collect();
     for (chain, _) in layout.chains() {
         let others = layout.units_of(chain).filter(goes_on).count();
-        let is_here = layout.units_of(chain).any(|it| it.name.is_on(machine));
-        if is_here && others < layout.settings.needed().into() {
+        let is_here = layout.units_of(chain).any(is_there);
+        if is_here && others < copies_min.into() {
             return None;
         }
     }
 
     let mut sequencer = None;
-    if layout.sequencer.name.is_on(machine) {
+    if is_there(&layout.sequencer) {
         sequencer = Some(layout.standbys.iter().find(goes_on)?.name.clone());
     }
     Some(LayoutEdit {

@@ -49,6 +49,7 @@ impl Fleet {
             level: milonga_wire::FeatureLevel::FIRST,
             previous: None,
             incomplete_below: vec![],
+            ejections: vec![],
             removed: vec![],
             machines: MachineTable::default(),
             settings: ClusterSettings::new(1),

@@ -37,6 +37,7 @@ fn old() -> Layout {
         level: milonga_wire::FeatureLevel::FIRST,
         previous: None,
         incomplete_below: vec![],
+        ejections: vec![],
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(2),

@@ -1,0 +1,83 @@
+//! The part of appends in ejections (6.6a): they report delays, and a machine that is cut off from
+//! a chain sends none.
+
+use std::time::Duration;
+
+use milonga_host::join_all;
+use milonga_wire::{FeatureLevel, HealthReport, Layout, LayoutRequest, ServerKind, Symptom};
+
+use crate::cluster::retry::Unavailable;
+use crate::log::Log;
+use crate::log::latency::DELAY_MIN;
+
+/// Least time between two reports of one client.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The same for delays that are usual for the client, as under overload or at a distance.
+const USUAL_REPORT_INTERVAL: Duration = Duration::from_secs(4);
+
+impl Log {
+    /// Reports an append that has taken `time`, if that is long.
+    pub(crate) fn note_append_time(&self, time: Duration) {
+        if time >= DELAY_MIN {
+            let is_usual = time < self.shared.latency.usual() * 2;
+            self.report_at_most_every(if is_usual {
+                USUAL_REPORT_INTERVAL
+            } else {
+                REPORT_INTERVAL
+            });
+        }
+    }
+
+    /// Reports that a server is silent, or that an append has failed.
+    pub(crate) fn report_obstacle(&self) {
+        self.report_at_most_every(REPORT_INTERVAL);
+    }
+
+    /// The report goes to all layout servers: the fault may be at any of them, or on its links.
+    fn report_at_most_every(&self, interval: Duration) {
+        let report = HealthReport::SlowAppends;
+        let known = self.shared.layouts.known();
+        let Some(known) = known.filter(|it| it.layout.level >= FeatureLevel::EJECTIONS) else {
+            return;
+        };
+        let reports = &self.shared.supervision.delay_reports;
+        if !self.caller().may(report.needs()) || !reports.admit(self.host().clock.now(), interval) {
+            return;
+        }
+
+        self.background(|log| async move {
+            let Layout {
+                layout_servers,
+                term,
+                ..
+            } = &known.layout;
+            let request = LayoutRequest::Report(report);
+            let calls: Vec<_> = layout_servers
+                .iter()
+                .map(|it| log.calls.layout(it, *term, request.clone()))
+                .collect();
+            join_all(calls).await;
+        });
+    }
+}
+
+/// The error of an append on a machine that was ejected for a broken link, while that link is
+/// still needed and broken. The append would wait until its deadline, and leave holes that stop
+/// the readers on all other machines.
+pub(crate) async fn find_broken_link(log: &Log, layout: &Layout) -> Option<Unavailable> {
+    let ejection = layout.ejection_of(&log.caller().name)?;
+    let observer = Some(&ejection.observer).filter(|_| ejection.symptom == Symptom::Unreachable)?;
+    let chains = layout.open_segment().chains.iter();
+    let unit = chains
+        .flat_map(|chain| layout.units_of(chain))
+        .find(|it| it.name.is_on(observer))?;
+
+    let clock = &log.host().clock;
+    let began = clock.now();
+    let calls = log.calls.with_timeout(log.calls.within / 4);
+    let (answer, _) = tokio::join!(biased; calls.describe(unit, ServerKind::LogUnit), log.shared.layouts.refresh());
+
+    let why = format!("this machine is cut off from {observer}; use another machine");
+    (answer.is_err() && !log.is_newer_than(layout.term))
+        .then(|| Unavailable::Deadline(clock.now().since(began), why))
+}
