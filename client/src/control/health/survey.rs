@@ -70,8 +70,9 @@ enum ServerHealth {
 }
 
 impl HealthSurvey {
-    /// Asks every server of the newest layout, and has the layout servers check `suspect` and those
-    /// that do not answer. The `unsealed` servers are not asked, and count as failed.
+    /// Asks every server of the newest layout, and has the layout servers check those of the site
+    /// of `suspect`, and those that do not answer. The `unsealed` servers are not asked, and count
+    /// as failed.
     pub(crate) async fn collect(
         log: &Log,
         known: &DecidedLayout,
@@ -85,7 +86,7 @@ impl HealthSurvey {
             if unsealed.contains(&server.identity) {
                 return (server, kind, ServerHealth::Failed);
             }
-            let is_suspect = suspect == Some(&server.name);
+            let is_suspect = suspect.is_some_and(|it| it.site() == server.name.site());
             (
                 server,
                 kind,
