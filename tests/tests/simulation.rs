@@ -2,6 +2,7 @@
 
 use tests::scenarios;
 use tests::scenarios::machines::illness::{Course, Illness, play_course};
+use tests::scenarios::machines::old_directories::play_fork_of_two;
 use tests::scenarios::outages::{Outage, play_outage};
 use tests::sim::{Level, Profile, Scenario, run};
 
@@ -550,4 +551,11 @@ fn a_unit_or_sequencer_that_stutters_is_left_out() {
     for first_seed in [HEAD_TO_TAIL, PARALLEL] {
         outlives(|world, _| play_outage(world, Outage::Stutter), first_seed);
     }
+}
+
+/// H78; I24.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_machine_with_another_history_takes_no_unit_of_the_cluster() {
+    outlives_in_runs(play_fork_of_two, 1, 10);
 }

@@ -18,8 +18,11 @@ use std::time::Duration;
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Host, Moment, join_all};
-use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerKind, Span, Term, TermCause};
+use milonga_wire::{
+    Identity, Layout, Refusal, Role, ServerEntry, ServerKind, Span, Term, TermCause,
+};
 
+use crate::cluster::calls::ServerFailure;
 use crate::control::change::drive;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{CopyScope, has_short_chain, heal_scope, needs_healing};
@@ -27,6 +30,7 @@ use crate::control::copy::reset::{ResetError, reset_unit};
 use crate::control::copy::rewind::{ReturnError, rewind_and_list};
 use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
+use crate::control::health::other_histories::is_on_other_history;
 use crate::control::machines::survey::describe_machine;
 use crate::log::Log;
 
@@ -416,6 +420,15 @@ pub(crate) async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &Serv
 
 /// Lists a removed unit again: with its records if possible, and otherwise empty.
 pub(crate) async fn return_unit(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
+    // This client's history may be the wrong one. Its seal would take a unit that serves the other
+    // into a term which that one never reaches (H78).
+    if let Some(known) = log.shared.layouts.known()
+        && Box::pin(is_on_other_history(log, &known.layout, unit)).await?
+    {
+        let refusal = Refusal::declined("its machine has another history");
+        return Err(ServerFailure::Refused(unit.name.to_string(), refusal).into());
+    }
+
     match Box::pin(rewind_and_list(log, unit)).await? {
         Some(_) => Ok(()),
         None => Box::pin(reset_and_list(log, unit)).await,

@@ -462,8 +462,9 @@ async fn describe_reserve(
     (!is_ahead && !is_foreign_sequencer(log, layout, server, &now).await).then_some(now)
 }
 
-/// True if `server` is a sequencer that has taken part in a term since its restart, on a machine
-/// with another history (HISTORY-1).
+/// True if `server` is a sequencer on a machine with another history (HISTORY-1). That is checked
+/// if it has taken part in a term since a restart, or is in another term than `layout`: a seal
+/// would take it out of the history that it serves (H78).
 async fn is_foreign_sequencer(
     log: &Log,
     layout: &Layout,
@@ -471,7 +472,7 @@ async fn is_foreign_sequencer(
     now: &ServerDescription,
 ) -> bool {
     now.kind == ServerKind::Sequencer
-        && now.incarnation != server.incarnation
+        && (now.incarnation != server.incarnation || now.term != layout.term)
         && now.state != ServerState::Blank
         && matches!(is_on_other_history(log, layout, server).await, Ok(true))
 }

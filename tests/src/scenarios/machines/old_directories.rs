@@ -47,7 +47,62 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
     })
 }
 
+/// H78: the first machine starts from the time of two machines, and goes on without the second. It
+/// then reaches that again, and finds the unit that it has removed.
+pub fn play_fork_of_two(world: World, _: Profile) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let random = world.random("scenario");
+        let names = ["m1", "m2", "m3"].map(str::to_owned);
+        let profile = Profile {
+            file_bytes: Some(64 << 10),
+            ..Profile::calm()
+        };
+        let (mut operator, _, _) = Operator::new(&world, &profile, &random, &names);
+        world.allow_invalid_requests();
+        if let Err(why) = operator.fork_from_two_machines().await {
+            world.violation(why);
+        }
+    })
+}
+
 impl Operator {
+    async fn fork_from_two_machines(&mut self) -> Result<(), String> {
+        self.found().await?;
+        self.log
+            .append("first")
+            .await
+            .map_err(|error| error.to_string())?;
+        self.machines[1].start().await;
+        self.started = 2;
+        self.recover().await?;
+        let copy = self.machines[0].copy();
+        self.machines[2].start().await;
+        self.started = 3;
+        self.recover().await?;
+
+        let first = &self.machines[0];
+        let set_links = |change: fn(&World, NodeId, NodeId)| {
+            for other in &self.machines[1..] {
+                change(&self.world, first.node, other.node);
+                change(&self.world, other.node, first.node);
+            }
+        };
+        first.cut_power();
+        first.put_back(copy);
+        set_links(World::block);
+        first.start().await;
+        self.world.clock().sleep(Duration::from_secs(5)).await;
+
+        // Its terms get ahead of the cluster's.
+        let log = first.client(true);
+        for _ in 0..20 {
+            let _ = caretaking::change(&log, &LayoutEdit::default(), "alone").await;
+        }
+        self.pause(2_000).await;
+        set_links(World::unblock);
+        self.recover().await
+    }
+
     async fn play_old_directories(&mut self, clients: &[NodeId]) -> Result<(), String> {
         let mut copies = vec![self.copy_any().await];
         while self.started < self.machines.len() {
