@@ -16,7 +16,7 @@ pub(crate) mod saved;
 pub(crate) mod search;
 mod shared_write;
 mod token;
-mod trouble;
+pub(crate) mod trouble;
 
 use std::sync::Arc;
 

@@ -1,12 +1,16 @@
 //! Supervision of a front end: it starts again whenever it fails, while the servers go on (NODE-2).
 //!
 //! Only a failure of its first start that waiting cannot cure is final, such as a wrong flag.
+//!
+//! - NODE-3 A machine that was ejected for a broken link closes its front ends while that lasts.
+//!   Stock clients then use other machines; after a mere error they would keep asking this one.
 
 use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_client::Unavailable;
 use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Tasks, run_blocking};
 
@@ -61,7 +65,30 @@ pub struct FrontendRun {
     /// Its share of the process (NODE-1).
     pub budget: FrontendBudget,
     state: watch::Sender<FrontendState>,
-    stop: watch::Receiver<bool>,
+    order: watch::Receiver<FrontendOrder>,
+}
+
+/// The node's order to a front end.
+enum FrontendOrder {
+    Serve,
+    /// It must stay closed for now, for this reason.
+    Pause(Unavailable),
+    Stop,
+}
+
+impl FrontendOrder {
+    /// The reason why a run has ended without a failure, if another is to follow.
+    fn explain_end(&self) -> Option<FrontendFailure> {
+        let why = match self {
+            Self::Serve => "it was closed for a moment".to_owned(),
+            Self::Pause(why) => why.to_string(),
+            Self::Stop => return None,
+        };
+        Some(FrontendFailure {
+            fault: FrontendFault::Unavailable,
+            error: Box::<dyn Error + Send + Sync>::from(why).into(),
+        })
+    }
 }
 
 impl FrontendRun {
@@ -72,8 +99,14 @@ impl FrontendRun {
 
     /// Completes when the front end must stop.
     pub fn stopped(&self) -> BoxFuture<'static, ()> {
-        let mut stop = self.stop.clone();
-        Box::pin(async move { drop(stop.wait_for(|stops| *stops).await) })
+        let mut order = self.order.clone();
+        Box::pin(async move {
+            drop(
+                order
+                    .wait_for(|it| !matches!(it, FrontendOrder::Serve))
+                    .await,
+            );
+        })
     }
 }
 
@@ -118,7 +151,7 @@ pub struct SupervisedFrontend {
     name: &'static str,
     /// Closed once the last run has ended.
     state: watch::Receiver<FrontendState>,
-    stop: watch::Sender<bool>,
+    order: watch::Sender<FrontendOrder>,
 }
 
 impl SupervisedFrontend {
@@ -131,13 +164,13 @@ impl SupervisedFrontend {
     ) -> Self {
         let name = front_end.name();
         let (reported, state) = watch::channel(FrontendState::Starting);
-        let (stop, stopped) = watch::channel(false);
+        let (order, ordered) = watch::channel(FrontendOrder::Serve);
 
         tasks.spawn_essential(
             "supervision",
-            keep_serving(front_end, budget, clock.clone(), reported, stopped),
+            keep_serving(front_end, budget, clock.clone(), reported, ordered),
         );
-        Self { name, state, stop }
+        Self { name, state, order }
     }
 
     /// Waits until its first run serves, or has failed.
@@ -189,9 +222,19 @@ impl SupervisedFrontend {
         Err(format!("the front end for {} {trouble}", self.name))
     }
 
+    /// Keeps it closed for as long as there is an `obstacle` (NODE-3).
+    pub(crate) fn set_obstacle(&self, obstacle: Option<Unavailable>) {
+        let next = match (&*self.order.borrow(), obstacle) {
+            (FrontendOrder::Serve, Some(why)) => FrontendOrder::Pause(why),
+            (FrontendOrder::Pause(_), None) => FrontendOrder::Serve,
+            _ => return,
+        };
+        self.order.send_replace(next);
+    }
+
     /// Tells it to stop, and waits for its end.
     pub async fn stop(&self) {
-        self.stop.send_replace(true);
+        self.order.send_replace(FrontendOrder::Stop);
 
         let mut state = self.state.clone();
         while state.changed().await.is_ok() {}
@@ -203,17 +246,22 @@ async fn keep_serving(
     budget: FrontendBudget,
     clock: Clock,
     state: watch::Sender<FrontendState>,
-    stop: watch::Receiver<bool>,
+    mut order: watch::Receiver<FrontendOrder>,
 ) {
     let name = front_end.name();
-    let link = || FrontendRun {
-        budget,
-        state: state.clone(),
-        stop: stop.clone(),
-    };
 
     let mut pause = Duration::ZERO;
-    while let Err(failure) = Arc::clone(&front_end).run(link()).await {
+    loop {
+        let run = FrontendRun {
+            budget,
+            state: state.clone(),
+            order: order.clone(),
+        };
+        let ended = Arc::clone(&front_end).run(run).await;
+        let Some(failure) = ended.err().or_else(|| order.borrow().explain_end()) else {
+            return;
+        };
+
         let error = &failure.error;
         match failure.fault {
             FrontendFault::Unavailable => {
@@ -239,8 +287,23 @@ async fn keep_serving(
             return;
         };
         pause = next_pause;
-        if clock.within(pause, link().stopped()).await.is_ok() {
+        if !await_next_run(&clock, pause, &mut order).await {
             return;
         }
     }
+}
+
+/// Waits for `pause`, and then until the front end may serve. False if it is to stop.
+async fn await_next_run(
+    clock: &Clock,
+    pause: Duration,
+    order: &mut watch::Receiver<FrontendOrder>,
+) -> bool {
+    let stopped = order.wait_for(|it| matches!(it, FrontendOrder::Stop));
+    if clock.within(pause, stopped).await.is_ok() {
+        return false;
+    }
+
+    let next = order.wait_for(|it| !matches!(it, FrontendOrder::Pause(_)));
+    next.await.is_ok() && !matches!(*order.borrow(), FrontendOrder::Stop)
 }

@@ -16,7 +16,7 @@ mod servers;
 mod service;
 pub(crate) mod token;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ const START_PAUSE: Duration = Duration::from_millis(100);
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 /// Polls between two reads of the layout from a majority.
 const READ_EVERY: u32 = 3;
+/// Polls in a row that must find a broken link working before the front ends open again.
+const GOOD_LINK_POLLS: u32 = 5;
 /// Deadline of one attempt to read or change the layout.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
 /// Time within which a caretaker must call a machine that has joined.
@@ -66,6 +68,8 @@ pub(crate) struct Machine {
     front_ends: OnceLock<Vec<SupervisedFrontend>>,
     /// Set once the machine has held its share, since this start.
     has_caught_up: AtomicBool,
+    /// Polls during ejections since the last one that found a link broken.
+    good_link_polls: AtomicU32,
 }
 
 impl Machine {
@@ -96,6 +100,7 @@ impl Machine {
             service,
             front_ends: OnceLock::new(),
             has_caught_up: false.into(),
+            good_link_polls: 0.into(),
         })
     }
 
@@ -263,7 +268,30 @@ impl Machine {
         }
 
         files.refresh(entry_points(layout, address));
+
+        Box::pin(self.watch_broken_link(layout)).await;
         Ok(())
+    }
+
+    /// NODE-3. Each change costs clients their connections, so no single probe decides.
+    async fn watch_broken_link(&self, layout: &Layout) {
+        let probe = || membership::find_broken_link(&self.log, layout);
+        let broken_link = match probe().await {
+            Some(_) => probe().await,
+            None => None,
+        };
+
+        if broken_link.is_some() {
+            self.good_link_polls.store(0, Ordering::Relaxed);
+        } else if layout.ejection_of(&self.log.caller().name).is_some()
+            && self.good_link_polls.fetch_add(1, Ordering::Relaxed) < GOOD_LINK_POLLS
+        {
+            return;
+        }
+
+        for front_end in self.front_ends() {
+            front_end.set_obstacle(broken_link.clone());
+        }
     }
 
     fn front_ends(&self) -> impl Iterator<Item = &SupervisedFrontend> {

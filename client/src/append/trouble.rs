@@ -64,7 +64,7 @@ impl Log {
 /// The error of an append on a machine that was ejected for a broken link, while that link is
 /// still needed and broken. The append would wait until its deadline, and leave holes that stop
 /// the readers on all other machines.
-pub(crate) async fn find_broken_link(log: &Log, layout: &Layout) -> Option<Unavailable> {
+pub async fn find_broken_link(log: &Log, layout: &Layout) -> Option<Unavailable> {
     let ejection = layout.ejection_of(&log.caller().name)?;
     let observer = Some(&ejection.observer).filter(|_| ejection.symptom == Symptom::Unreachable)?;
     let chains = layout.open_segment().chains.iter();

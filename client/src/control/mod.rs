@@ -68,7 +68,7 @@ pub mod caretaking {
 /// The steps by which machines join, restart and leave. For `milonga-node` and the command line;
 /// they may change in any release.
 pub mod membership {
-    pub use super::machines::authors::has_author_ended;
+    pub use super::machines::authors::is_author_down;
     pub use super::machines::membership::{
         MembershipError, MembershipPreview, admit_machine, ask_machine, enrol_machine,
         find_machine, found_cluster, plan_machine_state, prepare_first_machine, set_machine_state,
@@ -77,6 +77,7 @@ pub mod membership {
     pub use super::machines::placer::place_servers;
     pub use super::machines::restart::{HandOverError, check_machine_ready, hand_over};
     pub use super::machines::survey::describe_machine;
+    pub use crate::append::trouble::find_broken_link;
 }
 
 /// Copies of a whole log, for backups, restores and mirrors. For `milonga-admin`; they may change

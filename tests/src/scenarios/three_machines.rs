@@ -161,9 +161,22 @@ impl<F: SimulatedFrontend> ThreeMachines<F> {
     pub fn kill(&self, number: usize, is_silent: bool) {
         self.world.start_faults(NetworkFaults {
             reports_closed_ports: !is_silent,
+            fails_calls_at_once: !is_silent,
             ..NetworkFaults::none()
         });
         self.machines[number].cut_power();
+    }
+
+    /// Drops all messages between two machines, or ends that.
+    pub fn set_link(&self, ends: [usize; 2], is_broken: bool) {
+        let [one, other] = ends.map(|number| self.machines[number].node);
+        let change = if is_broken {
+            World::block
+        } else {
+            World::unblock
+        };
+        change(&self.world, one, other);
+        change(&self.world, other, one);
     }
 
     /// Kills machine `number`, and waits until its new front end has read all from the log.
@@ -173,7 +186,11 @@ impl<F: SimulatedFrontend> ThreeMachines<F> {
         self.await_ready().await;
     }
 
-    async fn await_ready(&self) {
+    /// Waits until all machines serve.
+    ///
+    /// # Panics
+    /// If they do not.
+    pub async fn await_ready(&self) {
         let clock = self.world.clock();
         let began = clock.now();
         for machine in &self.machines {

@@ -31,6 +31,8 @@ pub struct NetworkFaults {
     pub lanes: u64,
     /// Machines say that the port of a crashed process is closed (QUIC-5); else they are silent.
     pub reports_closed_ports: bool,
+    /// True if a call that cannot be sent never waits for a connection attempt to time out.
+    pub fails_calls_at_once: bool,
 }
 
 impl NetworkFaults {
@@ -47,6 +49,7 @@ impl NetworkFaults {
             break_ppm: 0,
             lanes: 1,
             reports_closed_ports: false,
+            fails_calls_at_once: false,
         }
     }
 }
@@ -227,6 +230,7 @@ fn swarm_network(random: &Random) -> NetworkFaults {
         lanes: *pick(random, &[1, 1, 2, 4]),
         // Without a draw of its own, which would change the faults of the seeds that tests name.
         reports_closed_ports: matches!(latency_us_max, 500 | 10_000),
+        fails_calls_at_once: false,
     }
 }
 

@@ -169,7 +169,7 @@ fn send(
             state.trace.count("not sent");
             // At once, or after a connection attempt has timed out.
             let wait = latency(state)
-                + if chance(&state.random, 250_000) {
+                + if !state.faults.fails_calls_at_once && chance(&state.random, 250_000) {
                     state.random.below(2_000_000)
                 } else {
                     0

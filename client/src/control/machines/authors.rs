@@ -1,14 +1,11 @@
-//! Tells whether the process that appended a record has ended, so that others need not wait for its
+//! Tells whether the machine that appended a record is down, so that others need not wait for its
 //! heartbeats to time out.
-//!
-//! Silence is not enough for that. A machine that is frozen or cut off may still carry out requests
-//! which its clients would by then have repeated elsewhere.
 
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
 use milonga_host::net::CallError;
-use milonga_wire::{MachineEntry, Position, ServerKind};
+use milonga_wire::{FeatureLevel, MachineEntry, Position, ServerKind, Symptom};
 
 use crate::cluster::calls::ServerFailure;
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
@@ -17,18 +14,34 @@ use crate::control::machines::survey::describe_machine;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
 
-/// Calls to a machine, and the pause between them. The first may only find its connection broken.
-const CALLS_MAX: u32 = 3;
+/// Pause between two calls to a machine. The first may only find its connection broken.
 const CALL_PAUSE: Duration = Duration::from_millis(20);
 
-/// True if a machine has appended the record at `position`, and has no process now: its port is
-/// closed, and the layout servers confirm its failure. False if any of that is unknown.
-pub fn has_author_ended(log: &Log, position: Position) -> BoxFuture<'_, bool> {
+/// True if a machine has appended the record at `position`, and cannot append now. Either it was
+/// since ejected for a broken link. Or its port is closed or it stays silent for `silence`, and the
+/// layout servers confirm its failure. False if any of that is unknown.
+///
+/// A silent machine may go on later, with requests that its clients have repeated elsewhere.
+/// Release 0.3.0 would carry those out, so silence does not count at its feature level.
+pub fn is_author_down(log: &Log, position: Position, silence: Duration) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         let Some(machine) = find_author(log, position).await else {
             return false;
         };
-        is_port_closed(log, &machine).await && is_failure_confirmed(log, &machine).await
+        if is_cut_off_since(log, &machine, position) {
+            return true;
+        }
+
+        is_absent(log, &machine, silence).await && is_failure_confirmed(log, &machine).await
+    })
+}
+
+/// An ejection begins a segment. A record there shows that the link works again.
+fn is_cut_off_since(log: &Log, machine: &MachineEntry, position: Position) -> bool {
+    log.shared.layouts.known().is_some_and(|known| {
+        let ejection = known.layout.ejection_of(&machine.name);
+        ejection.is_some_and(|it| it.symptom == Symptom::Unreachable)
+            && position < known.layout.open_segment().start
     })
 }
 
@@ -49,20 +62,28 @@ async fn find_author(log: &Log, position: Position) -> Option<MachineEntry> {
         .cloned()
 }
 
-async fn is_port_closed(log: &Log, machine: &MachineEntry) -> bool {
-    for _ in 0..CALLS_MAX {
-        match describe_machine(log, machine).await {
-            Err(ServerFailure::Call(CallError::PortClosed { .. })) => return true,
-            Err(ServerFailure::Call(CallError::Lost { .. } | CallError::NotSent { .. })) => {
-                log.pause(CALL_PAUSE).await;
+/// True if the port of `machine` is closed, or nothing answers there for `silence`.
+async fn is_absent(log: &Log, machine: &MachineEntry, silence: Duration) -> bool {
+    let is_port_closed = async {
+        loop {
+            match describe_machine(log, machine).await {
+                Err(ServerFailure::Call(CallError::PortClosed { .. })) => return true,
+                Err(ServerFailure::Call(_)) => log.pause(CALL_PAUSE).await,
+                Ok(_) | Err(_) => return false,
             }
-            Ok(_) | Err(_) => break,
         }
-    }
-    false
+    };
+    log.host()
+        .clock
+        .within(silence, is_port_closed)
+        .await
+        .unwrap_or_else(|_| {
+            let known = log.shared.layouts.known();
+            known.is_some_and(|it| it.layout.level >= FeatureLevel::EJECTIONS)
+        })
 }
 
-/// A firewall between two machines may also say that a port is closed.
+/// The fault may lie between the two machines. A firewall may even say that a port is closed.
 async fn is_failure_confirmed(log: &Log, machine: &MachineEntry) -> bool {
     while let Some(known) = log.shared.layouts.known() {
         let layout = &known.layout;

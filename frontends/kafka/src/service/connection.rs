@@ -171,9 +171,7 @@ async fn serve_frames(
             access = Box::pin(await_quota(services, &login, pause)).await?;
         }
 
-        // The request may have waited in the socket while this process was suspended. Without
-        // the log, answers would name this front end as a leader.
-        if period.is_none() || services.follower.online_period() != period {
+        if !is_still_in(services, period, header.api).await {
             finish_writes(clock, &mut writes, &mut writer).await?;
             return Err(ConnectionError::Outage);
         }
@@ -212,6 +210,25 @@ async fn serve_frames(
         };
         send_if_current(services, &login, &mut writer, answer.response).await?;
     }
+}
+
+/// True if the `period` in which a connection began still lasts. Its request may have waited in the
+/// socket while this process was suspended. Without the log, answers would name it as a leader.
+async fn is_still_in(services: &Services, period: Option<u64>, api: ApiKey) -> bool {
+    // These do no harm when they are late, and must not wait for the log.
+    let is_harmless = matches!(
+        api,
+        ApiKey::ApiVersions
+            | ApiKey::Fetch
+            | ApiKey::Heartbeat
+            | ApiKey::Metadata
+            | ApiKey::FindCoordinator
+            | ApiKey::ListOffsets
+    );
+
+    period.is_some()
+        && (is_harmless || services.membership.renew_listing_lease().await)
+        && services.follower.online_period() == period
 }
 
 fn names_librdkafka(request: &RequestFrame) -> bool {

@@ -26,7 +26,7 @@ pub(crate) struct LogFollower {
     address: BrokerAddress,
     /// Time of the last sync with the log; `None` if the cluster has handed over since.
     synced: Mutex<Option<Moment>>,
-    /// Number of times that it has synced again after [`OFFLINE_AFTER`] without the log.
+    /// Number of times that it was dropped, or has synced after [`OFFLINE_AFTER`] without the log.
     outages: watch::Sender<u64>,
     /// Changes with each request of a client.
     requests: watch::Sender<()>,
@@ -82,6 +82,11 @@ impl LogFollower {
         is_online.then(|| *self.outages.borrow())
     }
 
+    /// Begins a new period, and so closes all connections.
+    pub(crate) fn end_period(&self) {
+        self.outages.send_modify(|count| *count += 1);
+    }
+
     /// Notes a client's request, which ends quiet pauses.
     pub(crate) fn note_request(&self) {
         self.requests.send_replace(());
@@ -127,7 +132,7 @@ impl LogFollower {
         }
 
         if self.online_period().is_none() {
-            self.outages.send_modify(|count| *count += 1);
+            self.end_period();
         }
         *self.synced.lock() = Some(self.namespace.clock().now());
         Ok(())

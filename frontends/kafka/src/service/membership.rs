@@ -1,11 +1,14 @@
 //! A front end among the others of its namespace: its id, its heartbeats, its share of the work.
+//!
+//! - KAFKA-89 A front end that was dropped while its machine was silent takes no further change
+//!   from an earlier connection. That client may have repeated its request elsewhere, and gone on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
-use milonga_client::control::membership::has_author_ended;
+use milonga_client::control::membership::is_author_down;
 use milonga_host::sync::Mutex;
 use milonga_host::{Moment, join_all};
 use milonga_objects::{OpenError, View};
@@ -14,17 +17,20 @@ use milonga_store::topics::catalog::{
 };
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::partitioner::murmur2;
-use milonga_wire::Position;
+use milonga_wire::{Position, Role, Term};
 use tokio_util::sync::CancellationToken;
 
-use crate::service::log_follower::LogFollower;
+use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
 use crate::service::namespace::Namespace;
 
 /// Heartbeat interval of a front end.
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// Time without a heartbeat after which a front end counts as stopped.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Least time between the starts of two searches for front ends whose machine has ended.
+/// Least silence of a machine before its front end is dropped. So one that has read the catalogue
+/// within this time has not slept through that.
+const LISTING_LEASE: Duration = Duration::from_secs(1);
+/// Least time between the starts of two searches for front ends whose machine is down.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Time from the start of such a search for which answers wait for it.
 const SEARCH_WAIT: Duration = Duration::from_millis(500);
@@ -69,8 +75,14 @@ pub(crate) struct Membership {
     stopped_since: Mutex<Position>,
     /// The last heartbeat of each front end, and when it was first seen here.
     heartbeats: Mutex<BTreeMap<i32, (Position, Moment)>>,
-    /// The start of the last search for ended front ends, and a token that its end cancels.
+    /// The start of the last search for failed machines, and a token that its end cancels.
     search: Mutex<Option<(Moment, CancellationToken)>>,
+    /// The term at the last check of the heartbeats.
+    checked_term: Mutex<Option<Term>>,
+    /// The last position at which this front end is known to have been marked as stopped.
+    last_stop: Mutex<Option<Position>>,
+    /// The end of the last lease that a request has waited for.
+    lease_end: Mutex<Moment>,
 }
 
 impl Membership {
@@ -95,7 +107,9 @@ impl Membership {
             unreachable!("the catalogue admits every front end that starts");
         };
 
+        let last_stop = namespace.read_stale(|catalog| catalog.last_stop_of(broker));
         Ok(Self {
+            lease_end: Mutex::new(namespace.clock().now()),
             namespace,
             follower,
             address,
@@ -107,6 +121,8 @@ impl Membership {
             stopped_since: Mutex::new(adopted.next()),
             heartbeats: Mutex::default(),
             search: Mutex::default(),
+            checked_term: Mutex::default(),
+            last_stop: Mutex::new(last_stop),
         })
     }
 
@@ -182,8 +198,52 @@ impl Membership {
         (brokers, read)
     }
 
-    /// Marks the front ends of machines that have ended as stopped, ahead of their timeouts. Call
-    /// it before a client is told where to go: it may ask because it has just lost a connection.
+    /// Ends the period between outages if the others have dropped this front end (KAFKA-89). Call
+    /// it before a request that changes something. False if that cannot be told.
+    pub(crate) async fn renew_listing_lease(&self) -> bool {
+        let namespace = &self.namespace;
+        if namespace.log().caller().role != Role::Machine {
+            return true;
+        }
+
+        let clock = namespace.clock();
+        let is_stale = || {
+            namespace
+                .objects()
+                .age()
+                .is_none_or(|age| age >= LISTING_LEASE)
+        };
+        if is_stale() && clock.now() >= *self.lease_end.lock() && !self.is_offline() {
+            // The first sync may have begun before a stall. If the second is slow, too, the cause
+            // is overload, and requests must not wait for one sync each.
+            let sync = Box::pin(async {
+                namespace.catalog.sync().await.is_ok()
+                    && (!is_stale() || namespace.catalog.sync().await.is_ok())
+            });
+            if !clock.within(OFFLINE_AFTER, sync).await.unwrap_or(false) {
+                return false;
+            }
+            *self.lease_end.lock() = clock.now().plus(LISTING_LEASE);
+        }
+
+        self.end_period_if_dropped();
+        true
+    }
+
+    /// At a shutdown, the mark is its own.
+    fn end_period_if_dropped(&self) {
+        let stop = self
+            .namespace
+            .read_stale(|catalog| catalog.last_stop_of(self.broker_id()));
+        let mut known = self.last_stop.lock();
+        if stop > *known && !self.shutdown.is_cancelled() {
+            *known = stop;
+            self.follower.end_period();
+        }
+    }
+
+    /// Marks the front ends of machines that are down as stopped, ahead of their timeouts. Call it
+    /// before a client is told where to go: it may ask because it has just lost a connection.
     pub(crate) async fn drop_ended(&self) {
         let known = self.namespace.log().layout().await;
         if !known.is_ok_and(|known| known.layout.has_machines()) {
@@ -285,8 +345,18 @@ impl Membership {
         }
     }
 
-    /// Writes a heartbeat if it is due, and marks front ends that timed out as stopped.
+    /// Writes a heartbeat if it is due, and marks front ends as stopped that have timed out, or
+    /// whose machine has caused a new term.
     pub(crate) async fn check_heartbeats(&self) {
+        let log = self.namespace.log();
+        if log.caller().role == Role::Machine {
+            self.end_period_if_dropped();
+            let term = log.layout().await.ok().map(|known| known.layout.term);
+            if std::mem::replace(&mut *self.checked_term.lock(), term) != term {
+                self.start_search();
+            }
+        }
+
         let now = self.namespace.clock().now();
         let listed = self.namespace.read_stale(|catalog| {
             let running = catalog.brokers();
@@ -350,13 +420,13 @@ impl Membership {
 
 /// Has no effect if the front end has written a later heartbeat than `renewed`.
 async fn drop_if_ended(namespace: &Namespace, broker: i32, renewed: Position) {
-    if has_author_ended(namespace.log(), renewed).await
+    if is_author_down(namespace.log(), renewed, LISTING_LEASE).await
         && namespace
             .change(&CatalogUpdate::Leave { broker, renewed })
             .await
             .is_ok()
     {
-        tracing::info!(broker, "the machine of a front end has ended");
+        tracing::info!(broker, "the machine of a front end is down");
     }
 }
 

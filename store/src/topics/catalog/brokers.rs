@@ -61,6 +61,11 @@ impl Catalog {
         all.filter_map(|(id, broker)| Some((id, &broker.address, broker.renewed?)))
     }
 
+    /// The position at which a front end was last marked as stopped, even if it has joined since.
+    pub fn last_stop_of(&self, broker: i32) -> Option<Position> {
+        self.brokers.get(usize::try_from(broker).ok()?)?.ended
+    }
+
     /// Front ends that stopped since a position, the latest first.
     pub fn stopped_brokers(&self, since: Position) -> Vec<(i32, &BrokerAddress)> {
         let all = (0..).zip(&self.brokers);

@@ -3,6 +3,7 @@
 
 mod consumer_check;
 mod consumers;
+mod failover;
 mod producers;
 mod reading;
 mod share_check;
@@ -37,26 +38,6 @@ fn consumer_groups_skip_nothing_and_copy_each_record_once() {
 #[test]
 fn a_share_group_accepts_each_record_or_writes_one_dead_letter() {
     World::simulate(3, SECOND * 30, run_shares);
-}
-
-/// A silent machine may still carry out old requests, so it keeps its work until its timeout.
-#[test]
-fn the_first_answer_after_a_kill_names_another_coordinator() {
-    for is_silent in [false, true] {
-        World::simulate(4, SECOND, async |world| {
-            let killed = world.find_coordinator("g").await.unwrap();
-            world.idle(1_000).await;
-
-            world.machines.kill(killed.into(), is_silent);
-            let named = loop {
-                if let Some(port) = world.find_coordinator("g").await {
-                    break port;
-                }
-            };
-
-            assert_eq!(named == killed, is_silent);
-        });
-    }
 }
 
 #[test]
