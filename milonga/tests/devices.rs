@@ -362,8 +362,8 @@ async fn short_stalls_of_a_disk_cost_its_unit_at_most_one_eviction() {
     field.is_well();
     outcomes.all_acknowledged();
     outcomes.is_all_of(&field.log).await;
-    // One term removes the unit, one lists the spare.
-    assert!(after.layout.term.0 <= 2, "{:?}", field.makers());
+    // One term removes the unit, one lists the spare, and one may end an ejection.
+    assert!(after.layout.term.0 <= 3, "{:?}", field.makers());
     let others = (2..=6).map(|number| format!("unit-{number}"));
     for other in others {
         assert!(lists(&after.layout, &other), "{other} left");

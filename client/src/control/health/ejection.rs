@@ -9,7 +9,7 @@
 //!
 //! - EJECT-2 An ejection leaves a majority of the layout servers, and `min-replicas` copies of each
 //!   position, but at least two, on sites that answer; or a spare takes the place.
-//! - EJECT-3 An ejection gives way when appends stop for lack of units.
+//! - EJECT-3 An ejection gives way when appends stop for lack of units, unless its disk is full.
 //! - EJECT-4 The probation of a site doubles with each ejection in short succession.
 
 use std::collections::BTreeMap;
@@ -248,8 +248,10 @@ async fn is_to_blame(
     }
 
     match symptom {
-        // Copies may explain these.
-        Symptom::SlowDisk { .. } | Symptom::Stalls { .. } => gaps(layout).is_empty(),
+        // Copies may explain these. And a unit that leaves full disks may find no room to return.
+        Symptom::SlowDisk { .. } | Symptom::Stalls { .. } => {
+            gaps(layout).is_empty() && writable_units(samples).all(|it| it.refused_space.is_none())
+        }
         // With more machines, placement sends new records past the full one.
         Symptom::FullDisk => layout.machines.members().count() <= layout.settings.replicas.into(),
         // Only the links of a machine carry appends. A dead server is removed anyway, and one that
@@ -320,6 +322,11 @@ async fn plan_ejection(log: &Log, layout: &Layout, ejection: Ejection) -> Option
             None if layout.level >= FeatureLevel::EJECTIONS && keeps_places(None) => {}
             None => return None,
         }
+    }
+
+    // No layout would note it, so nothing would keep a sequencer from moving back.
+    if layout.level < FeatureLevel::EJECTIONS && join.is_empty() {
+        return None;
     }
 
     // Spares keep appends going, whatever `min-replicas` is, and soon have the older records.
@@ -521,9 +528,11 @@ fn can_serve(ejection: &Ejection, samples: &[Sample]) -> bool {
     let Some((own, now)) = own.and_then(|own| Some((own, own.description.as_ref()?))) else {
         return false;
     };
-    if ejection.symptom != Symptom::FullDisk || now.kind != ServerKind::LogUnit {
-        return now.kind != ServerKind::LogUnit
-            || own.written_in.is_some() && now.refused_space.is_none();
+    if now.kind != ServerKind::LogUnit {
+        return true;
+    }
+    if ejection.symptom != Symptom::FullDisk && now.refused_space.is_none() {
+        return own.written_in.is_some();
     }
 
     let others = writable_units(samples).filter(|it| it.name != now.name);

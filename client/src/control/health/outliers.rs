@@ -84,6 +84,8 @@ struct Streak {
     count: u32,
     count_of_disk: u32,
     total: Duration,
+    /// False while every answer was late, as behind a link that has just become longer.
+    has_prompt_answer: bool,
 }
 
 /// The observations of one site.
@@ -123,6 +125,7 @@ impl OutlierDetector {
         self.rounds = 0;
         for record in self.sites.values_mut() {
             record.round_trip = None;
+            record.streak.take_if(|streak| !streak.has_prompt_answer);
         }
     }
 
@@ -159,6 +162,9 @@ impl OutlierDetector {
                 .filter(|_| is_new);
             if let Some(delay) = delay {
                 record.extend_streak(now, delay);
+            }
+            if let Some(streak) = &mut record.streak {
+                streak.has_prompt_answer |= timing.answer < DELAY_MIN;
             }
             // An observer that loses packets finds all others late, though seldom at once.
             if is_new && timing.find_delay(&timings, Reference::Quickest).is_some() {
@@ -219,10 +225,11 @@ impl OutlierDetector {
             return (now.since(since) >= FULL_DISK_FOR).then_some(Symptom::FullDisk);
         }
 
-        let symptom = record.streak.as_ref()?.symptom()?;
+        let streak = record.streak.as_ref()?;
+        let symptom = streak.symptom()?;
         let is_certain = match symptom {
             Symptom::SlowDisk { .. } => is_far_busier(sample, samples),
-            _ => self.rounds >= STALLS_ROUNDS_MIN,
+            _ => self.rounds >= STALLS_ROUNDS_MIN && streak.has_prompt_answer,
         };
         is_certain.then_some(symptom)
     }
@@ -264,6 +271,7 @@ impl SiteRecord {
             count: 0,
             count_of_disk: 0,
             total: Duration::ZERO,
+            has_prompt_answer: false,
         });
         streak.last = now;
         streak.count += 1;

@@ -104,11 +104,13 @@ async fn a_site_that_stands_still_for_a_third_of_the_time_is_an_outlier() {
 #[tokio::test(start_paused = true)]
 async fn distance_slow_seconds_and_rare_stalls_make_no_outlier() {
     let distant = |now_ms: u64| sample(1, 80 + now_ms % 60, 90);
+    let moved_away = |now_ms: u64| sample(1, if now_ms < 1_000 { 1 } else { 150 }, 3);
     let slow_seconds = |now_ms: u64| sample(1, 1, if now_ms % 10_000 < 2_000 { 90 } else { 3 });
     let rare_stalls =
         |now_ms: u64| sample(1, 1 + (now_ms % 1_000).saturating_sub(900).min(1) * 90, 3);
 
     assert_eq!(with_odd_site(600, distant), None);
+    assert_eq!(with_odd_site(10, moved_away), None);
     assert_eq!(with_odd_site(600, slow_seconds), None);
     assert_eq!(with_odd_site(600, rare_stalls), None);
 }
