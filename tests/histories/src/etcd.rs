@@ -5,11 +5,13 @@
 //! `check.rs` compares everything with it. Written values are unique.
 
 mod check;
+pub mod drill;
 mod front_ends;
 mod run;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt};
+use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Clock, Moment, Random};
 use serde_json::{Value, json};
 
@@ -31,6 +34,8 @@ const LAST: &str = "last";
 const LEASED: char = 'L';
 /// Keys without a lease.
 const KEYS: u64 = 6;
+/// Average number of requests after which a client chooses its front end again.
+const STAYS_FOR: u64 = 20;
 /// Lifetime of leases.
 const TTL: Duration = Duration::from_secs(3);
 /// Maximum time until all leases have ended: longer than every fault with its consequences.
@@ -61,6 +66,8 @@ pub trait FrontEnds: Send + Sync {
 #[derive(Debug, Default)]
 pub struct Progress {
     answered: AtomicU64,
+    /// Number of acknowledged changes, by front end.
+    changed: Mutex<BTreeMap<u64, u64>>,
     is_over: AtomicBool,
 }
 
@@ -68,6 +75,11 @@ impl Progress {
     /// Number of answers.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
+    }
+
+    /// Number of changes that a front end has acknowledged.
+    pub fn changed_at(&self, front_end: u64) -> u64 {
+        self.changed.lock().get(&front_end).copied().unwrap_or(0)
     }
 
     /// Lets all clients finish.
@@ -202,6 +214,10 @@ impl Client<'_> {
         let mut known = 0;
         while !self.progress.is_over() {
             self.clock.sleep(self.random.jittered(self.pause)).await;
+            // Otherwise a front end that has failed once would not get its clients back.
+            if self.random.below(STAYS_FOR) == 0 {
+                self.at = self.random.below(self.front_ends.count());
+            }
             if with_leases {
                 self.hold_lease().await;
                 continue;
@@ -276,6 +292,9 @@ impl Client<'_> {
             Some(answer) => answer_of(&request, &answer),
             None => Answer::Unknown,
         };
+        if matches!(answer, Answer::Done(_, true, _)) {
+            *self.progress.changed.lock().entry(self.at).or_default() += 1;
+        }
         self.history.operations.push(Operation {
             key,
             request,

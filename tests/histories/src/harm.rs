@@ -78,8 +78,8 @@ impl Harm {
                     lose(way, "numgen random mod 100 < 20")?;
                 }
             }
-            Self::FailedDisk => strace = Some(inject(server, "error=EIO")?),
-            Self::LyingDisk => strace = Some(inject(server, "retval=0")?),
+            Self::FailedDisk => strace = Some(inject(server.pid, "error=EIO")?),
+            Self::LyingDisk => strace = Some(inject(server.pid, "retval=0")?),
             Self::FullDisk => disks.fill(&server.name)?,
             Self::PowerCut => disks.cut_power(cluster, &server.name)?,
         }
@@ -87,10 +87,10 @@ impl Harm {
     }
 }
 
-/// Replaces the result of every sync of a server.
-fn inject(server: &Server, result: &str) -> Result<Child> {
+/// Replaces or delays the result of every sync of a process.
+pub(super) fn inject(pid: Option<u32>, result: &str) -> Result<Child> {
     const SYNCS: &str = "fdatasync,fsync";
-    let pid = server.pid.context("it runs")?.to_string();
+    let pid = pid.context("it runs")?.to_string();
     let mut strace = Command::new("strace");
     let strace = strace
         .args(["-f", "-qq", "-o", "/dev/null", "-p", &pid])

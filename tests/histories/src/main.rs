@@ -15,9 +15,10 @@ use clap::{Parser, Subcommand, ValueEnum};
 use histories::client::{self, ClientArgs, MAPS};
 use histories::clocks::shift_clock;
 use histories::etcd;
+use histories::etcd::drill::{self, DrillArgs};
 use histories::plant::Plant;
 use histories::run::{self, RunOptions};
-use histories::sandbox::run_in_namespaces;
+use histories::sandbox::{own_network, run_in_namespaces, run_on_router};
 use milonga_host::Random;
 
 /// First arguments of `milonga` that a cluster and its front ends need.
@@ -64,6 +65,10 @@ enum Verb {
         #[command(flatten)]
         checked: CheckArgs,
     },
+    /// Checks that etcd's clients are served, and correctly, while each fault of machines lasts.
+    ///
+    /// Needs root and the packages iproute2, nftables, strace and e2fsprogs.
+    Drill(DrillArgs),
     /// Runs one client process.
     #[command(hide = true)]
     Client(ClientArgs),
@@ -167,6 +172,12 @@ fn work(cli: Cli) -> Result<ExitCode> {
     match cli.verb {
         Some(Verb::Client(args)) => client::run(&args).map(|()| ExitCode::SUCCESS),
         Some(Verb::Check { dir, checked }) => check(&dir, &checked),
+        Some(Verb::Drill(args)) => match own_network() {
+            Some(network) => Ok(ExitCode::from(u8::from(!drill::run_all(
+                &args, &network, say,
+            )?))),
+            None => run_on_router(drill::MACHINES_MAX).context("skipped"),
+        },
         None if cli.run.harm => match run_in_namespaces().context("skipped")? {
             Some(code) => Ok(code),
             None => record_and_check(&cli.run, cli.checked),

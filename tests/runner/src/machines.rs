@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use crate::network::Network;
 use crate::process::{Process, command_of, output_of};
 
-/// The port for other machines and native clients.
+/// The default of [`Machines::quic_port`].
 const QUIC_PORT: u16 = 7000;
 /// Roles that get a cluster file, such as `writer.toml`, as in `milonga dev`.
 const CLIENT_ROLES: [&str; 4] = ["control", "trusted", "writer", "reader"];
@@ -28,6 +28,8 @@ pub struct Machines {
     pub network: String,
     /// Puts each on the node of its number instead.
     pub namespaces: Option<Network>,
+    /// Their port for other machines and native clients.
+    pub quic_port: u16,
     /// More flags for the start that begins the cluster, such as `--restore`.
     pub founding_flags: Vec<String>,
     home: PathBuf,
@@ -63,6 +65,7 @@ impl Machines {
             open_files_max: None,
             network,
             namespaces: None,
+            quic_port: QUIC_PORT,
             founding_flags: vec![],
             home: home.to_owned(),
             processes: BTreeMap::new(),
@@ -73,7 +76,7 @@ impl Machines {
 
     /// The address of a machine for its peers and for native clients.
     pub fn address(&self, number: usize) -> String {
-        self.port(number, QUIC_PORT)
+        self.port(number, self.quic_port)
     }
 
     /// The address of any port of a machine.

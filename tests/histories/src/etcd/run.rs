@@ -11,7 +11,7 @@ use milonga_host::{Clock, Random};
 use serde::Serialize;
 
 use super::front_ends::{FrontEndProcesses, MachineFrontEnds};
-use super::{Answer, FrontEnds, Progress, check, record};
+use super::{Answer, FrontEnds, History, Progress, check, record};
 use crate::faults::Faults;
 use crate::run::{RunOptions, enough, start_cluster, stopping};
 
@@ -39,6 +39,24 @@ pub struct EtcdReport {
 }
 
 impl EtcdReport {
+    /// Checks `history`.
+    pub(super) fn of(seed: u64, history: &History, faults: BTreeMap<String, u64>) -> Self {
+        let count = |is_it: fn(&Answer) -> bool| {
+            let answers = history.operations.iter().map(|operation| &operation.answer);
+            answers.filter(|answer| is_it(answer)).count()
+        };
+        Self {
+            seed,
+            operations: history.operations.len(),
+            refused: count(|answer| matches!(answer, Answer::Refused)),
+            unknown: count(|answer| matches!(answer, Answer::Unknown)),
+            revisions: history.watched[0].len(),
+            renewals: history.renewals.len(),
+            faults,
+            violations: check(history),
+        }
+    }
+
     /// The report as text.
     pub fn text(&self) -> String {
         let Self {
@@ -123,19 +141,5 @@ pub async fn run(
     cluster.wait_until_healthy().await?;
     cluster.verify().await?;
     cluster.stop()?;
-    let count = |is_it: fn(&Answer) -> bool| {
-        let answers = history.operations.iter().map(|operation| &operation.answer);
-        answers.filter(|answer| is_it(answer)).count()
-    };
-    let report = EtcdReport {
-        seed: wanted.seed,
-        operations: history.operations.len(),
-        refused: count(|answer| matches!(answer, Answer::Refused)),
-        unknown: count(|answer| matches!(answer, Answer::Unknown)),
-        revisions: history.watched[0].len(),
-        renewals: history.renewals.len(),
-        faults: faults.made().clone(),
-        violations: check(&history),
-    };
-    Ok(report)
+    Ok(EtcdReport::of(wanted.seed, &history, faults.made().clone()))
 }
