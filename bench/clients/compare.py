@@ -41,7 +41,6 @@ FREE_BYTES_MIN = 5e9
 def parse_options():
     parser = argparse.ArgumentParser(prog="compare.sh", description=__doc__)
     workloads, names = sum(GROUPS.values(), []), sum(PEERS.values(), BUILDS)
-    cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "milonga-compare")
     add, choice = parser.add_argument, {"nargs": "+", "metavar": "NAME", "help": "default: all of %(choices)s"}
     add("milonga", type=absolute, help="the program")
     add("--before", type=absolute, metavar="PROGRAM", help="another build, which takes the same turns")
@@ -52,7 +51,7 @@ def parse_options():
     add("--turns", type=int, default=3, help="default: %(default)s")
     add("--curve-turns", type=int, default=1, metavar="TURNS", help="for each point of a curve; default: %(default)s")
     add("--warm-up", type=float, default=240, metavar="SECONDS", help="of Kafka's JVMs; default: %(default)s")
-    add("--cache", type=absolute, default=cache, metavar="DIR", help="keeps Kafka, etcd and the load generator")
+    add("--cache", type=absolute, default=systems.CACHE, metavar="DIR", help="keeps Kafka, etcd and the load generator")
     add(
         "--postgres",
         type=absolute,

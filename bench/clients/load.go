@@ -68,6 +68,8 @@ func main() {
 		"put-n":         func() { keys(clientCount(), clientCount(), true) },
 		"insert-n":      func() { insert(clientCount()) },
 		"put-paced":     pacedPuts,
+		"put-retried":   retriedPuts,
+		"produce-paced": pacedProduces,
 		"list-json":     listJSON,
 		"flood-kafka":   func() { flood(guessAtKafka) },
 		"flood-etcd":    func() { flood(guessAtEtcd()) },
@@ -118,6 +120,7 @@ func report(count int, start time.Time, times []time.Duration) {
 	result := map[string]float64{"count": float64(count), "rate": float64(count) / time.Since(start).Seconds()}
 	slices.Sort(times)
 	result["p50"], result["p99"] = times[len(times)/2].Seconds()*1e3, times[len(times)*99/100].Seconds()*1e3
+	result["max"] = times[len(times)-1].Seconds() * 1e3
 	check(json.NewEncoder(os.Stdout).Encode(result))
 }
 
@@ -250,6 +253,29 @@ func listJSON() {
 func pacedPuts() {
 	value, kv := string(random(128)), connect(1)[0]
 	loop(1, 5*time.Millisecond, func(_, _ int) { must(kv.Put(ctx, "paced", value)) })
+}
+
+// retriedPuts is like pacedPuts, but repeats a put after an error, or after half a second.
+func retriedPuts() {
+	value, kv := string(random(128)), connect(1)[0]
+	attempt := func() error {
+		limited, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		defer cancel()
+		_, err := kv.Put(limited, "paced", value)
+		return err
+	}
+	loop(1, 5*time.Millisecond, func(_, _ int) {
+		for attempt() != nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+}
+
+// pacedProduces: one producer writes to each of 12 partitions, and so to all brokers, with a mean pause of 5 ms.
+func pacedProduces() {
+	create(12)
+	value, producer := random(128), client()
+	loop(1, 5*time.Millisecond, func(_, _ int) { check(producer.ProduceSync(ctx, oneEach(12, value)...).FirstErr()) })
 }
 
 // watch: the time from a put at one endpoint until a watcher at another has the event.

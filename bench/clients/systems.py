@@ -18,6 +18,7 @@ from harness.cluster import Cluster, free_port, is_open, memory_bytes, spawn
 KAFKA, ETCD = "4.4.0", "3.7.4"
 INSTALLERS = HERE.parents[1] / "tests/clients"
 NODES = 1, 2, 3
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "milonga-compare")
 
 
 @dataclasses.dataclass
