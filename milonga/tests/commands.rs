@@ -401,7 +401,7 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
         dev.run(&[&asked[..], &["-o", "json"]].concat())
     };
     acquire("a", "10ms").refused(1, &["minimum is 1s"]);
-    let held = acquire("a", "4s").done().json();
+    let held = acquire("a", "120s").done().json();
     let fence = format!("l@{}", held["fence"]);
     let refused = acquire("b", "30s");
     refused.refused(4, &["held by a (fence"]);
@@ -409,7 +409,8 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
     dev.run(&["kv", "put", "k", "by a", "--fence", &fence])
         .done();
 
-    // The lease is not renewed, so the waiting command gets the lock when it ends.
+    // The waiting command gets the lock when this shorter lease ends.
+    acquire("a", "4s").done();
     let run = ["lock", "run", "l", "--owner", "b", "--lease", "30s", "--"];
     let shown = dev.run(&[&run[..], &["sh", "-c", "echo $MILONGA_FENCE"]].concat());
     let newer = shown.done().out.trim().to_owned();
