@@ -63,8 +63,17 @@ impl UnitService {
         if lacks {
             return;
         }
-        progress.end.0 = progress.end.0.saturating_add(ahead);
+
         let servers = self.layout_servers().await;
+        // This may follow the final report, and then no other would correct it.
+        let is_drained = {
+            let queue = self.queue.lock();
+            queue.draining && queue.is_idle()
+        };
+        if !is_drained {
+            progress.end.0 = progress.end.0.saturating_add(ahead);
+        }
+
         let report = LayoutRequest::Report(HealthReport::Progress(progress));
         self.ask_until(&servers, &report, |_| false).await;
     }
