@@ -473,7 +473,12 @@ impl Log {
 
     /// Reads the newest layout. If it is still that of `term`, a control client finishes or
     /// replaces it.
-    async fn handle_failure(&self, backoff: &Backoff, term: Term, failure: &ServerFailure) {
+    pub(crate) async fn handle_failure(
+        &self,
+        backoff: &Backoff,
+        term: Term,
+        failure: &ServerFailure,
+    ) {
         let failure = failure.clone();
         let trouble = ClusterTrouble::Failure { term, failure };
         self.attempt(backoff, term, trouble).await;

@@ -177,6 +177,16 @@ pub trait Network: Send + Sync + 'static {
         None
     }
 
+    /// Waits until one of `peers` has pending calls, and fails to acknowledge a ping in time
+    /// (QUIC-6). Returns its index. That proves no failure, and the calls go on.
+    fn await_quiet<'a>(&'a self, _peers: &'a [Peer]) -> BoxFuture<'a, usize> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Fails the calls that wait for a connection to `peer`, as not sent. So do further ones,
+    /// until the present attempt to connect has ended.
+    fn stop_waiting_for(&self, _peer: &Peer) {}
+
     /// The highest feature level that both this program and that of `peer` support. Ask after a
     /// call to it has succeeded: without a connection the result is `None`.
     fn level_of(&self, _peer: &Peer) -> Option<FeatureLevel> {

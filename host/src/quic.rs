@@ -26,6 +26,8 @@
 //!   only thread is blocked, for example by its disk, is silent.
 //! - QUIC-5 A connection, or an attempt at one to a named server, ends sooner if the peer is quiet
 //!   and its kernel says that the port is closed. A stopped or starved process keeps its port.
+//! - QUIC-6 A peer that leaves a ping unacknowledged is reported long before QUIC-4 applies, once
+//!   for each silence, so that its failure can be confirmed meanwhile.
 
 mod byte_streams;
 mod client;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use milonga_host::net::probe_timeout;
 use milonga_host::{CallError, Host, Peer};
 use milonga_wire::{
-    Address, ClusterId, FeatureLevel, LayoutReply, LayoutRequest, MachineReply, MachineRequest,
-    Payload, Refusal, Reply, Request, RequestHead, RequestTarget, SequencerReply, SequencerRequest,
-    ServerDescription, ServerEntry, ServerKind, ServerName, SpaceClass, Span, Term, TraceId,
-    UnitReply, UnitRequest,
+    Address, ClusterId, FeatureLevel, Layout, LayoutReply, LayoutRequest, MachineReply,
+    MachineRequest, Payload, Refusal, Reply, Request, RequestHead, RequestTarget, SequencerReply,
+    SequencerRequest, ServerDescription, ServerEntry, ServerKind, ServerName, SpaceClass, Span,
+    Term, TraceId, UnitReply, UnitRequest,
 };
 use tracing::Instrument;
 
@@ -128,6 +128,25 @@ impl Calls {
     /// Makes no more connections with programs that lack `level` (LEVEL-2).
     pub(crate) fn require_level(&self, level: FeatureLevel) {
         self.host.net.require_level(level);
+    }
+
+    /// Releases the calls that wait for a connection to a site whose unit or sequencer `new` has
+    /// replaced. They would otherwise learn of that layout only at their timeouts.
+    pub(crate) fn stop_waiting_for_replaced(&self, old: &Layout, new: &Layout) {
+        let units = old
+            .units
+            .iter()
+            .filter(|it| new.unit(it.identity).is_none());
+        let sequencer = Some(&old.sequencer).filter(|it| it.name != new.sequencer.name);
+
+        for replaced in units.chain(sequencer) {
+            let site = replaced.name.site();
+            let standbys = new.standbys.iter().filter(|it| it.name.site() == site);
+            let peers = standbys.map(|it| Peer::listed(it, ServerKind::Sequencer));
+            for peer in peers.chain([Peer::listed(replaced, ServerKind::LogUnit)]) {
+                self.host.net.stop_waiting_for(&peer);
+            }
+        }
     }
 
     /// True if the round trip to `sequencer` is long enough to be worth more requests.

@@ -334,6 +334,10 @@ impl Layouts {
             .is_none_or(|known| known.layout.term < decided.layout.term)
         {
             self.calls.require_level(decided.layout.level);
+            if let Some(known) = &*newest {
+                self.calls
+                    .stop_waiting_for_replaced(&known.layout, &decided.layout);
+            }
             *newest = Some(Arc::new(decided));
             self.adopted.notify_waiters();
         }

@@ -483,6 +483,47 @@ async fn a_silent_port_is_not_closed() {
     assert!(client.refused(&to).await.contains("no answer"));
 }
 
+/// QUIC-6.
+#[tokio::test(start_paused = true)]
+async fn a_silent_server_is_reported_before_its_calls_fail_and_a_slow_one_is_not() {
+    let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());
+    let held = Arc::new(Held::default());
+    let handle = server.serve(held.clone()).await;
+    let peers = [
+        peer(&handle, Some("other"), None),
+        peer(&handle, None, None),
+    ];
+    let clock = &client.transport.pool.clock;
+
+    let watch = async {
+        let _request = held.next().await;
+        let quiet_within = |time| clock.within(time, client.transport.await_quiet(&peers));
+        let while_slow = quiet_within(Duration::from_secs(2)).await.ok();
+        server.tasks.abort_all();
+        (while_slow, quiet_within(Duration::from_secs(2)).await.ok())
+    };
+
+    tokio::select! {
+        biased;
+        ended = client.probe(&peers[1], number(0)) => panic!("{ended:?}"),
+        reports = watch => assert_eq!(reports, (None, Some(1))),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_calls_that_wait_for_a_connection_can_be_released() {
+    let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());
+    let to = peer(&server.serve(Arc::new(Echo)).await, None, None);
+    server.tasks.abort_all();
+    let release = async { client.transport.stop_waiting_for(&to) };
+
+    let (first, second, ()) =
+        tokio::join!(biased; client.refused(&to), client.refused(&to), release);
+
+    assert!(first.contains("still in progress"), "{first}");
+    assert_eq!(first, second);
+}
+
 /// QUIC-4: a slow server still acknowledges what it receives.
 #[tokio::test(start_paused = true)]
 async fn a_slow_server_is_not_silent() {

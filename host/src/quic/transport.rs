@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use milonga_wire::{Address, FeatureLevel};
 use quinn::Runtime;
+use tokio::sync::broadcast;
 
 use super::byte_streams::{ByteReceiver, ByteSender, ByteService, halves};
 use super::client::dial::resolve;
@@ -25,6 +26,9 @@ use crate::sync::Mutex;
 use crate::{
     BoxFuture, CallError, Clock, Credentials, Moment, Network, Peer, Random, Service, Tasks,
 };
+
+/// Reports of quiet peers that a listener may fall behind by.
+const QUIET_PEERS_MAX: usize = 16;
 
 /// Transport of one node, for calls and for serving. Clones share it; dropping the last one closes
 /// its connections.
@@ -118,6 +122,7 @@ impl Transport {
                 ports,
                 level: Arc::default(),
                 peers: Mutex::default(),
+                quiet_peers: broadcast::Sender::new(QUIET_PEERS_MAX),
             }),
             shared,
         })
@@ -243,6 +248,23 @@ impl Network for Transport {
 
     fn heard_at(&self, peer: &Peer) -> Option<Moment> {
         self.pool.heard_at(peer)
+    }
+
+    fn await_quiet<'a>(&'a self, peers: &'a [Peer]) -> BoxFuture<'a, usize> {
+        let mut reports = self.pool.quiet_peers.subscribe();
+        Box::pin(async move {
+            loop {
+                if let Ok(quiet) = reports.recv().await
+                    && let Some(index) = peers.iter().position(|it| *it == quiet)
+                {
+                    return index;
+                }
+            }
+        })
+    }
+
+    fn stop_waiting_for(&self, peer: &Peer) {
+        self.pool.stop_waiting_for(peer);
     }
 
     fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {

@@ -270,6 +270,18 @@ impl Network for PacketNetwork {
         let (_, found) = self.found(peer)?;
         self.transport.heard_at(&found)
     }
+
+    fn await_quiet<'a>(&'a self, peers: &'a [Peer]) -> BoxFuture<'a, usize> {
+        let resolve = |peer: &Peer| self.found(peer).map_or_else(|| peer.clone(), |it| it.1);
+        let found: Vec<Peer> = peers.iter().map(resolve).collect();
+        Box::pin(async move { self.transport.await_quiet(&found).await })
+    }
+
+    fn stop_waiting_for(&self, peer: &Peer) {
+        if let Some((_, found)) = self.found(peer) {
+            self.transport.stop_waiting_for(&found);
+        }
+    }
 }
 
 /// A service that traces its requests and replies.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use milonga_host::BoxFuture;
-use milonga_wire::{HealthReport, Refusal, Role, Term};
+use milonga_host::{BoxFuture, CallError, Peer};
+use milonga_wire::{HealthReport, Refusal, Role, ServerKind, Term};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::phases::ChangeTimings;
@@ -18,6 +18,8 @@ use crate::log::{ClusterTrouble, Log};
 /// the term counts as unfinished.
 const DECISION_PAUSE: Duration = Duration::from_millis(8);
 const DECISION_STEPS: u32 = 5;
+/// Pause after a quiet server has turned out to be alive. Probes add to an overload.
+const FALSE_ALARM_PAUSE: Duration = Duration::from_secs(1);
 
 /// Handles `trouble`. A client without the control role, or that may not change layouts, reports it
 /// instead.
@@ -47,12 +49,56 @@ pub(crate) fn supervise(log: Log, trouble: ClusterTrouble) -> BoxFuture<'static,
                 }
                 return;
             }
-            ClusterTrouble::NewLayout => {}
+            ClusterTrouble::NewLayout => {
+                if log.caller().role == Role::Machine && log.options.reconfigure {
+                    log.background(suspect_quiet_servers);
+                }
+            }
         }
         if log.options.reconfigure && log.options.maintain {
             maintain(&log);
         }
     })
+}
+
+/// Has a server of the present term probed as soon as it falls quiet, so that the probes run beside
+/// the timeouts of the calls, and not after them (6.6). Ends with the term.
+///
+/// A shorter stall then counts as a failure. That suits machines, whose units return at once and
+/// with their records. A separate unit would lose its place to a spare.
+async fn suspect_quiet_servers(log: Log) {
+    let adopted = log.shared.layouts.adopted.notified();
+    let Some(known) = log.shared.layouts.known() else {
+        return;
+    };
+
+    let layout = &known.layout;
+    let chains = layout.open_segment().chains.iter();
+    let peers: Vec<Peer> = chains
+        .flat_map(|chain| layout.units_of(chain))
+        .map(|unit| (unit, ServerKind::LogUnit))
+        .chain([(&layout.sequencer, ServerKind::Sequencer)])
+        .filter(|(server, _)| layout.machines.host_of(server).is_some())
+        .map(|(server, kind)| Peer::listed(server, kind))
+        .collect();
+
+    let watch = async {
+        loop {
+            let quiet = log.host().net.await_quiet(&peers).await;
+            let failure = ServerFailure::Call(CallError::Lost {
+                peer: peers[quiet].to_string(),
+                why: "it acknowledges no packets".to_owned(),
+            });
+            log.handle_failure(&log.backoff(), layout.term, &failure)
+                .await;
+            log.pause(FALSE_ALARM_PAUSE).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = adopted => {}
+        never = watch => never,
+    }
 }
 
 /// Finds or makes a layout newer than `term`. A client that may not change layouts only reports the

@@ -27,6 +27,8 @@ pub(crate) const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(50);
 const BUSY_CHECK_EVERY: Duration = Duration::from_millis(15);
 /// Time beyond a round trip for the acknowledgement of a ping, before the port is checked (QUIC-5).
 const PORT_CHECK_AFTER: Duration = Duration::from_millis(25);
+/// Time beyond two round trips for that acknowledgement, before the peer is reported (QUIC-6).
+const REPORT_AFTER: Duration = Duration::from_millis(40);
 /// Datagram that makes a quiet server send an acknowledgement.
 const PING: &[u8] = b"?";
 
@@ -79,6 +81,7 @@ impl ClientConnection {
         clock: &Clock,
         tasks: &WeakTasks,
         ports: &PortCheck,
+        report_quiet: impl Fn() + Send + 'static,
     ) -> Arc<Self> {
         let limit = options.call_bytes_max.clamp(1, u32::MAX as usize >> 1);
         let started = Arc::new(Self {
@@ -97,6 +100,7 @@ impl ClientConnection {
             clock.clone(),
             ports.clone(),
             limits,
+            report_quiet,
         ));
         started
     }
@@ -193,6 +197,7 @@ async fn watch_deadlines(
     clock: Clock,
     ports: PortCheck,
     (silence, idle): (Duration, Duration),
+    report_quiet: impl Fn(),
 ) {
     let calls = &connection.calls;
     let mut timer = SilenceTimer::default();
@@ -219,6 +224,9 @@ async fn watch_deadlines(
         let quiet = timer.observe(now, is_waiting, datagrams);
         if quiet >= silence.max(stats.path.rtt * 8) {
             return connection.close_silent("it sent nothing, not even acknowledgements");
+        }
+        if timer.take_report(REPORT_AFTER + stats.path.rtt * 2) {
+            report_quiet();
         }
         if quiet.is_zero() {
             port_closed = None;
@@ -259,6 +267,8 @@ struct SilenceTimer {
     checked_at: Option<Moment>,
     datagrams: u64,
     quiet: Duration,
+    /// The length of this silence at its first ping, until it is reported.
+    pinged_after: Option<Duration>,
 }
 
 impl SilenceTimer {
@@ -271,12 +281,22 @@ impl SilenceTimer {
             .map(|checked_at| now.since(checked_at).min(SILENCE_CHECK_EVERY));
         self.checked_at = Some(now);
         if waiting && datagrams == self.datagrams {
+            if self.quiet.is_zero() {
+                self.pinged_after = since.filter(|it| !it.is_zero());
+            }
             self.quiet += since.unwrap_or_default();
         } else {
-            self.quiet = Duration::ZERO;
+            (self.quiet, self.pinged_after) = (Duration::ZERO, None);
         }
         self.datagrams = datagrams;
         self.quiet
+    }
+
+    /// True once in each silence, when its first ping is `overdue` (QUIC-6).
+    fn take_report(&mut self, overdue: Duration) -> bool {
+        self.pinged_after
+            .take_if(|it| self.quiet >= *it + overdue)
+            .is_some()
     }
 }
 

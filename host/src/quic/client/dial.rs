@@ -75,6 +75,8 @@ impl ConnectionPool {
                     return Err(DialError::PortClosed);
                 }
             };
+
+            let (reports, peer) = (self.quiet_peers.clone(), peer.clone());
             Ok(ClientConnection::start(
                 connection,
                 stream,
@@ -82,6 +84,7 @@ impl ConnectionPool {
                 &self.clock,
                 &self.tasks,
                 &self.ports,
+                move || drop(reports.send(peer.clone())),
             ))
         };
         self.clock

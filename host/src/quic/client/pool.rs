@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use milonga_wire::FeatureLevel;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, broadcast};
 
 use super::connection::ClientConnection;
 use super::dial::DialError;
@@ -36,6 +36,8 @@ pub(crate) struct ConnectionPool {
     pub(crate) ports: PortCheck,
     pub(crate) level: RequiredLevel,
     pub(crate) peers: Mutex<BTreeMap<Peer, PeerState>>,
+    /// QUIC-6.
+    pub(crate) quiet_peers: broadcast::Sender<Peer>,
 }
 
 impl Drop for ConnectionPool {
@@ -52,7 +54,7 @@ pub(crate) enum PeerState {
         failures: u32,
     },
     Dialing {
-        /// Closed at the end of the attempt.
+        /// Closed at the end of the attempt. It has a permit once calls should not wait for that.
         done: Arc<Semaphore>,
         /// Round trip time, set during the handshake.
         round_trip: Arc<OnceLock<Duration>>,
@@ -149,6 +151,13 @@ impl ConnectionPool {
         }
     }
 
+    /// See [`crate::Network::stop_waiting_for`].
+    pub(crate) fn stop_waiting_for(&self, peer: &Peer) {
+        if let Some(PeerState::Dialing { done, .. }) = self.peers.lock().get(peer) {
+            done.add_permits(1);
+        }
+    }
+
     /// See [`crate::Network::level_of`].
     pub(crate) fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {
         match self.peers.lock().get(peer)? {
@@ -176,10 +185,11 @@ impl ConnectionPool {
                 PeerLookup::Dialing(done) => {
                     let within = within.max(timeout_min(self.round_trip(peer).unwrap_or_default()));
                     let left = self.remaining(began.plus(within));
-                    if left.is_zero() {
+                    if left.is_zero()
+                        || matches!(self.clock.within(left, done.acquire()).await, Ok(Ok(_)))
+                    {
                         return Err("a connection attempt is still in progress".into());
                     }
-                    let _ = self.clock.within(left, done.acquire()).await;
                 }
             }
         }
