@@ -64,3 +64,19 @@ fn without_6_8b_the_seal_a_late_write_escapes_the_comparison() {
     caught(guard, &scope, AGREEMENT, 12);
     caught(guard, &scope.in_parallel(), AGREEMENT, 10);
 }
+
+/// 6.8c.
+#[test]
+fn a_learner_agrees_with_its_chain() {
+    let events = [Event::LearntOpen, Event::SpareListed];
+    clean(Guards::ALL, Scope::learner(), &events);
+    clean(Guards::ALL, Scope::learner().in_parallel(), &events);
+}
+
+/// 6.8c: the only listed unit with the record is removed, too.
+#[test]
+fn without_6_8c_the_watermark_a_learner_keeps_a_record_that_the_log_drops() {
+    let guard = Guard::LearnerGetsDecided;
+    caught(guard, &Scope::learner(), AGREEMENT, 15);
+    caught(guard, &Scope::learner().in_parallel(), AGREEMENT, 15);
+}

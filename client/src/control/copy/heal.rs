@@ -246,7 +246,7 @@ pub(crate) fn is_missed_by_its_chain(layout: &Layout, unit: &ServerEntry) -> boo
 }
 
 /// The open chain that goes on with the `closed` one, which has this `number` in its segment.
-fn successor_of<'a>(open: &'a [Chain], closed: &Chain, number: usize) -> &'a Chain {
+pub(super) fn successor_of<'a>(open: &'a [Chain], closed: &Chain, number: usize) -> &'a Chain {
     let shares = |other: &&Chain| other.units.iter().any(|unit| closed.units.contains(unit));
     open.iter()
         .find(shares)

@@ -2,12 +2,14 @@
 //!
 //! Within a cluster, `heal.rs` copies closed segments to new units, and `repair.rs` replaces
 //! damaged records. `reset.rs` empties a removed unit, once `sole_copies.rs` has shown that it
-//! holds no last copy; `rewind.rs` lets it keep what `outlines.rs` finds in the log.
+//! holds no last copy; `rewind.rs` lets it keep what `outlines.rs` finds in the log, and
+//! `learner.rs` keeps it up to date while it is ejected.
 //! Between clusters, `backup.rs` restores a log from `saved.rs`, and `mirror.rs` follows one.
 //! `source.rs` reads a log for both. `moved_segments.rs` empties the units of a removed chain.
 
 pub(crate) mod backup;
 pub(crate) mod heal;
+pub(crate) mod learner;
 pub(crate) mod mirror;
 pub(crate) mod moved_segments;
 pub(crate) mod outlines;

@@ -22,7 +22,7 @@ const READ_BYTES: usize = 1 << 20;
 type Outline = Vec<(Span, HeldKind)>;
 
 /// The first position of `span` at which `unit`, which is in that term, has an entry that the log
-/// has not decided in the same way. `span` must lie below the open segment.
+/// has not decided in the same way.
 pub(super) async fn find_difference(
     log: &Log,
     layout: &Layout,

@@ -14,6 +14,9 @@
 //! the log may have junk in its place, or may have deleted its stream. Outlines show that without
 //! reading any record (`outlines.rs`).
 //!
+//! A unit may stay out after its rewind, and get copies of later entries (`learner.rs`). It keeps
+//! those in the same way, as far as their positions were certainly issued once.
+//!
 //! Source: Kafka's followers find their cut by leader epoch (KIP-101).
 
 use std::sync::Arc;
@@ -28,7 +31,7 @@ use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Interruption;
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
-use crate::control::change::plan::LayoutEdit;
+use crate::control::change::plan::{LayoutEdit, is_closed_only};
 use crate::control::change::seal::seal_unit;
 use crate::control::copy::outlines::{find_difference, read_page};
 use crate::control::copy::reset::{ResetError, check_copies, find_removed};
@@ -59,15 +62,49 @@ impl From<ServerFailure> for ReturnError {
     }
 }
 
+/// A removed unit that is sealed, and holds nothing but entries of the log (REWIND-1).
+pub(super) struct RewoundUnit {
+    /// The layout in whose term it was compared.
+    pub(super) layout: Layout,
+    /// The unit under its new identity.
+    pub(super) unit: ServerEntry,
+    pub(super) vacancy: Vacancy,
+}
+
 /// Takes the `removed` unit back into its chain, with its entries. Returns the next layout, which
 /// may be another client's; or `None` if the unit can return only empty.
 pub(crate) async fn rewind_and_list(
     log: &Log,
     removed: &ServerEntry,
 ) -> Result<Option<Arc<DecidedLayout>>, ReturnError> {
+    let Some(RewoundUnit {
+        layout,
+        unit,
+        vacancy,
+    }) = compare_and_rewind(log, removed).await?
+    else {
+        return Ok(None);
+    };
+
+    let edit = LayoutEdit {
+        rewound: Some(unit.identity),
+        join: vec![(vacancy.chain, unit)],
+        cause: TermCause::UnitReturned(removed.name.clone()),
+        ..LayoutEdit::default()
+    };
+    let why = format!("{} answers again, and keeps its records", removed.name);
+    Ok(Some(make_layout(log, layout.term, &edit, &why).await?))
+}
+
+/// Compares the `removed` unit with the log, and rewinds it unless that was done before. `None` if
+/// it can return only empty.
+pub(super) async fn compare_and_rewind(
+    log: &Log,
+    removed: &ServerEntry,
+) -> Result<Option<RewoundUnit>, ReturnError> {
     let (decided, found) = find_removed(log, &removed.address).await?;
     let layout = &decided.layout;
-    // Another client may have rewound it, and died.
+    // It may be a learner. Or another client has rewound it, and died.
     let is_rewound = found.former_identity == Some(removed.identity);
     let is_same = found.identity == removed.identity;
     if !layout.removed.contains(removed) || !(is_same || is_rewound) || is_empty(&found) {
@@ -107,14 +144,16 @@ pub(crate) async fn rewind_and_list(
         return Ok(None);
     }
 
-    send_trims(
-        &log.calls,
-        &unit,
-        term,
-        &trims_below(&trims, vacancy.left_at),
-    )
-    .await?;
-    let kept = Span::new(Position::FIRST, vacancy.left_at);
+    let kept_below = if is_same {
+        vacancy.left_at
+    } else {
+        vacancy.copies_below
+    };
+    send_trims(&log.calls, &unit, term, &trims_below(&trims, kept_below)).await?;
+    let kept = Span::new(
+        Position::FIRST,
+        kept_below.min(sealed.stored.end.max(vacancy.left_at)),
+    );
     let differs_at = find_difference(log, layout, (&unit, term), kept).await?;
 
     if is_same {
@@ -139,14 +178,11 @@ pub(crate) async fn rewind_and_list(
         return Ok(None);
     }
 
-    let edit = LayoutEdit {
-        rewound: Some(unit.identity),
-        join: vec![(vacancy.chain, unit)],
-        cause: TermCause::UnitReturned(removed.name.clone()),
-        ..LayoutEdit::default()
-    };
-    let why = format!("{} answers again, and keeps its records", removed.name);
-    Ok(Some(make_layout(log, layout.term, &edit, &why).await?))
+    Ok(Some(RewoundUnit {
+        layout: decided.layout,
+        unit,
+        vacancy,
+    }))
 }
 
 /// True if `unit` has trimmed records that the log keeps despite its `trims`. Trim points spread to
@@ -218,11 +254,13 @@ async fn rewind(
 
 /// The place that a removed unit has left in a chain, and that no other has taken.
 #[derive(Debug, Eq, PartialEq)]
-struct Vacancy {
+pub(super) struct Vacancy {
     /// The number of the chain in the newest open segment.
-    chain: usize,
+    pub(super) chain: usize,
     /// The start of the first open segment without the unit.
     left_at: Position,
+    /// The end of the positions at which copies that it has got since its rewind stay right.
+    pub(super) copies_below: Position,
 }
 
 impl Vacancy {
@@ -249,9 +287,33 @@ impl Vacancy {
                 && newest.units_of(chain).any(|it| peers.contains(&it.name))
                 && !newest.units_of(chain).any(|it| it.shares_machine(own))
         })?;
+
+        // A unit that stayed for closed segments may have tombstones that are no copies.
+        let copies_below = if next.unit(unit).is_some() {
+            next.open_segment().start
+        } else {
+            find_witnessed_end(&history[..age])
+        };
         Some(Self {
             chain,
             left_at: next.open_segment().start,
+            copies_below,
         })
     }
+}
+
+/// The start of the first term that may have issued the position of a decided entry again, after
+/// the oldest of `history`. A unit of each chain that has kept running rules that out.
+fn find_witnessed_end(history: &[Layout]) -> Position {
+    let is_witnessed = |newer: &Layout, older: &Layout| {
+        let has_kept_running =
+            |unit: &ServerEntry| newer.units.contains(unit) && !is_closed_only(newer, unit);
+        let mut chains = older.open_segment().chains.iter();
+        chains.all(|chain| older.units_of(chain).any(has_kept_running))
+    };
+
+    let first = history
+        .windows(2)
+        .rfind(|pair| !is_witnessed(&pair[0], &pair[1]));
+    first.map_or(Position(u64::MAX), |pair| pair[0].open_segment().start)
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use milonga_wire::{
-    EntryHead, Payload, Position, Request, Role, ServerEntry, Term, UnitRequest, WriteKind,
+    EntryHead, Payload, Position, Request, Role, ServerEntry, Span, Term, UnitRequest, WriteKind,
 };
 
+use super::learner::Learner;
 use super::rewind::rewind_and_list;
 use super::tombstone_tests::{SHORT, append, content, delete_and_forget, short_to};
 use crate::cluster::options::Options;
@@ -456,4 +457,113 @@ async fn the_background_comparison_names_a_differing_unit_until_it_has_left() {
     }
     remove(&cluster, &log).await;
     assert_eq!(comparison.step(&log).await.unwrap(), None);
+}
+
+/// Brings the `removed` unit up to date as a learner.
+async fn copy_to_learner(cluster: &Cluster, log: &Log, removed: &ServerEntry) {
+    let learner = Learner::begin(log, &cluster.layout(), removed).await;
+    let learner = learner.unwrap().expect("it keeps its records");
+    while learner.step().await.unwrap() {}
+}
+
+fn without_maintenance(cluster: &Cluster) -> Log {
+    cluster.client_with(Role::Control, Options::default().with_maintain(false))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_follows_through_terms_and_restarts_and_returns_with_its_copies() {
+    for (cluster, missed) in [
+        (Cluster::new(1, 3, 1), vec![32, 33, 34, 35]),
+        (Cluster::parallel(3), vec![32, 33, 34, 35]),
+        (Cluster::new(2, 3, 2), vec![32, 33]),
+    ] {
+        let log = without_maintenance(&cluster);
+        fill_up(&log, 0, 20).await;
+        let removed = remove(&cluster, &log).await;
+        cluster.heal();
+
+        cluster.burn(1, &[]);
+        fill_up(&log, 20, 23).await;
+        assert_eq!(records(&log).await, numbers(23));
+        copy_to_learner(&cluster, &log, &removed).await;
+
+        fill_up(&log, 23, 27).await;
+        cluster.restart_unit("u-01");
+        fill_up_after_term(&log, 27, 31).await;
+        start_again(&cluster);
+        copy_to_learner(&cluster, &log, &removed).await;
+
+        fill_up(&log, 31, 35).await;
+        cluster.forget();
+        maintain_briefly(&log).await;
+
+        assert_eq!(copied(&cluster), missed);
+        is_back_and_agrees(&cluster, &log).await;
+        assert_eq!(records(&log).await, numbers(35));
+    }
+}
+
+async fn fill_up_after_term(log: &Log, from: u8, to: u8) {
+    log.control().reconfigure("a test", None).await.unwrap();
+    fill_up(log, from, to).await;
+}
+
+/// REWIND-2.
+#[tokio::test(start_paused = true)]
+async fn a_learner_gets_no_record_that_a_listed_unit_lacks() {
+    let cluster = Cluster::parallel(3);
+    let log = without_maintenance(&cluster);
+    fill_up(&log, 0, 4).await;
+    let removed = remove(&cluster, &log).await;
+    cluster.heal();
+    fill_up(&log, 4, 6).await;
+    write_half(&cluster).await;
+    fill_up(&log, 7, 8).await;
+
+    copy_to_learner(&cluster, &log, &removed).await;
+
+    let holds = |unit, position| cluster.slot(unit, position).is_some();
+    assert!(holds(UNIT, 5) && holds("u-02", 6));
+    assert!(!holds(UNIT, 6) && !holds("u-01", 6));
+}
+
+/// REWIND-2: no comparison looks at tombstones, and this one would hide a new record.
+#[tokio::test(start_paused = true)]
+async fn a_learner_keeps_nothing_above_a_term_that_began_with_restarted_units_only() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = without_maintenance(&cluster);
+    fill_up(&log, 0, 4).await;
+    let removed = remove(&cluster, &log).await;
+    cluster.heal();
+    copy_to_learner(&cluster, &log, &removed).await;
+
+    // The copy of an entry that both other units lose without a sign.
+    let spans = vec![Span::one(Position(4))];
+    cluster
+        .command(UNIT, UnitRequest::CopyTombstones { spans }, Payload::new())
+        .await;
+    cluster.restart_unit("u-01");
+    cluster.restart_unit("u-02");
+    fill_up_after_term(&log, 4, 6).await;
+
+    assert!(rewind_and_list(&log, &removed).await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_follows_a_log_that_was_trimmed_past_its_end() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = without_maintenance(&cluster);
+    fill_up(&log, 0, 4).await;
+    let removed = remove(&cluster, &log).await;
+    cluster.heal();
+    fill_up(&log, 4, 12).await;
+    for unit in ["u-01", "u-02"] {
+        cluster.trim(unit, 8).await;
+    }
+
+    copy_to_learner(&cluster, &log, &removed).await;
+    copy_to_learner(&cluster, &log, &removed).await;
+
+    assert_eq!(cluster.trimmed(UNIT), Position(8));
+    assert!(cluster.slot(UNIT, 11).is_some());
 }

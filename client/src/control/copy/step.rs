@@ -20,7 +20,7 @@ const STEP_POSITIONS: u64 = 16_384;
 /// Payload bytes that one step covers.
 const STEP_BYTES: u32 = 2 << 20;
 /// Pause of a copy while appends go on, in multiples of the time that its step took.
-const BUSY_PAUSE: u32 = 4;
+pub(super) const BUSY_PAUSE: u32 = 4;
 /// Steps between two checks for appends.
 const PACE_STEPS: u32 = 8;
 

@@ -5,7 +5,8 @@
 //! outlier ─▶ one term removes its units, and moves the sequencer ─▶ probation ─▶ one term readmits
 //! ```
 //! The units are removed like failed ones, and return in the same way (`maintenance.rs`). So a
-//! wrong verdict costs a few terms and, for a while, one copy; never a record.
+//! wrong verdict costs a few terms and, for a while, one copy; never a record. Meanwhile they
+//! get copies in the background (`learner.rs`).
 //!
 //! - EJECT-2 An ejection leaves a majority of the layout servers, and `min-replicas` copies of each
 //!   position, but at least two, on sites that answer; or a spare takes the place.
@@ -27,6 +28,7 @@ use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{gaps, is_fully_replicated};
+use crate::control::copy::learner::copy_to_ejected;
 use crate::control::copy::rewind::ReturnError;
 use crate::control::health::decide_if_dead::is_reached_by_any;
 use crate::control::health::describe::{describe_soon, described_server, is_empty};
@@ -37,6 +39,7 @@ use crate::control::machines::placement::has_room_for_copy;
 use crate::control::machines::restart::{plan_hand_over_keeping, silent_servers};
 use crate::control::machines::survey::describe_machine;
 use crate::log::Log;
+use crate::log::latency::DELAY_MIN;
 
 /// Pause between two rounds of an examination. Longer stalls are not missed.
 const ROUND_PAUSE: Duration = Duration::from_millis(30);
@@ -74,6 +77,7 @@ pub fn eject_outliers<'a>(log: &'a Log, slow_appends: &'a Notify) -> BoxFuture<'
             biased;
             () = Box::pin(examine_on_reports(log, slow_appends)) => {}
             () = Box::pin(readmit_recovered(log)) => {}
+            () = Box::pin(copy_to_ejected(log)) => {}
         }
     })
 }
@@ -450,7 +454,8 @@ async fn has_passed_probation(log: &Log, ejection: &Ejection) -> bool {
     while let Some(known) = log.shared.layouts.known() {
         let mut servers = serving_sites(&known.layout);
         servers.insert(ejection.site.clone(), (&server, kind));
-        let samples = probe_sites(log, &known.layout, &servers).await;
+        let mut samples = probe_sites(log, &known.layout, &servers).await;
+        excuse_copies(log, (&server, kind), &mut samples).await;
         let now = clock.now();
 
         let is_suspect = detector
@@ -470,6 +475,21 @@ async fn has_passed_probation(log: &Log, ejection: &Ejection) -> bool {
         log.pause(PROBATION_PAUSE).await;
     }
     false
+}
+
+/// Has a slow write of the ejected `server` count as prompt if it has waited behind a copy.
+async fn excuse_copies(log: &Log, (server, kind): ProbeTarget<'_>, samples: &mut [Sample]) {
+    let site = server.name.site();
+    if let Some(own) = samples.iter_mut().find(|it| it.site == site)
+        && own.written_in >= Some(DELAY_MIN)
+        && let Some(after) = describe_soon(log, server, kind).await
+        && own
+            .description
+            .as_ref()
+            .is_some_and(|before| before.end != after.end)
+    {
+        own.written_in = Some(Duration::ZERO);
+    }
 }
 
 /// Only the observer can judge a broken link, for as long as its machine serves.

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_client::control::ChangeRequest;
+use milonga_client::control::caretaking::describe;
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Ejection, Layout, Symptom};
+use milonga_wire::{Ejection, Layout, ServerKind, Symptom};
 
 use super::Operator;
 use crate::scenarios::simulated_machine::SimulatedMachine;
@@ -20,6 +21,8 @@ const EJECTED_WITHIN: Duration = Duration::from_secs(8);
 const BACK_WITHIN: Duration = Duration::from_secs(25);
 /// Time in which a chain that has lost a second unit takes an ejected one back.
 const NEEDED_WITHIN: Duration = Duration::from_secs(12);
+/// Time in which a record reaches an ejected unit.
+const COPIED_WITHIN: Duration = Duration::from_secs(8);
 /// The longest append on healthy machines. Each illness delays by twice as much or more.
 const USUAL_APPEND_MAX: Duration = Duration::from_millis(25);
 const APPEND_PAUSE: Duration = Duration::from_millis(250);
@@ -293,12 +296,34 @@ impl IllnessRun<'_> {
             return Err(format!("I27: the ejected machine answered {at_ejected:?}"));
         }
 
+        if ejection.symptom != Symptom::FullDisk {
+            self.check_learner().await?;
+        }
+
         self.operator.world.clock().sleep(MINUTE * 4).await;
         let layout = self.layout().await?;
         if layout.ejection_of(&ejection.site).is_none() || layout.term != term {
             return Err(format!(
                 "I27: term {term} did not last: {}",
                 layout.origin.why
+            ));
+        }
+        Ok(())
+    }
+
+    /// The ejected unit gets all records while it is still ill (6.8c).
+    async fn check_learner(&self) -> Result<(), String> {
+        let Operator { world, log, .. } = self.operator;
+        let watermark = log.watermark().await.map_err(|error| error.to_string())?;
+        world.clock().sleep(COPIED_WITHIN).await;
+
+        let unit = &self.layout().await?.removed[0];
+        let described = describe(log, unit, ServerKind::LogUnit, COPIED_WITHIN).await;
+        let end = described.map_err(|error| error.to_string())?.end;
+        if end < watermark {
+            return Err(format!(
+                "I27: {} has copied up to {end} of {watermark}",
+                unit.name
             ));
         }
         Ok(())
