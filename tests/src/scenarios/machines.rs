@@ -272,7 +272,7 @@ impl Operator {
 /// The first difference between `layout` and what a cluster of `members` should be.
 fn misplaced(layout: &Layout, members: &[&ServerName]) -> Option<String> {
     let term = layout.term;
-    let copies = members.len().min(3);
+    let copies = members.len().min(layout.settings.replicas.max(3).into());
     let zones: BTreeSet<_> = members
         .iter()
         .map(|it| it.place().map(|it| it.region))

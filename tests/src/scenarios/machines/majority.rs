@@ -54,6 +54,13 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             machine.start().await;
         }
         operator.started = names.len();
+        if names.len() == 5
+            && random.below(3) == 0
+            && let Err(why) = keep_five_copies(&operator).await
+        {
+            return world.violation(why);
+        }
+
         world.start_faults(profile.network.clone());
         writers(&world, &workload, &profile, &random).await;
 
@@ -70,6 +77,15 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         }
         operator.finish(cluster, &workload).await;
     })
+}
+
+async fn keep_five_copies(operator: &Operator) -> Result<(), String> {
+    operator.recover().await?;
+    let control = operator.log.control();
+    let set = control
+        .apply(&ChangeRequest::Replicas(5), "more copies")
+        .await;
+    set.map(drop).map_err(|error| error.to_string())
 }
 
 struct MajorityRun<'a> {
@@ -101,17 +117,36 @@ impl MajorityRun<'_> {
                 Fault::PowerCut,
                 Fault::CleanStop,
                 Fault::Alternation,
+                Fault::Absence,
                 Fault::Damage,
                 Fault::Move,
             ],
         );
         world.note(&format!("{fault:?}, without {}", away[0].name));
 
+        if matches!(fault, Fault::Absence) || matches!(fault, Fault::Move) && flip(random) {
+            self.outdate(majority[0], away[0]).await?;
+        }
         self.strike(fault, away, majority).await?;
         self.start_and_check(majority).await?;
         for machine in away {
             machine.start().await;
         }
+        Ok(())
+    }
+
+    /// Takes `absent` away for long. The units of `rebooted` get new identities meanwhile.
+    async fn outdate(
+        &self,
+        absent: &SimulatedMachine,
+        rebooted: &SimulatedMachine,
+    ) -> Result<(), String> {
+        rebooted.stop().await;
+        absent.cut_power();
+        self.start_and_check(&[rebooted]).await?;
+
+        self.operator.world.count("a machine missed new identities");
+        self.operator.world.clock().sleep(self.limit * 4).await;
         Ok(())
     }
 
@@ -156,6 +191,7 @@ impl MajorityRun<'_> {
                 }
                 cut_all();
             }
+            Fault::Absence => cut_all(),
             Fault::Damage => {
                 away[0].cut_power();
                 away[0].damage_layout(random);
@@ -268,6 +304,8 @@ enum Fault {
     CleanStop,
     /// All die, and one that had been removed before is needed for the majority.
     Alternation,
+    /// The same after that one has missed a reboot of another, and its grace period has ended.
+    Absence,
     /// The directory of a layout server is damaged.
     Damage,
     /// All start at new addresses, or at each other's.
