@@ -12,6 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_wire::{Layout, LayoutReply, LayoutRequest, Refusal, ServerEntry, ServerKind};
 
 use crate::cluster::calls::ServerFailure;
+use crate::control::change::layout_servers::send_layouts;
 use crate::log::Log;
 
 /// Least timeout for a layout server's answer. It may have to wait for two probes, the running one
@@ -73,9 +74,17 @@ async fn probe_suspect(
         .iter()
         .enumerate()
         .map(|(index, server)| {
-            let answer = calls.layout(server, layout.term, request.clone());
+            let ask = || calls.layout(server, layout.term, request.clone());
             async move {
-                let answer = answer.await;
+                let mut answer = ask().await;
+                // It probes only servers that it knows (E3), and the majority may need it.
+                if let Err(ServerFailure::Refused(_, Refusal::Behind { newest })) = answer
+                    && let Some(known) = log.shared.layouts.known()
+                {
+                    Box::pin(send_layouts(log, server, newest, &known)).await;
+                    answer = ask().await;
+                }
+
                 if let Err(ServerFailure::Refused(_, Refusal::Decided { newest })) = &answer {
                     log.shared.layouts.offer(newest);
                     if !log.is_newer_than(layout.term) {
@@ -137,6 +146,7 @@ mod tests {
     use milonga_wire::Role;
 
     use super::*;
+    use crate::control::caretaking::{LayoutEdit, change};
     use crate::testing::{Cluster, Fault};
 
     const HEALTHY: ProbeResult = ProbeResult::Healthy;
@@ -256,6 +266,27 @@ mod tests {
         });
         let results = on_unit(&cluster, &log).await;
         assert_eq!(results, [MISSING]);
+    }
+
+    /// Regression: it refused the probe, and got the layouts only in the term that waited for that.
+    #[tokio::test(start_paused = true)]
+    async fn a_layout_server_that_has_missed_a_new_unit_confirms_its_failure() {
+        let cluster = Cluster::with_layout_servers(1, 2, 1, 3);
+        let log = cluster.client(Role::Control);
+        cluster.rule(|to, _| (to == "l-2").then_some(Fault::Down));
+        let unit = cluster.add_unit("new");
+        let edit = LayoutEdit {
+            spares: vec![unit.clone()],
+            ..LayoutEdit::default()
+        };
+        let decided = change(&log, &edit, "a test").await.unwrap();
+        log.pause(Duration::from_secs(10)).await;
+
+        cluster.heal();
+        cluster.rule(|to, _| ["l-0", "new"].contains(&to).then_some(Fault::Down));
+        let verdict = decide_if_dead(&log, &decided.layout, &unit, ServerKind::LogUnit).await;
+
+        assert_eq!(verdict, DeathVerdict::Dead);
     }
 
     /// H29: a restart costs a term, but no server is removed for it.
