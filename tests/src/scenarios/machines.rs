@@ -16,7 +16,7 @@ use milonga_client::control::ChangeRequest;
 use milonga_client::control::membership;
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
-use milonga_wire::{Layout, MachineState, Role, ServerName, WriteMode};
+use milonga_wire::{Layout, MachineState, Role, ServerEntry, ServerName, WriteMode};
 
 use super::audit::audit;
 use super::cluster::{Cluster, log};
@@ -278,7 +278,20 @@ fn misplaced(layout: &Layout, members: &[&ServerName]) -> Option<String> {
         .map(|it| it.place().map(|it| it.region))
         .collect();
     let home = |name: &ServerName| members.iter().find(|it| name.is_on(it)).copied();
-    if let Some(server) = layout.all_servers().find(|it| home(&it.name).is_none()) {
+
+    // The fifth vote stays with a dead machine until an operator removes that.
+    let mut voting = layout
+        .layout_servers
+        .iter()
+        .filter(|it| home(&it.name).is_none());
+    let dead_voter = voting
+        .find_map(|it| layout.machines.host_of(it))
+        .filter(|it| it.state == MachineState::Active && members.len() == 4);
+    let has_left = |server: &&ServerEntry| {
+        let may_stay = dead_voter.is_some_and(|it| server.name.is_on(&it.name));
+        home(&server.name).is_none() && !may_stay
+    };
+    if let Some(server) = layout.all_servers().find(has_left) {
         return Some(format!(
             "term {term} lists {}, whose machine has left",
             server.name
@@ -300,6 +313,7 @@ fn misplaced(layout: &Layout, members: &[&ServerName]) -> Option<String> {
             .collect();
         if units.len() != copies
             || homes.len() != copies
+            || homes.contains(&None)
             || covered.len() != zones.len().min(copies)
         {
             return Some(format!("term {term} has {units:?} for {}", stripes.span));
@@ -314,6 +328,7 @@ fn misplaced(layout: &Layout, members: &[&ServerName]) -> Option<String> {
     let minorities: usize = zones.iter().map(|zone| in_zone(*zone).min(2)).sum();
     let voters = match members.len() {
         5.. if zones.len() < 3 || minorities >= 5 => 5,
+        4 if dead_voter.is_some() => 5,
         3.. => 3,
         _ => 1,
     };

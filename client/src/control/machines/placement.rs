@@ -496,7 +496,14 @@ impl<'a> Planner<'a> {
             return VOTERS_MAX;
         }
 
+        // With one away, five survive a further failure as three do, and two after its return.
         let is_active = |machine: &&MachineEntry| machine.state == MachineState::Active;
+        let stays = |site: &usize| table.entries.get(*site).is_none_or(|it| is_active(&it));
+        if present.len() == VOTERS_MAX && most.len() == VOTERS_MAX - 1 && present.iter().all(stays)
+        {
+            return VOTERS_MAX;
+        }
+
         let separate = present.iter().filter(|site| **site >= self.machines);
         match table.entries.iter().filter(is_active).count() + separate.count() {
             USUAL_COPIES.. => USUAL_COPIES,
