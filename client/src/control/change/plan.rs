@@ -364,6 +364,17 @@ pub(crate) fn next(
         layout.layout_servers.clone_from(servers);
     }
 
+    relocate_servers(&mut layout, change);
+
+    layout
+        .validate()
+        .map_err(|invalid| PlanError::Refused(invalid.why))?;
+    check_min_replicas(old, change, seals, &layout)?;
+    Ok(layout)
+}
+
+/// Gives the servers of `layout` the new addresses of `change`.
+fn relocate_servers(layout: &mut Layout, change: &LayoutEdit) {
     let deciding = layout.layout_servers.iter_mut();
     let issuing = layout.standbys.iter_mut().chain([&mut layout.sequencer]);
     let units = layout.units.iter_mut().chain(&mut layout.spares);
@@ -377,11 +388,18 @@ pub(crate) fn next(
         }
     }
 
-    layout
-        .validate()
-        .map_err(|invalid| PlanError::Refused(invalid.why))?;
-    check_min_replicas(old, change, seals, &layout)?;
-    Ok(layout)
+    // A rewound unit moves with its machine, though it no longer has the identity that is noted.
+    for unit in layout
+        .removed
+        .iter_mut()
+        .filter(|_| !change.relocate.is_empty())
+    {
+        if let Some(machine) = layout.machines.host_of(unit)
+            && let Some((_, server)) = unit.name.on_machine()
+        {
+            unit.address = server.address_on(&machine.address);
+        }
+    }
 }
 
 /// The next value of [`Layout::incomplete_below`]. A unit forgets its loss once a term is announced

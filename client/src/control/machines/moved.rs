@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Address, DecidedLayout, Layout, MachineEntry, MachineReply, MachineRequest, MachineState,
-    ServerName,
+    Address, DecidedLayout, Layout, MachineEntry, MachineReply, MachineRequest, MachineServer,
+    MachineState, ServerName,
 };
 
 use crate::cluster::history::NewestAnswer;
@@ -52,6 +52,17 @@ pub fn relocate_machines<'a>(
         let mut moved = find_moved_peers(log, layout, peers).await;
         moved.insert(log.caller().name.clone(), address.clone());
         let moved = &moved;
+
+        // The caller may have been away while the units of the others got new identities.
+        let voters: Vec<_> = moved
+            .values()
+            .map(|it| MachineServer::Layout.address_on(it))
+            .collect();
+        let hint = fetch_layout_hint(log, &voters).await.map(|it| it.layout);
+        let layout = hint
+            .as_ref()
+            .filter(|it| it.term > layout.term)
+            .unwrap_or(layout);
 
         // Servers that have lost their directories stay behind, like failed ones.
         let all = layout.all_servers().chain(&layout.removed);
