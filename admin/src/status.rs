@@ -414,8 +414,10 @@ impl RemovedUnit {
             .description
             .as_ref()
             .map(|description| description.state);
-        let has_other_data =
-            probed.is_replaced() && !probed.answer().is_some_and(caretaking::is_empty);
+        let has_other_data = probed.is_replaced()
+            && !probed.answer().is_some_and(|now| {
+                caretaking::is_empty(now) || caretaking::is_rewound(now, &probed.listed)
+            });
         let (text, fix) = match state {
             Err(why) => (
                 format!("does not answer: {why}"),

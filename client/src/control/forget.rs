@@ -11,14 +11,15 @@ use std::collections::BTreeSet;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
 use milonga_wire::{
-    Backpointers, Layout, Position, ServerKind, StreamId, StreamTrim, UnitReply, UnitRequest,
+    Backpointers, Layout, Position, ServerDescription, ServerEntry, ServerKind, StreamId,
+    StreamTrim, UnitReply, UnitRequest,
 };
 
 use crate::chain::tombstones::send_trims;
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::Interruption;
 use crate::control::copy::heal::gaps;
-use crate::control::health::describe::{describe_soon, described_server, is_empty};
+use crate::control::health::describe::{describe_soon, described_server, is_empty, is_rewound};
 use crate::log::Log;
 use crate::trim::TrimError;
 
@@ -98,8 +99,8 @@ async fn forget_in_term(
     Ok(trims)
 }
 
-/// Deletes the streams from unfinished copies on the spares that answer. These get trim points only
-/// when a layout lists them, which would be too late.
+/// Deletes the streams from unfinished copies on the spares and learners that answer. Spares get
+/// trim points only when a layout lists them, which would be too late.
 async fn delete_on_spares(
     log: &Log,
     layout: &Layout,
@@ -107,24 +108,42 @@ async fn delete_on_spares(
 ) -> Result<(), Interruption> {
     for spare in &layout.spares {
         let described = describe_soon(log, spare, ServerKind::LogUnit).await;
-        let Some(now) = described.filter(|it| it.identity == spare.identity && !is_empty(it))
-        else {
-            continue;
-        };
-
-        let spare = described_server(&now, &spare.address);
-        let without_tails: Vec<_> = trims
-            .iter()
-            .map(|it| (*it, Backpointers::Known(vec![])))
-            .collect();
-        send_trims(&log.calls, &spare, now.term, &without_tails).await?;
-        // A spare that still holds a record keeps the trim point.
-        let request = UnitRequest::ForgetStreams {
-            trims: trims.to_vec(),
-            check_only: false,
-        };
-        log.calls.unit(&spare, now.term, request).await?;
+        if let Some(now) = described.filter(|it| it.identity == spare.identity && !is_empty(it)) {
+            delete_on_unlisted(log, spare, &now, trims).await?;
+        }
     }
+
+    for unit in &layout.removed {
+        if layout.ejection_of(&unit.name).is_some()
+            && let Some(now) = describe_soon(log, unit, ServerKind::LogUnit).await
+            && is_rewound(&now, unit)
+        {
+            // Its next comparison with the log finds what this has missed.
+            let _ = delete_on_unlisted(log, unit, &now, trims).await;
+        }
+    }
+    Ok(())
+}
+
+async fn delete_on_unlisted(
+    log: &Log,
+    unit: &ServerEntry,
+    now: &ServerDescription,
+    trims: &[StreamTrim],
+) -> Result<(), Interruption> {
+    let unit = described_server(now, &unit.address);
+    let without_tails: Vec<_> = trims
+        .iter()
+        .map(|it| (*it, Backpointers::Known(vec![])))
+        .collect();
+    send_trims(&log.calls, &unit, now.term, &without_tails).await?;
+
+    // A unit that still holds a record keeps the trim point.
+    let request = UnitRequest::ForgetStreams {
+        trims: trims.to_vec(),
+        check_only: false,
+    };
+    log.calls.unit(&unit, now.term, request).await?;
     Ok(())
 }
 

@@ -50,7 +50,7 @@ pub mod caretaking {
     pub use super::copy::sole_copies::{ReappendError, find_sole_copies, reappend_records};
     pub use super::health::appendable::{AppendObstacle, check_appendable};
     pub use super::health::describe::{
-        describe, is_empty, listed_servers, metrics, moved_layout_servers,
+        describe, is_empty, is_rewound, listed_servers, metrics, moved_layout_servers,
     };
     pub use super::health::ejection::eject_outliers;
     pub use super::health::other_histories::{

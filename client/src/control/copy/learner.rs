@@ -28,6 +28,8 @@ use crate::control::copy::step::{BUSY_PAUSE, read_step};
 use crate::control::health::other_histories::is_on_other_history;
 use crate::log::Log;
 
+/// Timeout of a call. The disk or the link of a learner is slow.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause once a learner is up to date.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after another caretaker has copied, and after a first failure.
@@ -39,6 +41,7 @@ const FREE_PARTS: u64 = 4;
 
 /// Keeps the removed units of all ejected sites up to date. Never ends; failures are logged.
 pub(crate) async fn copy_to_ejected(log: &Log) {
+    let log = &log.with_options(log.options().clone().with_call(CALL_TIMEOUT));
     loop {
         let adopted = log.shared.layouts.adopted.notified();
         let copies = async {
@@ -77,14 +80,15 @@ async fn keep_up_to_date(log: &Log, layout: &Layout, removed: &ServerEntry) {
 
     let mut pause = YIELD_PAUSE;
     loop {
+        let began = log.host().clock.now();
         let error = match Learner::begin(log, layout, removed).await {
             Ok(None) => return,
-            Ok(Some(learner)) => {
-                pause = YIELD_PAUSE;
-                learner.follow().await.into()
-            }
+            Ok(Some(learner)) => learner.follow().await.into(),
             Err(error) => error,
         };
+        if log.host().clock.now().since(began) > FAILURE_PAUSE_MAX {
+            pause = YIELD_PAUSE;
+        }
 
         tracing::debug!(%error, unit = %removed.name, "an ejected unit gets no copies for now");
         log.pause(pause).await;

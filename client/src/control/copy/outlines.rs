@@ -96,7 +96,15 @@ async fn read_decided(
         return Ok(vec![]);
     };
     let chain = log.chain(layout, chain);
-    let watermark = chain.watermark(stripes).await?;
+
+    // A silent unit must fail the comparison: with an older watermark, good entries would differ.
+    let mut watermark = chain.watermark_of(chain.tail(), stripes).await?;
+    if chain.chain.is_parallel() {
+        for unit in chain.units() {
+            watermark = watermark.min(chain.watermark_of(unit, stripes).await?);
+        }
+    }
+
     let mut rest = Span::new(first.start, watermark.clamp(first.start, last.end));
     let mut decided = vec![];
     while !rest.is_empty() {

@@ -9,16 +9,18 @@
 use std::time::Duration;
 
 use milonga_wire::{
-    Address, DecidedLayout, Identity, Layout, Role, ServerDescription, ServerEntry, ServerKind,
-    ServerName, Term, UnitReply, UnitRequest,
+    Address, DecidedLayout, Identity, Layout, Refusal, Role, ServerDescription, ServerEntry,
+    ServerKind, ServerName, Term, UnitReply, UnitRequest,
 };
 
 use milonga_host::BoxFuture;
 
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::layouts::LayoutsError;
+use crate::control::change::drive::make_layout;
+use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::sole_copies::{SearchDepth, SoleCopies, recent_layouts, sound_units};
-use crate::control::health::describe::{described_server, is_empty};
+use crate::control::health::describe::{described_server, is_empty, is_rewound};
 use crate::log::Log;
 
 /// Pause between two checks of a unit whose answer to a reset was lost, and their number.
@@ -160,7 +162,15 @@ pub(crate) fn reset_unit<'a>(
         } else {
             layout.term
         };
-        match log.calls.unit(&unit, term, UnitRequest::Reset { of }).await {
+        let reset = |term| log.calls.unit(&unit, term, UnitRequest::Reset { of });
+        let mut reply = reset(term).await;
+        if let Err(ServerFailure::Refused(_, Refusal::InUse { .. })) = reply
+            && layout.removed.iter().any(|it| is_rewound(&found, it))
+        {
+            reply = reset(end_learning(log, layout, &unit).await?).await;
+        }
+
+        match reply {
             Ok(UnitReply::Reset {
                 identity,
                 incarnation,
@@ -184,6 +194,22 @@ pub(crate) fn reset_unit<'a>(
             Err(failure) => Err(failure.into()),
         }
     })
+}
+
+/// Makes a term that is not announced to the `learner` yet, in which it can be reset (U12).
+async fn end_learning(
+    log: &Log,
+    layout: &Layout,
+    learner: &ServerEntry,
+) -> Result<Term, ResetError> {
+    let not_compared = |why| ResetError::NotCompared(learner.name.clone(), why);
+    let why = format!("{} is to be emptied", learner.name);
+
+    match make_layout(log, layout.term, &LayoutEdit::default(), &why).await {
+        Ok(next) if next.layout.units == layout.units => Ok(next.layout.term),
+        Ok(_) => Err(not_compared("the layout changed meanwhile".to_owned())),
+        Err(error) => Err(not_compared(error.to_string())),
+    }
 }
 
 /// The newest layout, and the unit at `address`, which no layout lists or may come to list.

@@ -138,8 +138,9 @@ pub(super) async fn compare_and_rewind(
         stored: Span::new(sealed.trimmed, sealed.end),
     };
     let trims = reachable_trims(log, layout).await;
+    let trims_max = is_rewound.then_some(vacancy.copies_below);
     if is_foreign_to_log(log, layout, &sealed).await?
-        || has_trimmed_more(log, layout, &sealed, &trims).await?
+        || has_trimmed_more(log, layout, &sealed, &trims, trims_max).await?
     {
         return Ok(None);
     }
@@ -186,12 +187,14 @@ pub(super) async fn compare_and_rewind(
 }
 
 /// True if `unit` has trimmed records that the log keeps despite its `trims`. Trim points spread to
-/// all units (GC-7), and nothing in them shows which history has decided them.
+/// all units (GC-7), and nothing in them shows which history has decided them. One above `trims_max`
+/// may have been lost with its positions, and would make future records dead.
 async fn has_trimmed_more(
     log: &Log,
     layout: &Layout,
     unit: &ReadableUnit,
     trims: &TrimTable,
+    trims_max: Option<Position>,
 ) -> Result<bool, Interruption> {
     if unit.stored.start > log.trimmed().await? {
         return Ok(true);
@@ -200,6 +203,10 @@ async fn has_trimmed_more(
     let (mut own, _) = fetch_trims(&log.calls, &unit.entry, unit.term, 0).await?;
     own.retain(|(trim, _)| trims.is_raised_by(*trim));
     for (StreamTrim { stream, to }, _) in own {
+        if trims_max.is_some_and(|max| to > max) {
+            return Ok(true);
+        }
+
         // A stream that the log has forgotten has no trim point, but no record either (GC-10).
         let span = Span::new(trims.point_of(stream), to);
         for listed in &layout.units {

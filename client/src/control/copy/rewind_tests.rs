@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use milonga_wire::{
-    EntryHead, Payload, Position, Request, Role, ServerEntry, Span, Term, UnitRequest, WriteKind,
+    Backpointers, EntryHead, Payload, Position, Request, Role, ServerEntry, Span, StreamTrim, Term,
+    UnitRequest, WriteKind,
 };
 
 use super::learner::Learner;
 use super::rewind::rewind_and_list;
 use super::tombstone_tests::{SHORT, append, content, delete_and_forget, short_to};
 use crate::cluster::options::Options;
-use crate::control::caretaking::{find_sole_copies, heal};
+use crate::control::caretaking::{find_sole_copies, heal, reset_removed_unit};
 use crate::control::copy::heal::is_fully_replicated;
 use crate::control::health::maintenance::maintain;
 use crate::control::request::tests::maintain_for_a_while;
@@ -527,26 +528,54 @@ async fn a_learner_gets_no_record_that_a_listed_unit_lacks() {
     assert!(!holds(UNIT, 6) && !holds("u-01", 6));
 }
 
-/// REWIND-2: no comparison looks at tombstones, and this one would hide a new record.
+/// REWIND-2: both other units lose what it has copied, without a sign. Its tombstone or its trim
+/// point would hide new records.
 #[tokio::test(start_paused = true)]
 async fn a_learner_keeps_nothing_above_a_term_that_began_with_restarted_units_only() {
+    let spans = vec![Span::one(Position(4))];
+    let trim = StreamTrim {
+        stream: SHORT,
+        to: Position(20),
+    };
+    let trims = vec![(trim, Backpointers::Known(vec![]))];
+
+    for copy in [
+        UnitRequest::CopyTombstones { spans },
+        UnitRequest::LearnTrims { trims },
+    ] {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = without_maintenance(&cluster);
+        let removed = add_learner(&cluster, &log).await;
+
+        cluster.command(UNIT, copy, Payload::new()).await;
+        cluster.restart_unit("u-01");
+        cluster.restart_unit("u-02");
+        fill_up_after_term(&log, 4, 6).await;
+
+        assert!(rewind_and_list(&log, &removed).await.unwrap().is_none());
+    }
+}
+
+/// Appends four records, and makes [`UNIT`] a learner.
+async fn add_learner(cluster: &Cluster, log: &Log) -> ServerEntry {
+    fill_up(log, 0, 4).await;
+    let removed = remove(cluster, log).await;
+    cluster.heal();
+    copy_to_learner(cluster, log, &removed).await;
+    removed
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_can_be_reset_although_the_term_was_announced_to_it() {
     let cluster = Cluster::new(1, 3, 1);
     let log = without_maintenance(&cluster);
-    fill_up(&log, 0, 4).await;
-    let removed = remove(&cluster, &log).await;
-    cluster.heal();
-    copy_to_learner(&cluster, &log, &removed).await;
+    let removed = add_learner(&cluster, &log).await;
 
-    // The copy of an entry that both other units lose without a sign.
-    let spans = vec![Span::one(Position(4))];
-    cluster
-        .command(UNIT, UnitRequest::CopyTombstones { spans }, Payload::new())
-        .await;
-    cluster.restart_unit("u-01");
-    cluster.restart_unit("u-02");
-    fill_up_after_term(&log, 4, 6).await;
+    reset_removed_unit(&log, &removed.address, false)
+        .await
+        .unwrap();
 
-    assert!(rewind_and_list(&log, &removed).await.unwrap().is_none());
+    assert!(cluster.slot(UNIT, 0).is_none());
 }
 
 #[tokio::test(start_paused = true)]

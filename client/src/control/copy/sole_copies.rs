@@ -29,7 +29,7 @@ use crate::cluster::layouts::LayoutsError;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::{closed_chains, is_closed_only};
 use crate::control::copy::heal::gaps;
-use crate::control::health::describe::{described_server, is_empty};
+use crate::control::health::describe::{described_server, is_empty, is_rewound};
 use crate::control::health::unit_history::{ReadableUnit, is_foreign_to_log};
 use crate::log::Log;
 use crate::read::entry::EntryKind;
@@ -236,7 +236,11 @@ impl SoleCopies {
             } else {
                 let history = recent_layouts(log, newest).await?;
                 self.removal = WitnessedRemoval::find(&history, description.identity);
-                ends_without_witness(log, &history, description.identity).await
+
+                // Layouts know a learner by its former identity.
+                let former = newest.removed.iter().find(|it| is_rewound(description, it));
+                let known_as = former.map_or(description.identity, |it| it.identity);
+                ends_without_witness(log, &history, known_as).await
             };
 
         let mut rest = stored;

@@ -110,6 +110,11 @@ pub fn is_empty(unit: &ServerDescription) -> bool {
     unit.end == Position::FIRST && unit.trimmed == Position::FIRST
 }
 
+/// True if `unit` is the `removed` one after a rewind, which has given it a new identity.
+pub fn is_rewound(unit: &ServerDescription, removed: &ServerEntry) -> bool {
+    unit.former_identity == Some(removed.identity)
+}
+
 /// All servers of `layout`, with their kinds.
 pub fn listed_servers(layout: &Layout) -> impl Iterator<Item = (&ServerEntry, ServerKind)> {
     let layout_servers = layout.layout_servers.iter();

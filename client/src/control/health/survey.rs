@@ -20,7 +20,7 @@ use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
 use crate::control::change::seal::{SealResult, can_be_sealed};
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{
-    describe_soon, describe_writable, described_server, is_empty, within_short_timeout,
+    describe_soon, describe_writable, described_server, is_empty, is_rewound, within_short_timeout,
 };
 use crate::control::health::other_histories::is_on_other_history;
 use crate::control::health::unit_history::{ReadableUnit, is_foreign};
@@ -336,7 +336,7 @@ impl HealthSurvey {
         let returning = all.map(|unit| async move {
             let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
             let needs_reset = if now.identity != unit.identity {
-                is_empty(&now) || now.former_identity == Some(unit.identity)
+                is_empty(&now) || is_rewound(&now, unit)
             } else if layout.spares.contains(unit) {
                 !is_empty(&now)
             } else {

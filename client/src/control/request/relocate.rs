@@ -15,6 +15,7 @@ use milonga_wire::{
     ServerEntry, ServerKind, ServerName, Term,
 };
 
+use crate::control::health::describe::is_rewound;
 use crate::control::request::kinds::{ChangeRequest, ChangeRequestError};
 use crate::log::Log;
 
@@ -136,6 +137,9 @@ fn find_listed<'a>(
     let named = all.find(|server| server.name == description.name);
     match named {
         Some(server) if server.identity == description.identity => Ok(server),
+        Some(server) if layout.removed.contains(server) && is_rewound(description, server) => {
+            Ok(server)
+        }
         Some(server) => Err(ChangeRequestError::Precondition(format!(
             "the server at {address} is {}, but has another data directory than it had at {}; \
              restore it, or replace the server: a log unit with `milonga cluster replace {} {address}`, \
