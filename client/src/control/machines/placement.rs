@@ -492,14 +492,13 @@ impl<'a> Planner<'a> {
         // Five may put a majority into the largest zone, where three would have one each.
         let [usual, most] =
             [USUAL_COPIES, VOTERS_MAX].map(|count| self.spread_voters(present, count));
-        if most.len() == VOTERS_MAX && self.survives_places(&most) >= self.survives_places(&usual) {
-            return VOTERS_MAX;
-        }
 
         // With one away, five survive a further failure as three do, and two after its return.
         let is_active = |machine: &&MachineEntry| machine.state == MachineState::Active;
         let stays = |site: &usize| table.entries.get(*site).is_none_or(|it| is_active(&it));
-        if present.len() == VOTERS_MAX && most.len() == VOTERS_MAX - 1 && present.iter().all(stays)
+        let may_lack_one = present.len() == VOTERS_MAX && present.iter().all(stays);
+        if most.len() + usize::from(may_lack_one) >= VOTERS_MAX
+            && self.survives_places(&most) >= self.survives_places(&usual)
         {
             return VOTERS_MAX;
         }

@@ -566,3 +566,16 @@ fn five_machines_have_five_voters_unless_one_zone_would_get_three() {
 
     assert_eq!(fleet.layout.layout_servers.len(), 3);
 }
+
+#[test]
+fn a_lost_machine_keeps_the_fifth_vote_unless_the_others_then_depend_on_one_zone() {
+    for (zones, voters) in [(0, 5), (5, 5), (3, 3)] {
+        let mut fleet = Fleet::of(5, zones);
+
+        fleet.fail(5);
+        fleet.end_grace();
+        fleet.converge();
+
+        assert_eq!(fleet.layout.layout_servers.len(), voters, "{zones} zones");
+    }
+}
