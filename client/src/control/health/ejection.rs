@@ -214,6 +214,7 @@ async fn probe_sites(
 /// Times a description, and then, at a unit, a durable write.
 async fn probe_site(log: &Log, layout: &Layout, (server, kind): ProbeTarget<'_>) -> Sample {
     let clock = &log.host().clock;
+    let known_round_trip = log.calls.round_trip(server, kind);
     let began = clock.now();
     let description = describe_soon(log, server, kind).await;
     let described = clock.now();
@@ -230,6 +231,7 @@ async fn probe_site(log: &Log, layout: &Layout, (server, kind): ProbeTarget<'_>)
         site: server.name.site(),
         description,
         described_in: described.since(began),
+        known_round_trip,
         written_in,
     }
 }

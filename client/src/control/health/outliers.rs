@@ -52,6 +52,8 @@ pub(super) struct Sample {
     pub(super) description: Option<ServerDescription>,
     /// Time for which the description was awaited.
     pub(super) described_in: Duration,
+    /// The round trip time that the transport had measured before, if any.
+    pub(super) known_round_trip: Option<Duration>,
     /// Time of a durable write, with its round trip; `None` without a unit, or if it failed.
     pub(super) written_in: Option<Duration>,
 }
@@ -189,9 +191,15 @@ impl OutlierDetector {
     fn subtract_round_trip(&mut self, sample: &Sample) -> Timing {
         let record = self.sites.entry(sample.site.clone()).or_default();
         let answered_in = sample.description.as_ref().map(|_| sample.described_in);
+        let before = record.round_trip.or(sample.known_round_trip);
         record.round_trip = record.round_trip.into_iter().chain(answered_in).min();
 
-        let round_trip = record.round_trip.unwrap_or_default();
+        // The first answer may be the late one that a client has reported.
+        let round_trip = before
+            .into_iter()
+            .chain(answered_in)
+            .min()
+            .unwrap_or_default();
         Timing {
             round_trip,
             answer: sample.described_in.saturating_sub(round_trip),

@@ -85,6 +85,8 @@ async fn suspect_quiet_servers(log: Log) {
     let watch = async {
         loop {
             let quiet = log.host().net.await_quiet(&peers).await;
+            log.report_obstacle();
+
             let failure = ServerFailure::Call(CallError::Lost {
                 peer: peers[quiet].to_string(),
                 why: "it acknowledges no packets".to_owned(),

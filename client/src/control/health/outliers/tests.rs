@@ -25,6 +25,7 @@ fn sample(number: usize, described_ms: u64, written_ms: u64) -> Sample {
         site,
         description: Some(description),
         described_in: Duration::from_millis(described_ms),
+        known_round_trip: None,
         written_in: Some(Duration::from_millis(written_ms)),
     }
 }
@@ -183,4 +184,19 @@ async fn a_full_disk_is_an_outlier_only_beside_disks_with_much_room() {
 
     assert_eq!(beside(1_000).map(|it| it.1), Some(Symptom::FullDisk));
     assert_eq!(beside(60), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stall_in_the_first_round_is_no_distance_if_the_round_trip_is_known() {
+    for (known_ms, is_late) in [(Some(1), true), (Some(45), false), (None, false)] {
+        let first = Sample {
+            known_round_trip: known_ms.map(Duration::from_millis),
+            ..sample(1, 45, 3)
+        };
+        let samples = [sample(0, 1, 3), first, sample(2, 1, 3)];
+
+        let outcome = OutlierDetector::default().note_round(Clock::simulated(0, 0).now(), &samples);
+
+        assert_eq!(outcome.is_uneven, is_late, "{known_ms:?}");
+    }
 }
