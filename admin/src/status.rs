@@ -289,7 +289,8 @@ impl ClusterStatus {
             spares: probe.spares.iter().map(ServerRow::of_spare).collect(),
             removed: removed
                 .map(|probed| {
-                    RemovedUnit::of(probed, alone.iter().any(|(unit, _)| *unit == probed.listed))
+                    let is_set_aside = alone.iter().any(|(unit, _)| *unit == probed.listed);
+                    RemovedUnit::of(layout, probed, is_set_aside)
                 })
                 .collect(),
             lost: layout
@@ -409,7 +410,7 @@ impl ServerRow {
 }
 
 impl RemovedUnit {
-    fn of(probed: &ProbedServer, is_set_aside: bool) -> Self {
+    fn of(layout: &Layout, probed: &ProbedServer, is_set_aside: bool) -> Self {
         let state = probed
             .description
             .as_ref()
@@ -438,6 +439,10 @@ impl RemovedUnit {
             Ok(_) if is_set_aside => (
                 "answers again".to_owned(),
                 "it is not emptied while it may hold records that the log lacks",
+            ),
+            Ok(_) if layout.ejection_of(&probed.listed.name).is_some() => (
+                "is ejected".to_owned(),
+                "it returns once it works like the others",
             ),
             Ok(_) => (
                 "answers again".to_owned(),
