@@ -66,8 +66,8 @@ pub enum Action {
     Prove(UnitId),
     /// The unit drops what was not proved, and continues as this spare.
     Rewind(UnitId),
-/// The rewound unit, which no layout lists, gets the entry that this unit has at a position.
-Learn(Position, UnitId),
+    /// The rewound unit, which no layout lists, gets the entry that this unit has at a position.
+    Learn(Position, UnitId),
     /// A unit executes a proposer's seal.
     Seal(usize, UnitId),
     /// A proposer seals the sequencer.
@@ -202,10 +202,10 @@ impl State {
             actions.extend(removed.iter().map(Action::Prove));
         }
 
-for position in (0..rules.scope.positions).filter(|_| rules.scope.learners) {
- let sources = layout.chain(position).iter();
- actions.extend(sources.map(|unit| Action::Learn(position, unit)));
-}
+        for position in (0..rules.scope.positions).filter(|_| rules.scope.learners) {
+            let sources = layout.chain(position).iter();
+            actions.extend(sources.map(|unit| Action::Learn(position, unit)));
+        }
     }
 
     fn resolution_actions(
@@ -315,7 +315,8 @@ for position in (0..rules.scope.positions).filter(|_| rules.scope.learners) {
                 Some(())
             }
             Action::Prove(unit) => self.prove(rules, unit),
-            Action::Rewind(spare) => self.rewind(rules, spare), Action::Learn(position, source) => self.learn(rules, position, source),
+            Action::Rewind(spare) => self.rewind(rules, spare),
+            Action::Learn(position, source) => self.learn(rules, position, source),
             Action::Seal(proposer, unit) => self.seal(rules, proposer, unit),
             Action::SealSequencer(proposer) => self.seal_sequencer(rules, proposer),
             Action::LateSeal(unit) => self.late_seal(unit),

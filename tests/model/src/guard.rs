@@ -68,8 +68,8 @@ pub enum Guard {
     RewindDropsLaterTerms,
     /// 6.8b It keeps nothing from the first position at which the log has another kind of entry.
     ProofComparesKinds,
-/// 6.8c A learner gets only entries that all units of their chain hold.
-LearnerGetsDecided,
+    /// 6.8c A learner gets only entries that all units of their chain hold.
+    LearnerGetsDecided,
     /// 6.4 The new start is at or above every trim point.
     StartAboveTrim,
     /// 6.4 The new start is at or above the start before it.
@@ -285,7 +285,8 @@ impl Guard {
         Guard::LeaverComesBackEmpty,
         Guard::ProofFollowsSeal,
         Guard::RewindDropsLaterTerms,
-        Guard::ProofComparesKinds, Guard::LearnerGetsDecided,
+        Guard::ProofComparesKinds,
+        Guard::LearnerGetsDecided,
         Guard::StartAboveTrim,
         Guard::StartAbovePrevious,
         Guard::StartAboveCounter,

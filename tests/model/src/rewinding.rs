@@ -75,18 +75,28 @@ impl State {
         Some(())
     }
 
-/// Copies an entry of `source` to the rewound unit, unless that is sealed for a later term.
-pub(super) fn learn(&mut self, rules: &Rules<'_>, position: Position, source: UnitId) -> Option<()> {
- let layout = self.newest();
- let learner = self.rewound.minus(layout.known).first()?;
- let entry = self.unit(source).cell(position)?;
- let is_decided = self.answer(rules, layout.term, position) == Reading::Holds(entry);
- if !is_decided && rules.guards.hold(Guard::LearnerGetsDecided) || self.unit(learner).term > layout.term || self.unit(learner).cell(position).is_some() {
-  return None;
- }
+    /// Copies an entry of `source` to the rewound unit, unless that is sealed for a later term.
+    pub(super) fn learn(
+        &mut self,
+        rules: &Rules<'_>,
+        position: Position,
+        source: UnitId,
+    ) -> Option<()> {
+        let layout = self.newest();
+        let learner = self.rewound.minus(layout.known).first()?;
+        let entry = self.unit(source).cell(position)?;
+        let is_decided = self.answer(rules, layout.term, position) == Reading::Holds(entry);
+        if !is_decided && rules.guards.hold(Guard::LearnerGetsDecided)
+            || self.unit(learner).term > layout.term
+            || self.unit(learner).cell(position).is_some()
+        {
+            return None;
+        }
 
- if position >= layout.open.start { rules.witness.saw(Event::LearntOpen); }
- self.units[usize::from(learner)].cells[usize::from(position)] = Some(entry);
- Some(())
-}
+        if position >= layout.open.start {
+            rules.witness.saw(Event::LearntOpen);
+        }
+        self.units[usize::from(learner)].cells[usize::from(position)] = Some(entry);
+        Some(())
+    }
 }

@@ -73,8 +73,8 @@ pub struct Scope {
     /// Number of removed units that are rewound. Each continues as one of the spares, and no other
     /// spare is listed in such a scope.
     pub rewinds: u8,
-/// Rewound units get copies before any layout lists them.
-pub learners: bool,
+    /// Rewound units get copies before any layout lists them.
+    pub learners: bool,
     /// Proposers may seal the sequencer, too.
     pub seal_sequencer: bool,
     /// Seals of a decided term may still arrive.
@@ -113,7 +113,8 @@ impl Scope {
             duplicates: 0,
             trims: 0,
             copies: 0,
-            rewinds: 0, learners: false,
+            rewinds: 0,
+            learners: false,
             seal_sequencer: false,
             late_seals: false,
             trust_restarted: false,
@@ -198,9 +199,17 @@ impl Scope {
     }
 
     /// A unit of three is rewound and gets copies, while its chain may lose another one.
-pub fn learner() -> Scope { Scope { chain: 3, terms: 3, copies: 0, learners: true, ..Scope::rewind_and_listing() } }
+    pub fn learner() -> Scope {
+        Scope {
+            chain: 3,
+            terms: 3,
+            copies: 0,
+            learners: true,
+            ..Scope::rewind_and_listing()
+        }
+    }
 
-/// A unit of three is rewound, and any one restarts without some of its entries.
+    /// A unit of three is rewound, and any one restarts without some of its entries.
     pub fn rewind_beside_loss() -> Scope {
         Scope {
             chain: 3,

@@ -45,8 +45,8 @@ pub enum Event {
     RewindKept,
     /// A removed unit dropped an entry before its return.
     RewindDropped,
-/// A rewound unit got an entry of the open segment while no layout listed it.
-LearntOpen,
+    /// A rewound unit got an entry of the open segment while no layout listed it.
+    LearntOpen,
     /// A silent unit stayed listed.
     SilentKept,
     /// A change was refused: there was no complete unit, and not all units of the chain answered.

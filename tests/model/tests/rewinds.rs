@@ -77,6 +77,6 @@ fn a_learner_agrees_with_its_chain() {
 #[test]
 fn without_6_8c_the_watermark_a_learner_keeps_a_record_that_the_log_drops() {
     let guard = Guard::LearnerGetsDecided;
-    caught(guard, &Scope::learner(), AGREEMENT, 15);
-    caught(guard, &Scope::learner().in_parallel(), AGREEMENT, 15);
+    caught(guard, &Scope::learner(), AGREEMENT, 13);
+    caught(guard, &Scope::learner().in_parallel(), AGREEMENT, 12);
 }

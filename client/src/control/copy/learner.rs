@@ -53,13 +53,13 @@ pub(crate) async fn copy_to_ejected(log: &Log) {
                     .collect();
                 join_all(copies).await;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
 
         tokio::select! {
             biased;
             () = adopted => {}
-            never = copies => never,
+            () = copies => {}
         }
     }
 }
