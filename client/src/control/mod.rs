@@ -68,7 +68,7 @@ pub mod caretaking {
 /// The steps by which machines join, restart and leave. For `milonga-node` and the command line;
 /// they may change in any release.
 pub mod membership {
-    pub use super::machines::authors::is_author_down;
+    pub use super::machines::authors::{MachineOutage, find_author_outage};
     pub use super::machines::membership::{
         MembershipError, MembershipPreview, admit_machine, ask_machine, enrol_machine,
         find_machine, found_cluster, plan_machine_state, prepare_first_machine, set_machine_state,

@@ -17,22 +17,35 @@ use crate::read::entry::EntryKind;
 /// Pause between two calls to a machine. The first may only find its connection broken.
 const CALL_PAUSE: Duration = Duration::from_millis(20);
 
-/// True if a machine has appended the record at `position`, and cannot append now. Either it was
-/// since ejected for a broken link. Or its port is closed or it stays silent for `silence`, and the
-/// layout servers confirm its failure. False if any of that is unknown.
+/// The reason why a machine cannot append.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum MachineOutage {
+    /// Its port is closed, as after the end of its process.
+    Ended,
+    /// Nothing answers there, as after a loss of power. Its clients notice that only by timeouts.
+    Silent,
+    /// It was ejected for a broken link, and closes its front ends.
+    CutOff,
+}
+
+/// The outage of the machine that has appended the record at `position`. A closed port, or
+/// `silence`, counts only if the layout servers confirm a failure. `None` if anything is unknown.
 ///
 /// A silent machine may go on later, with requests that its clients have repeated elsewhere.
 /// Release 0.3.0 would carry those out, so silence does not count at its feature level.
-pub fn is_author_down(log: &Log, position: Position, silence: Duration) -> BoxFuture<'_, bool> {
+pub fn find_author_outage(
+    log: &Log,
+    position: Position,
+    silence: Duration,
+) -> BoxFuture<'_, Option<MachineOutage>> {
     Box::pin(async move {
-        let Some(machine) = find_author(log, position).await else {
-            return false;
-        };
+        let machine = find_author(log, position).await?;
         if is_cut_off_since(log, &machine, position) {
-            return true;
+            return Some(MachineOutage::CutOff);
         }
 
-        is_absent(log, &machine, silence).await && is_failure_confirmed(log, &machine).await
+        let outage = find_absence(log, &machine, silence).await?;
+        is_failure_confirmed(log, &machine).await.then_some(outage)
     })
 }
 
@@ -62,24 +75,30 @@ async fn find_author(log: &Log, position: Position) -> Option<MachineEntry> {
         .cloned()
 }
 
-/// True if the port of `machine` is closed, or nothing answers there for `silence`.
-async fn is_absent(log: &Log, machine: &MachineEntry, silence: Duration) -> bool {
-    let is_port_closed = async {
+/// Tells whether the port of `machine` is closed, or nothing answers there for `silence`.
+async fn find_absence(
+    log: &Log,
+    machine: &MachineEntry,
+    silence: Duration,
+) -> Option<MachineOutage> {
+    let answered = async {
         loop {
             match describe_machine(log, machine).await {
-                Err(ServerFailure::Call(CallError::PortClosed { .. })) => return true,
+                Err(ServerFailure::Call(CallError::PortClosed { .. })) => {
+                    return Some(MachineOutage::Ended);
+                }
                 Err(ServerFailure::Call(_)) => log.pause(CALL_PAUSE).await,
-                Ok(_) | Err(_) => return false,
+                Ok(_) | Err(_) => return None,
             }
         }
     };
     log.host()
         .clock
-        .within(silence, is_port_closed)
+        .within(silence, answered)
         .await
         .unwrap_or_else(|_| {
-            let known = log.shared.layouts.known();
-            known.is_some_and(|it| it.layout.level >= FeatureLevel::EJECTIONS)
+            let level = log.shared.layouts.known()?.layout.level;
+            (level >= FeatureLevel::EJECTIONS).then_some(MachineOutage::Silent)
         })
 }
 

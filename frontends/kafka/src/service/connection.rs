@@ -1,8 +1,10 @@
 //! Connections: frames in, answers out, in the order of the requests.
 
+mod failover;
 mod login;
 mod sasl;
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -17,6 +19,7 @@ use milonga_store::topics::codec::Malformed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Decoder, FramedRead};
 
+use self::failover::FailoverNotice;
 use self::login::ConnectionLogin;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
@@ -64,6 +67,9 @@ pub enum ConnectionError {
     /// again.
     #[error("the front end lost or regained contact with the log")]
     Outage,
+    /// The machine of another front end is silent. Producers connect again, and fetch metadata.
+    #[error("another front end has failed, and the client must look for new leaders")]
+    Failover,
     /// A write without acknowledgement failed, with this error code of Kafka.
     #[error("a write with acks=0 failed with error {0}")]
     Refused(i16),
@@ -124,6 +130,7 @@ async fn serve_frames(
     let mut is_librdkafka = false;
     let period = services.follower.online_period();
     let mut outages = services.follower.watch_outages();
+    let mut failover = FailoverNotice::new(services);
     // Answers to writes. Other requests are served one at a time, as clients expect.
     let mut writes = FuturesOrdered::new();
     let mut writing_bytes = 0;
@@ -134,7 +141,12 @@ async fn serve_frames(
         *frames.get_mut().decoder_mut() = FrameDecoder::of(&login);
         let frame = tokio::select! {
             biased;
+            () = failover.until_due(writes.is_empty()) => return Err(ConnectionError::Failover),
             Some((bytes, answer)) = writes.next() => {
+                let next = Pin::new(&mut frames).peek();
+                if writes.is_empty() && failover.replaces_last_answer(services, next).await {
+                    return Err(ConnectionError::Failover);
+                }
                 writing_bytes -= bytes;
                 clock.within(SEND_MAX, send(&mut writer, answer)).await??;
                 continue;
@@ -194,7 +206,9 @@ async fn serve_frames(
         if header.api == ApiKey::Produce {
             // All its batches are queued behind those of earlier requests when this returns.
             let wait = services.user_quotas.charge_write(&access, client, bytes);
-            let answer = produce(context, header, request.decode()?, &mut sequences, wait).await;
+            let write = request.decode()?;
+            failover.note_write(&write);
+            let answer = produce(context, header, write, &mut sequences, wait).await;
             writing_bytes += bytes;
             writes.push_back(async move { (bytes, answer.await) });
             continue;
@@ -205,7 +219,7 @@ async fn serve_frames(
             biased;
             answer = requests::answer(context, &request) => answer?,
             // A share fetch would lock records for a client that has left, and use up a delivery.
-            None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
+            None | Some(Err(_)) = Pin::new(&mut frames).peek(),
                 if header.api == ApiKey::ShareFetch => return Ok(()),
         };
         send_if_current(services, &login, &mut writer, answer.response).await?;

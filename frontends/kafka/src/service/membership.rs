@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
-use milonga_client::control::membership::is_author_down;
-use milonga_host::sync::Mutex;
+use milonga_client::control::membership::{MachineOutage, find_author_outage};
+use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Moment, join_all};
 use milonga_objects::{OpenError, View};
 use milonga_store::topics::catalog::{
@@ -17,7 +17,7 @@ use milonga_store::topics::catalog::{
 };
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::partitioner::murmur2;
-use milonga_wire::{Position, Role, Term};
+use milonga_wire::{FeatureLevel, Position, Role, Term};
 use tokio_util::sync::CancellationToken;
 
 use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
@@ -77,8 +77,10 @@ pub(crate) struct Membership {
     heartbeats: Mutex<BTreeMap<i32, (Position, Moment)>>,
     /// The start of the last search for failed machines, and a token that its end cancels.
     search: Mutex<Option<(Moment, CancellationToken)>>,
-    /// The term at the last check of the heartbeats.
-    checked_term: Mutex<Option<Term>>,
+    /// The newest term that has caused such a search, with its start and its token.
+    term_search: Mutex<Option<(Term, Moment, CancellationToken)>>,
+    /// The last heartbeat of the last front end that this one has found silent, and dropped.
+    last_silent: watch::Sender<Option<Position>>,
     /// The last position at which this front end is known to have been marked as stopped.
     last_stop: Mutex<Option<Position>>,
     /// The end of the last lease that a request has waited for.
@@ -121,7 +123,8 @@ impl Membership {
             stopped_since: Mutex::new(adopted.next()),
             heartbeats: Mutex::default(),
             search: Mutex::default(),
-            checked_term: Mutex::default(),
+            term_search: Mutex::default(),
+            last_silent: watch::Sender::default(),
             last_stop: Mutex::new(last_stop),
         })
     }
@@ -268,6 +271,27 @@ impl Membership {
             .await;
     }
 
+    /// Starts one search in each term, since a failed machine may have caused that. Returns its
+    /// start and its token while it runs, and may find a silent one.
+    pub(crate) async fn search_in_new_term(&self) -> Option<(Moment, CancellationToken)> {
+        let log = Some(self.namespace.log()).filter(|it| it.caller().role == Role::Machine)?;
+        let known = log.layout().await.ok()?;
+        let term = known.layout.term;
+
+        let mut search = self.term_search.lock();
+        search.take_if(|(searched, ..)| *searched < term);
+        let (_, began, done) =
+            search.get_or_insert_with(|| (term, self.namespace.clock().now(), self.start_search()));
+
+        let is_open = !done.is_cancelled() && known.layout.level >= FeatureLevel::EJECTIONS;
+        is_open.then(|| (*began, done.clone()))
+    }
+
+    /// Changes whenever this front end has dropped one whose machine is silent.
+    pub(crate) fn watch_silent(&self) -> watch::Receiver<Option<Position>> {
+        self.last_silent.subscribe()
+    }
+
     /// Returns a token that the end of the search cancels.
     fn start_search(&self) -> CancellationToken {
         let own = self.broker_id();
@@ -278,12 +302,13 @@ impl Membership {
 
         let done = CancellationToken::new();
         let (guard, namespace) = (done.clone().drop_guard(), Arc::clone(&self.namespace));
+        let last_silent = self.last_silent.clone();
         self.namespace.log().host().tasks.spawn(async move {
             let others = namespace.read(list_others).await.unwrap_or_default();
             join_all(
-                others
-                    .into_iter()
-                    .map(|(broker, renewed)| drop_if_ended(&namespace, broker, renewed)),
+                others.into_iter().map(|(broker, renewed)| {
+                    drop_if_ended(&namespace, &last_silent, broker, renewed)
+                }),
             )
             .await;
             drop(guard);
@@ -351,10 +376,7 @@ impl Membership {
         let log = self.namespace.log();
         if log.caller().role == Role::Machine {
             self.end_period_if_dropped();
-            let term = log.layout().await.ok().map(|known| known.layout.term);
-            if std::mem::replace(&mut *self.checked_term.lock(), term) != term {
-                self.start_search();
-            }
+            self.search_in_new_term().await;
         }
 
         let now = self.namespace.clock().now();
@@ -419,14 +441,22 @@ impl Membership {
 }
 
 /// Has no effect if the front end has written a later heartbeat than `renewed`.
-async fn drop_if_ended(namespace: &Namespace, broker: i32, renewed: Position) {
-    if is_author_down(namespace.log(), renewed, LISTING_LEASE).await
-        && namespace
-            .change(&CatalogUpdate::Leave { broker, renewed })
-            .await
-            .is_ok()
+async fn drop_if_ended(
+    namespace: &Namespace,
+    last_silent: &watch::Sender<Option<Position>>,
+    broker: i32,
+    renewed: Position,
+) {
+    let leave = CatalogUpdate::Leave { broker, renewed };
+    if let Some(outage) = find_author_outage(namespace.log(), renewed, LISTING_LEASE).await
+        && namespace.change(&leave).await.is_ok()
     {
-        tracing::info!(broker, "the machine of a front end is down");
+        tracing::info!(broker, ?outage, "the machine of a front end is down");
+
+        // Two searches may overlap.
+        if outage == MachineOutage::Silent && *last_silent.borrow() != Some(renewed) {
+            last_silent.send_replace(Some(renewed));
+        }
     }
 }
 

@@ -37,6 +37,33 @@ fn a_silent_machine_is_dropped_before_any_client_asks() {
     });
 }
 
+/// KAFKA-90.
+#[test]
+fn a_silent_machine_ends_the_connections_of_producers_to_the_others() {
+    World::simulate(5, Duration::ZERO, async |world| {
+        world.create("t", &[]).await;
+        let once = write_request(None, "t", 1, batch((7, 0, 0), 0, &["idempotent"]));
+        let plain = write_request(None, "t", 1, batch((-1, -1, -1), 0, &["plain"]));
+        let [mut idempotent, mut acknowledged, mut other] =
+            [1; 3].map(|port| world.connect(port).unwrap());
+
+        world.machines.kill(0, true);
+        let (cut_off, answered) = tokio::join!(
+            biased;
+            exchange_over(&mut idempotent, 12, &once),
+            exchange_over(&mut acknowledged, 12, &plain)
+        );
+
+        assert_eq!((cut_off.is_ok(), answered.is_ok()), (false, true));
+        assert_eq!(listed_ports(world, 1), [1, 2]);
+        assert!(exchange_over(&mut acknowledged, 12, &plain).await.is_err());
+
+        exchange_over(&mut other, 12, &once).await.unwrap();
+        let stored = read_topic(world, 1, "t").await;
+        assert_eq!(stored.len(), 2, "{stored:?}");
+    });
+}
+
 /// KAFKA-89.
 #[test]
 fn a_dropped_front_end_does_not_carry_out_an_old_request() {
