@@ -21,7 +21,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 
 use self::failover::FailoverNotice;
 use self::login::ConnectionLogin;
-use crate::protocol::messages::cluster::ApiVersionsRequest;
+use crate::protocol::messages::cluster::{ApiVersionsRequest, ClientLibrary};
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;
 use crate::service::options::IDLE_TIMEOUT;
@@ -127,7 +127,7 @@ async fn serve_frames(
 ) -> Result<(), ConnectionError> {
     let mut frames = FramedRead::new(reader, FrameDecoder::of(&login)).peekable();
     let clock = services.namespace.clock();
-    let mut is_librdkafka = false;
+    let mut library = None;
     let period = services.follower.online_period();
     let mut outages = services.follower.watch_outages();
     let mut failover = FailoverNotice::new(services);
@@ -141,7 +141,7 @@ async fn serve_frames(
         *frames.get_mut().decoder_mut() = FrameDecoder::of(&login);
         let frame = tokio::select! {
             biased;
-            () = failover.until_due(writes.is_empty()) => return Err(ConnectionError::Failover),
+            () = failover.until_due() => return Err(ConnectionError::Failover),
             Some((bytes, answer)) = writes.next() => {
                 let next = Pin::new(&mut frames).peek();
                 if writes.is_empty() && failover.replaces_last_answer(services, next).await {
@@ -191,7 +191,7 @@ async fn serve_frames(
             return Err(Malformed("it has more than 16 MiB").into());
         }
 
-        is_librdkafka |= names_librdkafka(&request);
+        library = library.or_else(|| named_library(&request));
         let context = RequestContext {
             services,
             access: &access,
@@ -200,14 +200,14 @@ async fn serve_frames(
             client_id: &request.client_id,
             host,
             connection: connection.id,
-            is_librdkafka,
+            is_librdkafka: library == Some(ClientLibrary::Librdkafka),
         };
 
         if header.api == ApiKey::Produce {
             // All its batches are queued behind those of earlier requests when this returns.
             let wait = services.user_quotas.charge_write(&access, client, bytes);
             let write = request.decode()?;
-            failover.note_write(&write);
+            failover.note_write(library, &write);
             let answer = produce(context, header, write, &mut sequences, wait).await;
             writing_bytes += bytes;
             writes.push_back(async move { (bytes, answer.await) });
@@ -245,11 +245,11 @@ async fn is_still_in(services: &Services, period: Option<u64>, api: ApiKey) -> b
         && services.follower.online_period() == period
 }
 
-fn names_librdkafka(request: &RequestFrame) -> bool {
-    request.header.api == ApiKey::ApiVersions
-        && request
-            .decode::<ApiVersionsRequest>()
-            .is_ok_and(|it| it.names_librdkafka())
+fn named_library(request: &RequestFrame) -> Option<ClientLibrary> {
+    if request.header.api != ApiKey::ApiVersions {
+        return None;
+    }
+    request.decode::<ApiVersionsRequest>().ok()?.library()
 }
 
 /// Sends a response, unless the client was locked out or the log was lost meanwhile.

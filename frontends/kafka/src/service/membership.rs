@@ -34,6 +34,8 @@ const LISTING_LEASE: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Time from the start of such a search for which answers wait for it.
 const SEARCH_WAIT: Duration = Duration::from_millis(500);
+/// Least time between two notices of silent front ends. Each costs producers their connections.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for which some clients cache a group's coordinator: 15 minutes, plus a margin.
 const STOPPED_LISTED_MS: u64 = 20 * 60 * 1_000;
 /// Time for the last responses during a graceful shutdown.
@@ -79,8 +81,8 @@ pub(crate) struct Membership {
     search: Mutex<Option<(Moment, CancellationToken)>>,
     /// The newest term that has caused such a search, with its start and its token.
     term_search: Mutex<Option<(Term, Moment, CancellationToken)>>,
-    /// The last heartbeat of the last front end that this one has found silent, and dropped.
-    last_silent: watch::Sender<Option<Position>>,
+    /// The last time at which it has told its connections of a silent front end.
+    last_silent: watch::Sender<Option<Moment>>,
     /// The last position at which this front end is known to have been marked as stopped.
     last_stop: Mutex<Option<Position>>,
     /// The end of the last lease that a request has waited for.
@@ -288,7 +290,7 @@ impl Membership {
     }
 
     /// Changes whenever this front end has dropped one whose machine is silent.
-    pub(crate) fn watch_silent(&self) -> watch::Receiver<Option<Position>> {
+    pub(crate) fn watch_silent(&self) -> watch::Receiver<Option<Moment>> {
         self.last_silent.subscribe()
     }
 
@@ -443,7 +445,7 @@ impl Membership {
 /// Has no effect if the front end has written a later heartbeat than `renewed`.
 async fn drop_if_ended(
     namespace: &Namespace,
-    last_silent: &watch::Sender<Option<Position>>,
+    last_silent: &watch::Sender<Option<Moment>>,
     broker: i32,
     renewed: Position,
 ) {
@@ -453,9 +455,13 @@ async fn drop_if_ended(
     {
         tracing::info!(broker, ?outage, "the machine of a front end is down");
 
-        // Two searches may overlap.
-        if outage == MachineOutage::Silent && *last_silent.borrow() != Some(renewed) {
-            last_silent.send_replace(Some(renewed));
+        let now = namespace.clock().now();
+        let is_due = last_silent
+            .borrow()
+            .is_none_or(|last| now.since(last) >= NOTICE_INTERVAL);
+        let has_left = namespace.read_stale(|it| it.brokers().all(|(id, ..)| id != broker));
+        if outage == MachineOutage::Silent && has_left && is_due {
+            last_silent.send_replace(Some(now));
         }
     }
 }

@@ -249,11 +249,22 @@ impl Field for Option<PartitionCursor> {
     }
 }
 
+/// A client library whose reactions to a failed broker are known.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum ClientLibrary {
+    Librdkafka,
+    FranzGo,
+}
+
 impl ApiVersionsRequest {
-    /// True if the client is built on librdkafka. Clients that embed it have a name of their own,
-    /// and a version such as `2.16.2-rdkafka-2.16.0`.
-    pub(crate) fn names_librdkafka(&self) -> bool {
-        self.client_software_name.contains("rdkafka")
+    /// Clients that embed librdkafka have a name of their own, and a version such as
+    /// `2.16.2-rdkafka-2.16.0`.
+    pub(crate) fn library(&self) -> Option<ClientLibrary> {
+        if self.client_software_name.contains("rdkafka")
             || self.client_software_version.contains("rdkafka")
+        {
+            return Some(ClientLibrary::Librdkafka);
+        }
+        (self.client_software_name == "kgo").then_some(ClientLibrary::FranzGo)
     }
 }

@@ -4,6 +4,7 @@ use super::super::client::{exchange_over, write_request};
 use super::super::*;
 use super::reading::read_topic;
 use super::world::{Route, World};
+use crate::protocol::messages::cluster::ApiVersionsRequest;
 
 /// Its heartbeats time out after seven seconds at the earliest.
 const DROPPED_WITHIN: Duration = Duration::from_secs(4);
@@ -42,25 +43,39 @@ fn a_silent_machine_is_dropped_before_any_client_asks() {
 fn a_silent_machine_ends_the_connections_of_producers_to_the_others() {
     World::simulate(5, Duration::ZERO, async |world| {
         world.create("t", &[]).await;
-        let once = write_request(None, "t", 1, batch((7, 0, 0), 0, &["idempotent"]));
-        let plain = write_request(None, "t", 1, batch((-1, -1, -1), 0, &["plain"]));
-        let [mut idempotent, mut acknowledged, mut other] =
-            [1; 3].map(|port| world.connect(port).unwrap());
+        let write = async |(library, producer): &(&str, i64)| {
+            let mut connection = world.connect(1).unwrap();
+            let greeting = ApiVersionsRequest {
+                client_software_name: (*library).to_owned(),
+                client_software_version: "1".to_owned(),
+                ..Default::default()
+            };
+            exchange_over(&mut connection, 3, &greeting).await.unwrap();
+
+            let sent_by = if *producer < 0 {
+                (-1, -1, -1)
+            } else {
+                (*producer, 0, 0)
+            };
+            let request = write_request(None, "t", 1, batch(sent_by, 0, &[*library]));
+            let is_answered = exchange_over(&mut connection, 12, &request).await.is_ok();
+            world.clock.sleep(DROPPED_WITHIN).await;
+            (
+                is_answered,
+                exchange_over(&mut connection, 3, &greeting).await.is_ok(),
+            )
+        };
+        let producers = [("kgo", 7), ("librdkafka", 8), ("sarama", 9), ("kgo", -1)];
 
         world.machines.kill(0, true);
-        let (cut_off, answered) = tokio::join!(
-            biased;
-            exchange_over(&mut idempotent, 12, &once),
-            exchange_over(&mut acknowledged, 12, &plain)
+        let answered_and_open = milonga_host::join_all(producers.iter().map(&write)).await;
+
+        assert_eq!(
+            answered_and_open,
+            [(false, false), (true, false), (true, true), (true, true)]
         );
-
-        assert_eq!((cut_off.is_ok(), answered.is_ok()), (false, true));
-        assert_eq!(listed_ports(world, 1), [1, 2]);
-        assert!(exchange_over(&mut acknowledged, 12, &plain).await.is_err());
-
-        exchange_over(&mut other, 12, &once).await.unwrap();
-        let stored = read_topic(world, 1, "t").await;
-        assert_eq!(stored.len(), 2, "{stored:?}");
+        assert_eq!(write(&producers[0]).await, (true, true));
+        assert_eq!(read_topic(world, 1, "t").await.len(), producers.len());
     });
 }
 
