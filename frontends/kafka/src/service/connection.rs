@@ -4,7 +4,6 @@ mod failover;
 mod login;
 mod sasl;
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -143,7 +142,7 @@ async fn serve_frames(
             biased;
             () = failover.until_due() => return Err(ConnectionError::Failover),
             Some((bytes, answer)) = writes.next() => {
-                let next = Pin::new(&mut frames).peek();
+                let next = std::pin::Pin::new(&mut frames).peek();
                 if writes.is_empty() && failover.replaces_last_answer(services, next).await {
                     return Err(ConnectionError::Failover);
                 }
@@ -219,7 +218,7 @@ async fn serve_frames(
             biased;
             answer = requests::answer(context, &request) => answer?,
             // A share fetch would lock records for a client that has left, and use up a delivery.
-            None | Some(Err(_)) = Pin::new(&mut frames).peek(),
+            None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
                 if header.api == ApiKey::ShareFetch => return Ok(()),
         };
         send_if_current(services, &login, &mut writer, answer.response).await?;

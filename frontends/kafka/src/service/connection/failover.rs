@@ -1,12 +1,13 @@
-//! Makes producers look for new leaders once the machine of another front end has fallen silent.
+//! Makes franz-go's producers look for new leaders once another machine has fallen silent.
 //!
-//! A machine without power closes no connections, so its clients would wait for their timeouts of
-//! up to a minute. Kafka's protocol cannot push metadata. But clients fetch it when they lose any
-//! connection, so the remaining front ends close theirs.
+//! A machine without power closes no connections, so its clients wait for their timeouts. With
+//! Kafka, writes at the other brokers time out first, and franz-go then fetches metadata. Here
+//! those writes succeed, so the remaining front ends close their connections to the same effect.
 //!
-//! - KAFKA-90 That hits only idempotent producers of libraries that repeat each batch unchanged.
-//!   Others could store records twice or lose them: sarama 1.45 forms new batches. Java's producer
-//!   would gain nothing, since it awaits its requests whatever the metadata says.
+//! - KAFKA-90 That hits only idempotent producers of franz-go, which repeat each batch unchanged.
+//!
+//! It would harm others. sarama 1.45 forms new batches for a retry. librdkafka 2.16.0 mostly waits
+//! longer, for 70 seconds in place of 61: its only connection left leads to the silent machine.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 pub(super) struct FailoverNotice {
     silent: watch::Receiver<Option<Moment>>,
     has_written: bool,
-    /// The client's library, if that is known and all its writes were idempotent.
-    producer: Option<ClientLibrary>,
+    /// KAFKA-90.
+    may_close: bool,
 }
 
 impl FailoverNotice {
@@ -34,25 +35,24 @@ impl FailoverNotice {
         Self {
             silent: services.membership.watch_silent(),
             has_written: false,
-            producer: None,
+            may_close: false,
         }
     }
 
     pub(super) fn note_write(&mut self, library: Option<ClientLibrary>, request: &ProduceRequest) {
         if !std::mem::replace(&mut self.has_written, true) {
             drop(self.silent.borrow_and_update());
-            self.producer = library;
+            self.may_close = library == Some(ClientLibrary::FranzGo);
         }
 
         let mut batches = request.topics.iter().flat_map(|it| &it.partitions);
-        self.producer.take_if(|_| {
-            !batches.all(|it| BatchHeader::parse(&it.records).is_some_and(|it| it.producer >= 0))
-        });
+        self.may_close = self.may_close
+            && batches.all(|it| BatchHeader::parse(&it.records).is_some_and(|it| it.producer >= 0));
     }
 
     /// Ends when the connection should be closed.
     pub(super) async fn until_due(&mut self) {
-        if self.producer.is_none() || self.silent.changed().await.is_err() {
+        if !self.may_close || self.silent.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -67,7 +67,7 @@ impl FailoverNotice {
         services: &Services,
         next_request: impl Future,
     ) -> bool {
-        if self.producer != Some(ClientLibrary::FranzGo) {
+        if !self.may_close {
             return false;
         }
         let Some((began, done)) = services.membership.search_in_new_term().await else {

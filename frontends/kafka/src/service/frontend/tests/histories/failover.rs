@@ -72,7 +72,7 @@ fn a_silent_machine_ends_the_connections_of_producers_to_the_others() {
 
         assert_eq!(
             answered_and_open,
-            [(false, false), (true, false), (true, true), (true, true)]
+            [(false, false), (true, true), (true, true), (true, true)]
         );
         assert_eq!(write(&producers[0]).await, (true, true));
         assert_eq!(read_topic(world, 1, "t").await.len(), producers.len());
