@@ -39,10 +39,21 @@ struct Arguments {
     /// Prints the hash of every run.
     #[arg(long)]
     hashes: bool,
+    /// Prints the logs of servers and clients from this level on, such as `info`.
+    #[arg(long, value_name = "LEVEL")]
+    log: Option<tracing::Level>,
 }
 
 fn main() -> io::Result<ExitCode> {
     let arguments = Arguments::parse();
+    if let Some(level) = arguments.log {
+        tracing_subscriber::fmt()
+            .with_max_level(level)
+            .with_ansi(false)
+            .without_time()
+            .init();
+    }
+
     let mut out = io::stdout();
     let print = std::env::var_os("SIM_TRACE").is_some_and(|value| value == "1");
     let first = arguments
