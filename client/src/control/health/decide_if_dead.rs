@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use milonga_host::CallError;
 use milonga_wire::{Layout, LayoutReply, LayoutRequest, Refusal, ServerEntry, ServerKind};
 
 use crate::cluster::calls::ServerFailure;
@@ -77,6 +78,11 @@ async fn probe_suspect(
             let ask = || calls.layout(server, layout.term, request.clone());
             async move {
                 let mut answer = ask().await;
+                // A bare majority needs every answer, about every silent server, in one survey.
+                if let Err(ServerFailure::Call(CallError::Lost { .. })) = answer {
+                    answer = ask().await;
+                }
+
                 // It probes only servers that it knows (E3), and the majority may need it.
                 if let Err(ServerFailure::Refused(_, Refusal::Behind { newest })) = answer
                     && let Some(known) = log.shared.layouts.known()

@@ -521,6 +521,11 @@ async fn check_server(
     match (found, verdict) {
         (_, DeathVerdict::Dead) => ServerHealth::Failed,
         (Some(description), _) => ServerHealth::Reachable(description),
-        (None, _) => ServerHealth::Unconfirmed,
+        // A single broken connection must not cost the whole survey.
+        (None, DeathVerdict::Alive) => describe_soon(log, server, kind)
+            .await
+            .and_then(|now| answers(Ok(now)))
+            .map_or(ServerHealth::Unconfirmed, ServerHealth::Reachable),
+        (None, DeathVerdict::Undecided) => ServerHealth::Unconfirmed,
     }
 }
