@@ -68,9 +68,9 @@ pub struct LayoutEdit {
     pub replace: BTreeMap<Identity, ServerEntry>,
     /// Units that join the end of a chain of the open segment, with its number.
     pub join: Vec<(usize, ServerEntry)>,
-    /// The one of these that was rewound, and need not be empty (P8). Set it only for the term
-    /// after the one in which it was compared with the log.
-    pub rewound: Option<Identity>,
+    /// Those of these that were rewound, and need not be empty (P8). Set it only for the term after
+    /// the one in which they were compared with the log.
+    pub rewound: BTreeSet<Identity>,
     /// New chains of the open segment.
     pub chains: Vec<Vec<ServerEntry>>,
     /// Chains that the open segment loses, by number.
@@ -626,7 +626,7 @@ fn open_chains(
         let Some(sealed) = seals.units.get(&unit.identity) else {
             return Err(PlanError::Missing(vec![unit.name.to_string()]));
         };
-        if sealed.end > Position::FIRST && change.rewound != Some(unit.identity) {
+        if sealed.end > Position::FIRST && !change.rewound.contains(&unit.identity) {
             return Err(PlanError::NotEmpty(unit.name.to_string()));
         }
         Ok(unit.identity)

@@ -19,8 +19,10 @@
 //!
 //! Source: Kafka's followers find their cut by leader epoch (KIP-101).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use milonga_host::join_all;
 use milonga_wire::{
     Backpointers, DecidedLayout, Identity, Layout, Position, Refusal, ServerEntry, Span,
     StreamTrim, TermCause, UnitReply, UnitRequest,
@@ -71,8 +73,9 @@ pub(super) struct RewoundUnit {
     pub(super) vacancy: Vacancy,
 }
 
-/// Takes the `removed` unit back into its chain, with its entries. Returns the next layout, which
-/// may be another client's; or `None` if the unit can return only empty.
+/// Takes the `removed` unit back into its chain, with its entries, and with it the other units of
+/// its machine that can keep theirs. Returns the next layout, which may be another client's; or
+/// `None` if the unit can return only empty.
 pub(crate) async fn rewind_and_list(
     log: &Log,
     removed: &ServerEntry,
@@ -86,9 +89,22 @@ pub(crate) async fn rewind_and_list(
         return Ok(None);
     };
 
+    // Each term for one unit would void the comparisons of the others.
+    let siblings = layout
+        .removed
+        .iter()
+        .filter(|it| *it != removed && it.shares_machine(removed));
+    let siblings: Vec<_> = siblings.map(|it| compare_and_rewind(log, it)).collect();
+    let mut by_chain = BTreeMap::from([(vacancy.chain, unit)]);
+    for sibling in join_all(siblings).await.into_iter().flatten().flatten() {
+        by_chain
+            .entry(sibling.vacancy.chain)
+            .or_insert(sibling.unit);
+    }
+
     let edit = LayoutEdit {
-        rewound: Some(unit.identity),
-        join: vec![(vacancy.chain, unit)],
+        rewound: by_chain.values().map(|it| it.identity).collect(),
+        join: by_chain.into_iter().collect(),
         cause: TermCause::UnitReturned(removed.name.clone()),
         ..LayoutEdit::default()
     };

@@ -335,7 +335,6 @@ async fn relist_spares(log: &Log, layout: &Layout) {
 
 /// Counts the last returns of this server after which it was soon removed again.
 async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
-    let its_return = TermCause::UnitReturned(unit.name.clone());
     let newest = layout.term.0;
     let terms = newest.saturating_sub(TERMS)..=newest;
     let terms = join_all(terms.map(|term| log.shared.layouts.decided_at(Term(term)))).await;
@@ -347,11 +346,14 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
         let Layout {
             origin, removed, ..
         } = &decided.layout;
-        if origin.cause == its_return {
-            returned = Some(origin.at_ms);
-        } else if removed.iter().any(|it| it.name == unit.name)
-            && let Some(returned) = returned.take()
+        let is_removed = removed.iter().any(|it| it.name == unit.name);
+
+        // The units of a machine return together, under the name of one.
+        if !is_removed
+            && matches!(&origin.cause, TermCause::UnitReturned(name) if name.site() == unit.name.site())
         {
+            returned = Some(origin.at_ms);
+        } else if is_removed && let Some(returned) = returned.take() {
             let stayed = origin.at_ms.saturating_sub(returned);
             // Ejections have their own count.
             let has_failed = origin.cause != TermCause::MachineStopped
