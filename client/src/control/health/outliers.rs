@@ -166,7 +166,8 @@ impl OutlierDetector {
                 record.extend_streak(now, delay);
             }
             if let Some(streak) = &mut record.streak {
-                streak.has_prompt_answer |= timing.answer < DELAY_MIN;
+                streak.has_prompt_answer |=
+                    sample.description.is_some() && timing.answer < DELAY_MIN;
             }
             // An observer that loses packets finds all others late, though seldom at once.
             if is_new && timing.find_delay(&timings, Reference::Quickest).is_some() {
