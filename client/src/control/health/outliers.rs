@@ -31,6 +31,10 @@ const STREAK_PARTS: u32 = 6;
 const STREAK_GAP_MAX: Duration = Duration::from_secs(2);
 /// Duration of a streak of stalls that leads to a verdict.
 const STALLS_FOR: Duration = Duration::from_millis(800);
+/// A streak of stalls that takes longer than this needs more delays: when jitter begins on all
+/// sites, chance may give the first few stalls to one of them.
+const SPARSE_STALLS_FROM: Duration = Duration::from_secs(2);
+const SPARSE_STALLS_MIN: u32 = 10;
 /// Rounds before any such verdict. In fewer, chance may hide the delays of the other sites.
 const STALLS_ROUNDS_MIN: u32 = 16;
 /// Duration of a streak of slow writes that leads to a verdict. Healthy disks have slow seconds.
@@ -302,6 +306,8 @@ impl Streak {
                 },
                 SLOW_DISK_FOR,
             )
+        } else if lasts > SPARSE_STALLS_FROM && self.count < SPARSE_STALLS_MIN {
+            return None;
         } else {
             let stalls = Symptom::Stalls {
                 delayed_ms: in_ms(self.total),

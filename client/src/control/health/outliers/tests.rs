@@ -140,6 +140,18 @@ async fn an_hour_of_stalls_at_random_sites_makes_no_outlier() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stall_each_second_makes_an_outlier_only_once_chance_is_ruled_out() {
+    let stalls = |now_ms: u64| match now_ms % 1_000 {
+        phase @ 770.. => sample(1, 1_001 - phase, 3),
+        _ => sample(1, 1, 3),
+    };
+
+    let (_, _, at_ms) = with_odd_site(60, stalls).unwrap();
+
+    assert_eq!(at_ms / 1_000, 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_observer_that_loses_packets_blames_no_other_site() {
     for seed in 1..=50 {
         let random = Random::seeded(seed);
