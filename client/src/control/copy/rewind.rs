@@ -21,6 +21,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use milonga_host::join_all;
 use milonga_wire::{
@@ -38,11 +39,15 @@ use crate::control::change::seal::seal_unit;
 use crate::control::copy::outlines::{find_difference, read_page};
 use crate::control::copy::reset::{ResetError, check_copies, find_removed};
 use crate::control::copy::sole_copies::{SearchDepth, recent_layouts};
-use crate::control::health::describe::{described_server, is_empty};
+use crate::control::health::describe::{describe_writable, described_server, is_empty};
 use crate::control::health::unit_history::{ReadableUnit, is_foreign_to_log};
 use crate::log::Log;
 use crate::trim::streams::reachable_trims;
 use crate::trim::table::TrimTable;
+
+/// Time for which a rewound unit waits for the others of its machine, beyond the time that it took
+/// itself. Slower ones return in a later term.
+const SIBLINGS_WAIT: Duration = Duration::from_secs(2);
 
 /// The reason why a removed unit has not returned. The attempt can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +85,8 @@ pub(crate) async fn rewind_and_list(
     log: &Log,
     removed: &ServerEntry,
 ) -> Result<Option<Arc<DecidedLayout>>, ReturnError> {
+    let clock = &log.host().clock;
+    let began = clock.now();
     let Some(RewoundUnit {
         layout,
         unit,
@@ -90,11 +97,19 @@ pub(crate) async fn rewind_and_list(
     };
 
     // Each term for one unit would void the comparisons of the others.
-    let siblings = layout
+    let (term, limit) = (layout.term, SIBLINGS_WAIT + clock.now().since(began));
+    let siblings: Vec<_> = layout
         .removed
         .iter()
-        .filter(|it| *it != removed && it.shares_machine(removed));
-    let siblings: Vec<_> = siblings.map(|it| compare_and_rewind(log, it)).collect();
+        .filter(|it| *it != removed && it.shares_machine(removed))
+        .map(|sibling| {
+            clock.within(limit, async move {
+                describe_writable(log, sibling, term).await?;
+                compare_and_rewind(log, sibling).await.ok()?
+            })
+        })
+        .collect();
+
     let mut by_chain = BTreeMap::from([(vacancy.chain, unit)]);
     for sibling in join_all(siblings).await.into_iter().flatten().flatten() {
         by_chain
@@ -109,7 +124,7 @@ pub(crate) async fn rewind_and_list(
         ..LayoutEdit::default()
     };
     let why = format!("{} answers again, and keeps its records", removed.name);
-    Ok(Some(make_layout(log, layout.term, &edit, &why).await?))
+    Ok(Some(make_layout(log, term, &edit, &why).await?))
 }
 
 /// Compares the `removed` unit with the log, and rewinds it unless that was done before. `None` if

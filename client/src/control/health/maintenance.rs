@@ -117,6 +117,12 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
 
         let earlier = std::mem::take(&mut answering_since);
         for (unit, identity, incarnation) in restarted.await.into_iter().flatten() {
+            // It may have returned with another unit of its machine.
+            let newest = log.shared.layouts.known();
+            if newest.is_some_and(|it| !it.layout.removed.contains(unit)) {
+                continue;
+            }
+
             let began = log.host().clock.now();
             let since = *earlier.get(&(identity, incarnation)).unwrap_or(&began);
             answering_since.insert((identity, incarnation), since);
