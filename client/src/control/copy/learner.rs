@@ -3,7 +3,7 @@
 //! ```text
 //! rewind it (`rewind.rs`) ─▶ announce the term ─▶ copy what lies below the watermarks, over and over
 //! ```
-//! Such a unit is a *learner*: no layout lists it, so no append waits for it, and no reader asks it.
+//! Such a unit is a *learner*: no layout lists it, so no append waits for it and no reader asks it.
 //! It is compared with the log again in each term, and before it is listed.
 //!
 //! - REWIND-2 A learner gets only entries that all units of their chain hold. It keeps them only

@@ -218,7 +218,7 @@ pub(super) async fn compare_and_rewind(
 }
 
 /// True if `unit` has trimmed records that the log keeps despite its `trims`. Trim points spread to
-/// all units (GC-7), and nothing in them shows which history has decided them. One above `trims_max`
+/// all units (GC-7), and nothing in them shows which history decided them. One above `trims_max`
 /// may have been lost with its positions, and would make future records dead.
 async fn has_trimmed_more(
     log: &Log,
