@@ -188,6 +188,8 @@ def main():
     kafka, milonga = (measure(system, arguments.fault, home / system.name) for system in systems)
     for name in SETTINGS:
         assert max(milonga[name]) <= max(kafka[name]) + TOLERANCE_SECONDS, f"Milonga is slower with the settings {name}"
+    if arguments.fault == "power":
+        assert max(milonga["defaults"]) <= max(kafka["defaults"]) / 2, "a producer has waited for its timeout"
     if not arguments.keep:
         shutil.rmtree(home)
 

@@ -4,7 +4,7 @@
 //!   may serve it, and no offset is given out twice, so there is nothing to fence or to truncate.
 //!
 //! Clients ignore only metadata with a lower epoch than they know, so they follow a new leader.
-//! They would ignore the hints of KIP-951, which need a higher one; responses have none.
+//! Most would ignore the hints of KIP-951 without a higher one, so only librdkafka gets any.
 //!
 //! Source: KIP-320.
 

@@ -411,6 +411,10 @@ pub(super) mod tests {
                 4..=13,
             ),
             (
+                versions_with::<records::ProduceRequest>(|it| it.knows_leader_hints),
+                10..=13,
+            ),
+            (
                 versions_with::<records::ProduceRequest>(|it| it.implies_add_partition),
                 12..=13,
             ),

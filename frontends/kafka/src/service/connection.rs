@@ -21,6 +21,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 use self::failover::FailoverNotice;
 use self::login::ConnectionLogin;
 use crate::protocol::messages::cluster::{ApiVersionsRequest, ClientLibrary};
+use crate::protocol::messages::records::ProduceRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;
 use crate::service::options::IDLE_TIMEOUT;
@@ -141,13 +142,14 @@ async fn serve_frames(
         let frame = tokio::select! {
             biased;
             () = failover.until_due() => return Err(ConnectionError::Failover),
-            Some((bytes, answer)) = writes.next() => {
+            Some((bytes, mut answer)) = writes.next() => {
                 let next = std::pin::Pin::new(&mut frames).peek();
                 if writes.is_empty() && failover.replaces_last_answer(services, next).await {
                     return Err(ConnectionError::Failover);
                 }
+                failover.add_hint(services, &mut answer);
                 writing_bytes -= bytes;
-                clock.within(SEND_MAX, send(&mut writer, answer)).await??;
+                send_write_answer(clock, &mut writer, answer).await?;
                 continue;
             }
             // Close now, or the next request would be dropped, and the client may not retry it.
@@ -265,10 +267,7 @@ async fn send_if_current(
         .log()
         .check_current()
         .map_err(|_| ConnectionError::Outage)?;
-    namespace
-        .clock()
-        .within(SEND_MAX, send(writer, Ok(Some(response))))
-        .await?
+    send(namespace.clock(), writer, response).await
 }
 
 /// Sends the answers to all pending writes. Returns the bytes of their requests.
@@ -280,7 +279,7 @@ async fn finish_writes(
     let mut finished = 0;
     while let Some((bytes, answer)) = writes.next().await {
         finished += bytes;
-        clock.within(SEND_MAX, send(writer, answer)).await??;
+        send_write_answer(clock, writer, answer).await?;
     }
     Ok(finished)
 }
@@ -292,9 +291,7 @@ async fn answer_login(
     writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
 ) -> Result<(), ConnectionError> {
     let (response, may_go_on) = login.answer(request).await?;
-    clock
-        .within(SEND_MAX, send(writer, Ok(Some(response))))
-        .await??;
+    send(clock, writer, response).await?;
     if may_go_on {
         return Ok(());
     }
@@ -400,8 +397,9 @@ impl Decoder for FrameDecoder {
     }
 }
 
-/// Sends an answer, if there is one.
-async fn send(
+/// Sends the response to a write, if it has one.
+async fn send_write_answer(
+    clock: &Clock,
     writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
     answer: WriteAnswer,
 ) -> Result<(), ConnectionError> {
@@ -409,17 +407,26 @@ async fn send(
         tracing::warn!(?error, "records that were sent with acks=0 are refused");
         ConnectionError::Refused(error.code())
     })?;
-    if let Some(ResponseFrame {
-        correlation_id,
-        rest,
-    }) = answer
-    {
-        let mut head = BytesMut::with_capacity(8);
-        head.put_u32(rest.remaining() as u32 + 4);
-        head.put_i32(correlation_id);
-        let mut whole = head.chain(rest);
+    let Some(response) = answer.map(|(header, it)| header.respond::<ProduceRequest>(&it)) else {
+        return Ok(());
+    };
+
+    send(clock, writer, response).await
+}
+
+async fn send(
+    clock: &Clock,
+    writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
+    response: ResponseFrame,
+) -> Result<(), ConnectionError> {
+    let mut head = BytesMut::with_capacity(8);
+    head.put_u32(response.rest.remaining() as u32 + 4);
+    head.put_i32(response.correlation_id);
+    let mut whole = head.chain(response.rest);
+
+    let write = async {
         writer.write_all_buf(&mut whole).await?;
-        writer.flush().await?;
-    }
-    Ok(())
+        writer.flush().await
+    };
+    Ok(clock.within(SEND_MAX, write).await??)
 }

@@ -135,6 +135,11 @@ impl Membership {
         self.broker.load(Ordering::Relaxed)
     }
 
+    /// The address at which clients reach this front end.
+    pub(crate) fn address(&self) -> &BrokerAddress {
+        &self.address
+    }
+
     /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
     pub(crate) fn is_offline(&self) -> bool {
         self.follower.online_period().is_none()

@@ -50,6 +50,8 @@ messages! {
     struct ProduceRequest {
         #[versions(4..)]
         knows_storage_errors: Implied,
+        #[versions(10..)]
+        knows_leader_hints: Implied,
         #[versions(11..)]
         knows_transaction_abortable: Implied,
         /// Transactions v2: a transactional batch adds its partition to the transaction.
@@ -71,6 +73,8 @@ messages! {
         topics: ProduceTopics<ProducedPartition>,
         /// Clients that support it send nothing for this long.
         throttle_time_ms: i32,
+        #[versions(10.., tag = 0)]
+        node_endpoints: Vec<LeaderEndpoint>,
     }
 
     struct ProducedPartition {
@@ -84,6 +88,21 @@ messages! {
         record_errors: Vec<RecordError>,
         #[versions(8..)]
         error_message: Option<String>,
+        #[versions(10.., tag = 0)]
+        current_leader: LeaderHint,
+    }
+
+    /// The leader of a partition, for a client that may not know it (KIP-951).
+    struct LeaderHint {
+        leader_id: i32 = -1,
+        leader_epoch: i32 = -1,
+    }
+
+    struct LeaderEndpoint {
+        node_id: i32,
+        host: String,
+        port: i32,
+        rack: Option<String>,
     }
 
     struct RecordError {

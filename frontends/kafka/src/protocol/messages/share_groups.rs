@@ -4,6 +4,7 @@ use milonga_store::topics::names::{ByTopic, TopicId};
 
 use super::OPERATIONS_OMITTED;
 use super::consumer_groups::{DescribedAssignment, PartitionsById};
+use super::records::{LeaderEndpoint, LeaderHint};
 use crate::protocol::schema::{ByteParts, messages};
 
 /// The `share_acquire_mode` in which `max_records` is exact.
@@ -110,19 +111,6 @@ messages! {
         current_leader: LeaderHint,
         records: ByteParts,
         acquired_records: Vec<AcquiredRecords>,
-    }
-
-    /// Always unknown: clients follow a hint only if it has a higher epoch (KAFKA-31).
-    struct LeaderHint {
-        leader_id: i32 = -1,
-        leader_epoch: i32 = -1,
-    }
-
-    struct LeaderEndpoint {
-        node_id: i32,
-        host: String,
-        port: i32,
-        rack: Option<String>,
     }
 
     struct AcquiredRecords {

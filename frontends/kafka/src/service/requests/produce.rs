@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use crate::protocol::messages::records::{
     ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition,
 };
-use crate::protocol::request::{RequestHeader, ResponseFrame};
+use crate::protocol::request::RequestHeader;
 use crate::service::metrics::count_request;
 use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
@@ -31,7 +31,7 @@ use crate::state::retries::ConnectionSequences;
 
 /// The response to a write. With `acks=0` there is none, and an error must end the connection: that
 /// is all that the client can notice.
-pub(crate) type WriteAnswer = Result<Option<ResponseFrame>, KafkaError>;
+pub(crate) type WriteAnswer = Result<Option<(RequestHeader, ProduceResponse)>, KafkaError>;
 
 /// A batch that waits for its offset.
 struct PendingBatch {
@@ -148,8 +148,9 @@ pub(crate) async fn produce(
         let response = ProduceResponse {
             topics: with_keys(keys, answers),
             throttle_time_ms: i32::try_from(throttle.as_millis()).unwrap_or(i32::MAX),
+            node_endpoints: vec![],
         };
-        Ok(Some(header.respond::<ProduceRequest>(&response)))
+        Ok(Some((header, response)))
     })
 }
 

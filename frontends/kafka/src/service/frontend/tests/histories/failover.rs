@@ -45,11 +45,7 @@ fn a_silent_machine_ends_the_connections_of_producers_to_the_others() {
         world.create("t", &[]).await;
         let write = async |(library, producer): &(&str, i64)| {
             let mut connection = world.connect(1).unwrap();
-            let greeting = ApiVersionsRequest {
-                client_software_name: (*library).to_owned(),
-                client_software_version: "1".to_owned(),
-                ..Default::default()
-            };
+            let greeting = greeting_of(library);
             exchange_over(&mut connection, 3, &greeting).await.unwrap();
 
             let sent_by = if *producer < 0 {
@@ -76,6 +72,43 @@ fn a_silent_machine_ends_the_connections_of_producers_to_the_others() {
         );
         assert_eq!(write(&producers[0]).await, (true, true));
         assert_eq!(read_topic(world, 1, "t").await.len(), producers.len());
+    });
+}
+
+#[test]
+fn one_answer_gives_librdkafka_another_address_for_a_silent_machine() {
+    World::simulate(5, Duration::ZERO, async |world| {
+        world.create("t", &[]).await;
+        let [silent, own] = [0, 1].map(|port| {
+            world
+                .front_end(1)
+                .unwrap()
+                .namespace()
+                .read_stale(|catalog| {
+                    let mut brokers = catalog.brokers();
+                    brokers.find(|(_, it, _)| it.port == port).unwrap().0
+                })
+        });
+        let mut connection = world.connect(1).unwrap();
+        let greeting = greeting_of("librdkafka");
+        exchange_over(&mut connection, 3, &greeting).await.unwrap();
+
+        let request = write_request(None, "t", 1, batch((-1, -1, -1), 0, &["v"]));
+        let mut write = async || {
+            let response = exchange_over(&mut connection, 10, &request).await.unwrap();
+            let partition = &response.topics[0].partitions[0];
+            assert_eq!(partition.error_code, 0);
+
+            let endpoints = response.node_endpoints.iter();
+            let ports: Vec<_> = endpoints.map(|it| (it.node_id, it.port)).collect();
+            (partition.current_leader.leader_id, ports)
+        };
+        assert_eq!(write().await, (-1, vec![]));
+
+        world.machines.kill(0, true);
+
+        assert_eq!(write().await, (own, vec![(silent, 1), (own, 1)]));
+        assert_eq!(write().await, (-1, vec![]));
     });
 }
 
@@ -128,6 +161,14 @@ fn a_machine_behind_a_broken_link_sends_its_clients_away_until_that_works() {
             write_for(world, &[0], SECOND * 4).await;
             assert_eq!(listed_ports(world, 0), [0, 1, 2]);
         });
+    }
+}
+
+fn greeting_of(library: &str) -> ApiVersionsRequest {
+    ApiVersionsRequest {
+        client_software_name: library.to_owned(),
+        client_software_version: "1".to_owned(),
+        ..Default::default()
     }
 }
 
