@@ -124,11 +124,18 @@ impl MajorityRun<'_> {
         );
         world.note(&format!("{fault:?}, without {}", away[0].name));
 
+        let mut limit = self.limit;
         if matches!(fault, Fault::Absence) || matches!(fault, Fault::Move) && flip(random) {
             self.outdate(majority[0], away[0]).await?;
+            // Several chains then wait for the units of that machine, which may take several terms.
+            if machines.len() > 3 {
+                limit *= 2;
+            }
         }
-        self.strike(fault, away, majority).await?;
-        self.start_and_check(majority).await?;
+
+        let run = Self { limit, ..*self };
+        run.strike(fault, away, majority).await?;
+        run.start_and_check(majority).await?;
         for machine in away {
             machine.start().await;
         }
