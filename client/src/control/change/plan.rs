@@ -364,7 +364,7 @@ pub(crate) fn next(
         layout.layout_servers.clone_from(servers);
     }
 
-    relocate_servers(&mut layout, change);
+    relocate_servers(old, change, &mut layout);
 
     layout
         .validate()
@@ -374,7 +374,11 @@ pub(crate) fn next(
 }
 
 /// Gives the servers of `layout` the new addresses of `change`.
-fn relocate_servers(layout: &mut Layout, change: &LayoutEdit) {
+fn relocate_servers(old: &Layout, change: &LayoutEdit, layout: &mut Layout) {
+    if change.relocate.is_empty() {
+        return;
+    }
+
     let deciding = layout.layout_servers.iter_mut();
     let issuing = layout.standbys.iter_mut().chain([&mut layout.sequencer]);
     let units = layout.units.iter_mut().chain(&mut layout.spares);
@@ -385,19 +389,14 @@ fn relocate_servers(layout: &mut Layout, change: &LayoutEdit) {
     {
         if let Some(address) = change.relocate.get(&server.identity) {
             server.address.clone_from(address);
-        }
-    }
-
-    // A rewound unit moves with its machine, though it no longer has the identity that is noted.
-    for unit in layout
-        .removed
-        .iter_mut()
-        .filter(|_| !change.relocate.is_empty())
-    {
-        if let Some(machine) = layout.machines.host_of(unit)
-            && let Some((_, server)) = unit.name.on_machine()
+        } else if let Some(machine) = layout.machines.host_of(server)
+            && let Some(before) = old.machines.host_of(server)
+            && let Some((_, kind)) = server.name.on_machine()
+            && machine.address != before.address
         {
-            unit.address = server.address_on(&machine.address);
+            // A machine takes all its servers along, also one whose answer was lost, or that has a
+            // new identity. No later step would move those.
+            server.address = kind.address_on(&machine.address);
         }
     }
 }

@@ -64,7 +64,7 @@ pub fn relocate_machines<'a>(
             .filter(|it| it.term > layout.term)
             .unwrap_or(layout);
 
-        // Servers that have lost their directories stay behind, like failed ones.
+        // Only servers with their listed identities prove a move. The others follow them.
         let all = layout.all_servers().chain(&layout.removed);
         let found = join_all(all.map(|listed| async move {
             let (name, server) = listed.name.on_machine()?;

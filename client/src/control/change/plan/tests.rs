@@ -97,6 +97,27 @@ fn the_open_segment_starts_above_everything_that_any_server_knows() {
     assert_eq!(next.validate(), Ok(()));
 }
 
+#[test]
+fn a_machine_takes_along_a_server_that_the_move_does_not_name() {
+    let mut old = old();
+    old.layout_servers[0].name = "m.layout".parse().unwrap();
+    old.units[0].name = "m.unit-1".parse().unwrap();
+    old.machines.entries.push(milonga_wire::MachineEntry {
+        name: "m".parse().unwrap(),
+        address: "old:1".parse().unwrap(),
+        state: MachineState::Active,
+    });
+    let change = LayoutEdit {
+        relocate: [(old.units[0].identity, "new:1/unit-1".parse().unwrap())].into(),
+        ..LayoutEdit::default()
+    };
+
+    let next = changed(&old, &change, &seals(&[(10, 1, 7), (11, 1, 7)], None)).unwrap();
+
+    assert_eq!(next.layout_servers[0].address.to_string(), "new:1/layout");
+    assert_eq!(next.units[1], old.units[1]);
+}
+
 /// P1 for mirrors: the copier writes again what not all units hold, until the cluster is promoted.
 #[test]
 fn a_mirror_opens_above_what_all_units_of_a_chain_hold() {
