@@ -35,6 +35,8 @@ const STALLS_FOR: Duration = Duration::from_millis(800);
 /// sites, chance may give the first few stalls to one of them.
 const SPARSE_STALLS_FROM: Duration = Duration::from_secs(2);
 const SPARSE_STALLS_MIN: u32 = 10;
+/// Prompt answers that must separate the stalls of a streak.
+const RECOVERIES_MIN: u32 = STREAK_DELAYS_MIN - 1;
 /// Rounds before any such verdict. In fewer, chance may hide the delays of the other sites.
 const STALLS_ROUNDS_MIN: u32 = 16;
 /// Duration of a streak of slow writes that leads to a verdict. Healthy disks have slow seconds.
@@ -90,8 +92,11 @@ struct Streak {
     count: u32,
     count_of_disk: u32,
     total: Duration,
-    /// False while every answer was late, as behind a link that has just become longer.
-    has_prompt_answer: bool,
+    /// The times that a prompt answer has followed a delay. Stalls come and go; a link that has
+    /// become longer makes every answer late.
+    recoveries: u32,
+    /// True if no prompt answer has followed the last delay.
+    is_late: bool,
 }
 
 /// The observations of one site.
@@ -131,7 +136,7 @@ impl OutlierDetector {
         self.rounds = 0;
         for record in self.sites.values_mut() {
             record.round_trip = None;
-            record.streak.take_if(|streak| !streak.has_prompt_answer);
+            record.streak.take_if(|streak| streak.recoveries == 0);
         }
     }
 
@@ -169,9 +174,11 @@ impl OutlierDetector {
             if let Some(delay) = delay {
                 record.extend_streak(now, delay);
             }
-            if let Some(streak) = &mut record.streak {
-                streak.has_prompt_answer |=
-                    sample.description.is_some() && timing.answer < DELAY_MIN;
+            if let Some(streak) = &mut record.streak
+                && sample.description.is_some()
+                && timing.answer < DELAY_MIN
+            {
+                streak.recoveries += u32::from(std::mem::take(&mut streak.is_late));
             }
             // An observer that loses packets finds all others late, though seldom at once.
             if is_new && timing.find_delay(&timings, Reference::Quickest).is_some() {
@@ -242,7 +249,7 @@ impl OutlierDetector {
         let symptom = streak.symptom()?;
         let is_certain = match symptom {
             Symptom::SlowDisk { .. } => is_far_busier(sample, samples),
-            _ => self.rounds >= STALLS_ROUNDS_MIN && streak.has_prompt_answer,
+            _ => self.rounds >= STALLS_ROUNDS_MIN && streak.recoveries >= RECOVERIES_MIN,
         };
         is_certain.then_some(symptom)
     }
@@ -284,8 +291,10 @@ impl SiteRecord {
             count: 0,
             count_of_disk: 0,
             total: Duration::ZERO,
-            has_prompt_answer: false,
+            recoveries: 0,
+            is_late: false,
         });
+        streak.is_late = true;
         streak.last = now;
         streak.count += 1;
         streak.count_of_disk += u32::from(delay.is_of_disk);

@@ -117,6 +117,16 @@ async fn distance_slow_seconds_and_rare_stalls_make_no_outlier() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_detour_between_two_short_stalls_makes_no_outlier() {
+    let detour = |now_ms: u64| match now_ms {
+        1_000..1_050 | 1_300..8_000 | 8_400..8_450 => sample(1, 150, 3),
+        _ => sample(1, 1, 3),
+    };
+
+    assert_eq!(with_odd_site(20, detour), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn load_on_all_sites_makes_no_outlier() {
     let all_slow = |number: usize, _| sample(number, 1, [300, 700, 400][number]);
     let queue_at_one = |number: usize, _| {
