@@ -20,10 +20,11 @@ def build(cache):
 
 
 @contextlib.contextmanager
-def load(program, workload, addresses, seconds, *, login="", settings=(), clients=1):
+def load(program, workload, addresses, seconds, *, login="", settings=(), clients=1, **variables):
     """The block begins once the clients are at work. The yielded dict has their result after it."""
     command, result = ["timeout", str(seconds + 240), program, workload, addresses, str(seconds), *settings], {}
     environment = os.environ | {"LOAD_LOGIN": login, "LOAD_CLIENTS": str(clients)}
+    environment |= {f"LOAD_{name.upper()}": str(value) for name, value in variables.items()}
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as process:
         try:
             assert process.stdout.readline(), f"{workload} did not begin at {addresses}"

@@ -1,5 +1,5 @@
 // Command load runs one workload against brokers of Kafka's protocol, endpoints of etcd's or PostgreSQL,
-// and prints one line of JSON. Any failed operation ends it with an error.
+// and prints one line of JSON. Any failed operation ends it with an error, but conditional puts count theirs.
 //
 //	load WORKLOAD ADDRESS[,ADDRESS…] SECONDS [TOPIC-SETTING=VALUE…]
 //
@@ -73,10 +73,20 @@ func main() {
 		"list-json":     listJSON,
 		"flood-kafka":   func() { flood(guessAtKafka) },
 		"flood-etcd":    func() { flood(guessAtEtcd()) },
+		"create-orders": createOrders,
+		"count-orders":  countOrders,
+		"put-if-n":      func() { conditionalPuts("") },
+		"put-send-n":    func() { conditionalPuts(string(random(128))) },
+		"send-n":        sends,
+		"order-keys-n":  func() { pacedOrders(keyOrders()) },
+		"order-rows-n":  func() { pacedOrders(rowOrders()) },
+		"deliveries":    deliveries,
 	}[os.Args[1]]()
 }
 
-func clientCount() int { return must(strconv.Atoi(os.Getenv("LOAD_CLIENTS"))) }
+func clientCount() int { return variable("CLIENTS") }
+
+func variable(name string) int { return must(strconv.Atoi(os.Getenv("LOAD_" + name))) }
 
 func check(err error) {
 	if err != nil {
@@ -93,7 +103,14 @@ func random(size int) []byte {
 }
 
 // loop runs the operation once in each worker, prints "go", and then repeats it for the duration.
+// A duration of 0 lasts until the standard input ends.
 func loop(workers int, pause time.Duration, operation func(worker, n int)) {
+	var held atomic.Bool
+	if duration == 0 {
+		held.Store(true)
+		go func() { io.Copy(io.Discard, os.Stdin); held.Store(false) }()
+	}
+
 	var group sync.WaitGroup
 	for worker := range workers {
 		group.Go(func() { operation(worker, 0) })
@@ -103,7 +120,7 @@ func loop(workers int, pause time.Duration, operation func(worker, n int)) {
 	start, times := time.Now(), make([][]time.Duration, workers)
 	for worker := range workers {
 		group.Go(func() {
-			for n := 1; time.Since(start) < duration; n++ {
+			for n := 1; held.Load() || time.Since(start) < duration; n++ {
 				time.Sleep(pause * time.Duration(n%7) / 3)
 				before := time.Now()
 				operation(worker, n)
@@ -118,11 +135,19 @@ func loop(workers int, pause time.Duration, operation func(worker, n int)) {
 
 func report(count int, start time.Time, times []time.Duration) {
 	result := map[string]float64{"count": float64(count), "rate": float64(count) / time.Since(start).Seconds()}
-	slices.Sort(times)
-	result["p50"], result["p99"] = times[len(times)/2].Seconds()*1e3, times[len(times)*99/100].Seconds()*1e3
-	result["max"] = times[len(times)-1].Seconds() * 1e3
-	check(json.NewEncoder(os.Stdout).Encode(result))
+	result["p50"], result["p99"] = percentiles(times)
+	result["max"] = slices.Max(times).Seconds() * 1e3
+	result["sent"], result["errors"] = float64(sentRecords.Load()), float64(failedRequests.Load())
+	result["failed_conditions"] = float64(failedConditions.Load())
+	printResult(result)
 }
+
+func percentiles(times []time.Duration) (p50Ms, p99Ms float64) {
+	slices.Sort(times)
+	return times[len(times)/2].Seconds() * 1e3, times[len(times)*99/100].Seconds() * 1e3
+}
+
+func printResult(result map[string]float64) { check(json.NewEncoder(os.Stdout).Encode(result)) }
 
 // client is idempotent, with acks=all and no compression.
 func client(options ...kgo.Opt) *kgo.Client {

@@ -109,14 +109,17 @@ def start_milonga(bed, program, writes, protocols):
     return System(ports, frozenset(it.pid for it in cluster.processes().values()), command=cluster.command())
 
 
-def start_kafka(bed, jars):
+def java(jars):
     # The harness tunes its JVMs for a quick start, which would make Kafka slow.
-    java = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-cp", f"{jars}/*"]
+    return ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-cp", f"{jars}/*"]
+
+
+def start_kafka(bed, jars):
     ports, pids = bed.choose_ports(), []
     controllers = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, bed.choose_ports())}
     for node, port in zip(NODES, ports):
         *_, config = format_broker(jars, bed.folder, node, f"127.0.0.1:{port}", controllers, {"min.insync.replicas": 2})
-        pids.append(bed.start(*java, "kafka.Kafka", config).pid)
+        pids.append(bed.start(*java(jars), "kafka.Kafka", config).pid)
     bed.wait_for_ports(ports)
     return System({"kafka": ports}, frozenset(pids))
 
@@ -133,7 +136,7 @@ def start_etcd(bed, program):
     return System({"etcd": ports}, frozenset(pids))
 
 
-def start_postgres(bed, programs):
+def start_postgres(bed, programs, *settings):
     """A primary whose commits wait until it and both standbys have synced them."""
     folder, ports = bed.folder / "postgres", bed.choose_ports()
     folder.mkdir()
@@ -143,7 +146,8 @@ def start_postgres(bed, programs):
         owner |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
         os.chown(folder, user.pw_uid, user.pw_gid)
     primary = ["-h", "127.0.0.1", "-p", ports[0], "-U", "bench"]
-    flags = ["-h", "127.0.0.1", "-k", "", "--max_connections=600", "--synchronous_standby_names=FIRST 2 (*)"]
+    flags = ["-h", "127.0.0.1", "-k", "", "--max_connections=600", *settings]
+    flags += ["--synchronous_standby_names=FIRST 2 (walreceiver)"]  # With `*`, Debezium could count as a standby.
     output(programs / "initdb", "-D", 1, "-U", "bench", "--auth=trust", "--no-locale", "--no-sync", **owner)
     for node, port in zip(NODES, ports):
         if node > 1:

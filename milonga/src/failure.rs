@@ -277,6 +277,26 @@ impl From<ExpireError> for Failure {
     }
 }
 
+impl From<milonga_store::StoreError> for Failure {
+    fn from(error: milonga_store::StoreError) -> Self {
+        use milonga_store::StoreError;
+
+        match error {
+            _ if error.is_unknown() => Self::new(FailureKind::Unknown, StoreError::UNKNOWN_ADVICE),
+            StoreError::Invalid(_) | StoreError::Denied(_) | StoreError::Keys(_) => {
+                Self::failed(error)
+            }
+            StoreError::UnknownTopic(_) => Self::not_found(error),
+            StoreError::OtherRevision(_) | StoreError::ReusedKey | StoreError::LevelTooLow => {
+                Self::conflict(error)
+            }
+            StoreError::Unavailable(_) => Self::unavailable(error),
+            StoreError::Open(error) => error.into(),
+            StoreError::Write(error) => error.into(),
+        }
+    }
+}
+
 impl From<OpenError> for Failure {
     fn from(error: OpenError) -> Self {
         match error {

@@ -107,4 +107,4 @@ pub use types::queue::Queue;
 pub use types::register::Register;
 pub use types::set::Set;
 pub use types::{counter, cursors, directory, lock, map, queue, register, set, users};
-pub use view::View;
+pub use view::{OutcomeWaiter, View};

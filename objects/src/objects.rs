@@ -31,14 +31,14 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Object;
-use crate::codec::{ObjectId, TransactionDecision};
+use crate::codec::ObjectId;
 use crate::error::{AtError, PlayError};
 use crate::full_disk::TableLimit;
 use crate::metrics::TransactionMetrics;
 use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
 use crate::replay::followers::Followers;
-use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
-use crate::replay::state::{DirectoryLookup, ReplayState};
+use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, append_decisions};
+use crate::replay::state::{DecisionList, DirectoryLookup, ReplayState};
 use crate::replay::view_table::ViewTable;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
@@ -50,6 +50,12 @@ const SYNCED_AFTER_CONFLICT: u32 = 20;
 /// long as the timeout.
 const REMOVAL_CHECK_PAUSE: Duration = Duration::from_secs(5);
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Shortest pause between two appends of outcomes in the background.
+const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
+
+/// An object that was loaded to decide transactions is unloaded after one period without any.
+const CHECKED_PERIOD: Duration = Duration::from_secs(30);
 
 /// The replicated objects of a process. Clones share them.
 ///
@@ -116,6 +122,8 @@ pub(crate) struct KnownLosses {
 struct ReplayRounds {
     /// A task that publishes missing decisions is running.
     is_publishing: bool,
+    /// The outcomes of own transactions that wait to be published; `None` if no task does that.
+    own_decisions: Option<DecisionList>,
     /// The task that runs rounds. Their waiters keep it alive.
     task: Weak<DropGuard>,
     /// Highest number of a round that a caller has waited for.
@@ -465,7 +473,12 @@ impl Objects {
         let mut state = self.replay_state();
         let changed = state.take_changed();
         let overtaken = state.take_overtaken();
+        let checked = state.checked.take_due();
         drop(state);
+
+        for object in checked {
+            self.keep_while_checked(object);
+        }
 
         if !overtaken.is_empty() {
             self.reload_overtaken(overtaken);
@@ -502,6 +515,37 @@ impl Objects {
         }
     }
 
+    /// Loads `object` in the background, and unloads it once no transaction checks it any more.
+    fn keep_while_checked(&self, object: ObjectId) {
+        let Some(kind) = self.kind(&object.kind) else {
+            return;
+        };
+        self.shared.views.lock().add_optional(&object);
+        self.mark_named(&object);
+
+        let weak = self.downgrade();
+        let clock = self.log().host().clock.clone();
+        self.log().host().tasks.spawn(async move {
+            let mut is_new = true;
+            while let Some(objects) = weak.upgrade() {
+                if !std::mem::take(&mut is_new) && !objects.replay_state().checked.renew(&object) {
+                    return objects.remove_view(&object);
+                }
+
+                // Without the lock of other loads, which must not wait for a large object.
+                let is_missing = objects.shared.views.lock().is_optional(&object);
+                let batch = [(object.clone(), kind)].into();
+                if is_missing && let Err(error) = objects.announce_after(objects.load(&batch)).await
+                {
+                    tracing::debug!(%error, "a checked object is loaded later");
+                }
+
+                drop(objects);
+                clock.sleep(CHECKED_PERIOD).await;
+            }
+        });
+    }
+
     /// Stops the objects that have lost their names (REMOVED-1).
     fn stop_removed(&self, views: &ViewTable) {
         let mut state = self.replay_state();
@@ -534,6 +578,10 @@ impl Objects {
             return self.replay_state().forget_unloaded_outcomes();
         }
 
+        if self.shared.rounds.lock().is_publishing {
+            return;
+        }
+
         let missing = self.replay_state().unpublished(None, Position(u64::MAX));
         if missing.is_empty() {
             return;
@@ -547,12 +595,39 @@ impl Objects {
         self.log().host().tasks.spawn(publishing);
     }
 
-    /// Publishes the outcome of a transaction, once: its streams may no longer be replayed here.
-    pub(crate) async fn publish(&self, streams: &[StreamId], decision: TransactionDecision) {
-        let of = decision.of;
-        if publish_decision(self.log(), streams, decision).await {
-            self.replay_state().note_published(of);
+    /// Publishes the outcomes of transactions, once: their streams may no longer be replayed here.
+    /// After a failure, other replicas decide them again.
+    pub(crate) async fn publish(&self, decisions: DecisionList) {
+        let positions: Vec<_> = decisions.iter().map(|(_, decision)| decision.of).collect();
+        if let Err(error) = append_decisions(self.log(), decisions).await {
+            return tracing::debug!(%error, "could not publish decisions");
         }
+
+        let mut state = self.replay_state();
+        for of in positions {
+            state.note_published(of);
+        }
+    }
+
+    /// Publishes outcomes in the background: at once after a quiet time, and otherwise together
+    /// with those of the next [`PUBLISH_PAUSE`].
+    pub(crate) fn publish_soon(&self, mut decisions: DecisionList) {
+        match &mut self.shared.rounds.lock().own_decisions {
+            Some(waiting) => return waiting.extend(decisions),
+            idle @ None => *idle = Some(vec![]),
+        }
+
+        let objects = self.clone();
+        self.log().host().tasks.spawn(async move {
+            while !decisions.is_empty() {
+                objects.publish(decisions).await;
+                objects.log().host().clock.sleep(PUBLISH_PAUSE).await;
+
+                let waiting = &mut objects.shared.rounds.lock().own_decisions;
+                decisions = waiting.take().unwrap_or_default();
+                *waiting = (!decisions.is_empty()).then(Vec::new);
+            }
+        });
     }
 
     /// Queries the end and replays up to it. Meanwhile own updates may be applied.
@@ -660,6 +735,7 @@ impl Objects {
 
         let mut loader = Player::new(&shared.log, &shared.registry, Some(shared.log.session()));
         loader.add_newest(opened).await?;
+        loader.learn_outcomes(&shared.replay_state);
         loader.play_to_end().await?;
 
         // Bring both players to the same position. Only records appended meanwhile are left for the
@@ -671,6 +747,7 @@ impl Objects {
         }
         let end = player.play_to_end().await?;
         self.replay_state().played = end.counter;
+        loader.learn_outcomes(&shared.replay_state);
         loader.playback.begin_with(&shared.subscription, &end);
         while loader.play_batch().await? {}
 
@@ -867,12 +944,9 @@ fn publish_later(
             return;
         };
         if objects.sync().await.is_ok() {
-            let missing = objects.replay_state().unpublished(None, Position(u64::MAX));
-            for (streams, decision) in missing {
-                if positions.contains(&decision.of) {
-                    objects.publish(&streams, decision).await;
-                }
-            }
+            let mut missing = objects.replay_state().unpublished(None, Position(u64::MAX));
+            missing.retain(|(_, decision)| positions.contains(&decision.of));
+            objects.publish(missing).await;
         }
         objects.shared.rounds.lock().is_publishing = false;
     })

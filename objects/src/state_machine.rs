@@ -71,6 +71,10 @@ pub trait Object: Default + Send + 'static {
     /// nothing but the arguments.
     fn apply(&mut self, position: Position, update: Self::Update) -> Self::Outcome;
 
+    /// Notes the time of a record of this object's stream, before its updates are applied. It is in
+    /// milliseconds since 1970, by the sequencer's clock, and the same on all replicas.
+    fn note_time(&mut self, _time_ms: u64) {}
+
     /// Writes the state as items, in an order that depends only on the state. If the type may
     /// change, begin with an enum that has one variant for each version of the items.
     ///

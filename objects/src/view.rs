@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_client::{AppendError, Entry, Log, Unavailable};
 use milonga_host::BoxFuture;
-use milonga_wire::limits::{BATCH_RECORDS_MAX, SLICE_BYTES_MAX};
+
 use milonga_wire::{Position, SpaceClass, StreamId};
 
 use crate::Object;
@@ -68,6 +68,14 @@ impl Objects {
             .kinds
             .lock()
             .insert(O::KIND, ObjectKind::of::<O>());
+    }
+
+    /// Like [`Objects::register`]. Also loads named objects of this type for as long as frequent
+    /// transactions check them, and write objects that are open here. Replay then decides those
+    /// transactions itself, and does not wait for their writers.
+    pub fn load_when_checked<O: Object>(&self) {
+        self.register::<O>();
+        self.replay_state().checked.kinds.insert(O::KIND);
     }
 }
 
@@ -378,7 +386,7 @@ impl<O: Object> View<O> {
                     Box::pin(self.append_and_play(next.clone(), &[self.stream()], space)).await;
                 results.push(applied.map(first));
             } else {
-                results.extend(self.update_together(first_batch(rest), space).await);
+                results.extend(self.update_together(parts::first_batch(rest), space).await);
             }
         }
         results
@@ -560,6 +568,11 @@ impl<O: Object> View<O> {
         }
     }
 
+    /// Prepares to learn the outcome of an update within a transaction. Call it before that runs.
+    pub fn expect_outcome(&self) -> OutcomeWaiter<'_, O> {
+        OutcomeWaiter::new(self)
+    }
+
     /// Returns the outcome of the update at `position`; `None` if this object has none there. For a
     /// repeated update, that is the outcome of the first one.
     ///
@@ -648,17 +661,6 @@ impl<O: Object> View<O> {
     }
 }
 
-/// The first of `records`, as far as one batch of the log takes them.
-fn first_batch(records: &[Bytes]) -> &[Bytes] {
-    let mut bytes = 0;
-    let fits = |record: &&Bytes| {
-        bytes += record.len();
-        bytes <= SLICE_BYTES_MAX && !parts::is_large(record)
-    };
-    let count = records.iter().take_while(fits).count();
-    &records[..count.min(BATCH_RECORDS_MAX as usize)]
-}
-
 /// The error of updates that are not appended, since an earlier one has met `error`.
 fn after_failure(error: &DecideError) -> UpdateError {
     if let DecideError::Update(error @ UpdateError::NotAppended(_)) = error {
@@ -680,8 +682,8 @@ pub(crate) fn check_key_length(once: &IdempotencyKey) -> Result<(), UpdateError>
     UpdateError::check_size("an idempotency key", once.key.len(), ONCE_BYTES_MAX)
 }
 
-/// Keeps the outcome of an update that is about to be appended.
-struct OutcomeWaiter<'a, O: Object> {
+/// Keeps the outcomes of updates that are about to be appended: see [`View::expect_outcome`].
+pub struct OutcomeWaiter<'a, O: Object> {
     view: &'a View<O>,
     number: Option<u64>,
 }
@@ -695,6 +697,25 @@ impl<'a, O: Object> OutcomeWaiter<'a, O> {
         let number = typed.map(|typed| typed.outcomes.add_waiter(from));
         drop(state);
         Self { view, number }
+    }
+
+    /// Returns the outcome of the object's last update in the transaction that this process has
+    /// committed at `position`.
+    ///
+    /// # Errors
+    /// [`DecideError::Undecided`] if the object could not be replayed up to there.
+    pub async fn outcome_at(self, position: Position) -> Result<O::Outcome, DecideError> {
+        let applied = match self.take(position) {
+            Some(applied) => applied,
+            None => Box::pin(self.view.await_outcome(&self, position)).await?.1,
+        };
+        match applied {
+            UpdateOutcome::First(outcome) => Ok(outcome),
+            UpdateOutcome::Repeated { .. } => Err(DecideError::Undecided {
+                position,
+                why: PlayError::Lost(position),
+            }),
+        }
     }
 
     fn take(&self, position: Position) -> Option<UpdateOutcome<O::Outcome>> {

@@ -17,7 +17,8 @@ use crate::topics::batch::TopicRecord;
 pub const PARTITIONS_MAX: i32 = 60;
 
 /// Changes in order, grouped as they become available: each with its position or revision, and its
-/// record.
+/// record. A change that is older than its feed has the time 0: by its own time, retention might
+/// delete it at once.
 pub type ChangeStream = BoxStream<'static, Result<Vec<(u64, TopicRecord)>, String>>;
 
 /// Decides about a value of `milonga.changes` (AUTH-14). Sources of other kinds are for admins.

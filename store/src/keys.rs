@@ -1,12 +1,10 @@
 //! etcd's keys, with their revisions and leases, for front ends and tools.
 
 pub mod check;
-pub(crate) mod client;
 pub mod error;
 pub mod keyspace;
 pub mod limits;
 pub mod messages;
-pub mod restored;
 pub mod revision_jump;
 
 /// The keyspace of front ends that are given no other. Change feeds read this one.

@@ -4,24 +4,26 @@
 //!
 //! ```no_run
 //! # async fn sell(log: milonga_client::Log) -> Result<(), Box<dyn std::error::Error>> {
-//! use milonga_store::{Store, TopicRecord};
+//! use milonga_store::{Store, StoreTransaction, TopicRecord};
 //!
-//! let store = Store::new(&log);
-//! store.keys().await?.put("/stock/shoes", "6").await?;
-//!
-//! let sales = store.topic("sales").await?.ok_or("there is no such topic")?;
-//! let record = TopicRecord::new("shoes", "sold one");
-//! store.objects().transact(|txn| sales.send(txn, &record)).await?;
+//! let sale = StoreTransaction::new()
+//!     .if_value("/stock/shoes", "7")
+//!     .put("/stock/shoes", "6")
+//!     .send("sales", TopicRecord::new("shoes", "sold one"));
+//! let outcome = Store::new(&log).transact(&sale).await?;
+//! println!("sold: {}", outcome.succeeded);
 //! # Ok(())
 //! # }
 //! ```
-//! The program is a client of the log, so its certificate decides what it may do. The quotas of
-//! front ends, and grants for single keys, do not apply.
+//! The program is a client of the log, so its certificate decides what it may do. Grants for single
+//! keys, and the rates of users, do not apply. Only [`Store::transact`] observes the quota of keys.
 //!
 //! # For applications
 //!
 //! Applications need only the items at this level, and begin with [`Store`].
 //!
+//! - Transactions: [`StoreTransaction`], [`GroupPartition`], [`StoreOutcome`], [`SentRecord`] and
+//!   [`StoreError`].
 //! - Keys: [`KeyClient`], [`KeyValue`], [`KeyError`], [`EtcdError`] and [`DEFAULT_KEYSPACE`].
 //! - Topics: [`Topic`], [`TopicRecord`], [`SendError`] and [`DEFAULT_NAMESPACE`].
 //!
@@ -31,18 +33,27 @@
 //!
 //! - [`keys`] has etcd's keyspace, its messages and the checks of requests.
 //! - [`topics`] has Kafka's catalogue, partitions, groups and transactions.
+//! - [`transaction`] runs one transaction over both.
 //! - [`feeds`] reads the changes of keys and maps for change feeds.
 
 pub mod feeds;
+mod key_client;
 pub mod keys;
+pub mod level;
+pub mod restored_keys;
 mod store;
 pub mod topics;
+pub mod transaction;
 
+pub use key_client::{KeyClient, KeyError};
 pub use keys::DEFAULT_KEYSPACE;
-pub use keys::client::{KeyClient, KeyError};
 pub use keys::error::EtcdError;
 pub use keys::messages::KeyValue;
 pub use store::Store;
 pub use topics::DEFAULT_NAMESPACE;
 pub use topics::batch::TopicRecord;
+pub use topics::catalog::GroupPartition;
 pub use topics::outbox::{SendError, Topic};
+pub use transaction::error::StoreError;
+pub use transaction::outcome::{SentRecord, StoreOutcome};
+pub use transaction::request::StoreTransaction;

@@ -20,6 +20,7 @@ pub mod error;
 pub mod group_settings;
 pub mod group_state;
 pub mod index;
+pub mod key_writes;
 pub mod leader_epoch;
 pub mod lost_page;
 pub mod names;
@@ -38,7 +39,7 @@ pub mod share;
 pub mod shown_settings;
 pub mod snapshot_plan;
 #[cfg(test)]
-mod stored_tests;
+pub(crate) mod stored_tests;
 pub mod time_marks;
 pub mod transaction_table;
 

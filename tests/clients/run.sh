@@ -13,11 +13,12 @@
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium.
+# Writable feeds need Java 17 and Maven, the examples also Go 1.26.
 # Backups need micromamba and curl.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped; with MILONGA_REQUIRE_TOOLS set, that is a failure.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
-# the history of Kafka's clients. RUNNER: a build of tests/runner, which cargo makes otherwise.
+# the histories of Kafka's clients and the bank. RUNNER: a build of tests/runner, which cargo makes otherwise.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -226,6 +227,22 @@ outbox_example() {
     cargo build --manifest-path "$here/../../Cargo.toml" -p milonga-store --example outbox
 }
 
+# TRANSACT_LINES may name a build of that example.
+bank_packages() {
+    harness_packages || return
+    [ -n "${TRANSACT_LINES:-}" ] ||
+        cargo build --locked --manifest-path "$here/../../Cargo.toml" -p milonga-store --example transact_lines
+}
+
+# Builds in a copy, which leaves the repository clean. ORDERS: a build of examples/rust.
+build_examples() {
+    local repository=$here/../.. copy=$WORK/examples
+    cp -r "$repository/examples" "$copy" && harness_packages --requirement "$copy/python/requirements.txt" || return
+    go -C "$copy/go" build && mvn -q -B -f "$copy/java" dependency:copy-dependencies || return
+    [ -n "${ORDERS:-}" ] || cargo build --locked --manifest-path "$repository/Cargo.toml" -p orders || return
+    cp "${ORDERS:-${CARGO_TARGET_DIR:-$repository/target}/debug/orders}" "$copy/rust/orders"
+}
+
 skip() { # message
     echo "$1"
     [ -z "${MILONGA_REQUIRE_TOOLS:-}" ] || failed=yes
@@ -327,6 +344,9 @@ try_client large_messages "$python $here/large_messages.py $MILONGA" harness_pac
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 limit_seconds=600 try_client kafka_streams \
     "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
+limit_seconds=600 try_client writable_feeds \
+    "$python $here/writable_feeds.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
+limit_seconds=600 try_client examples "$python $here/examples.py $MILONGA $WORK/examples" build_examples
 limit_seconds=900 try_client debezium \
     "$python $here/debezium.py $MILONGA $WORK/maven/connect-runtime $WORK/plugins $WORK/conda/postgresql/bin" debezium_packages
 for naming in incrementing pooling; do
@@ -340,6 +360,8 @@ try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/mave
 limit_seconds=600 try_client console "$python $here/console.py $MILONGA" console_packages
 limit_seconds=1200 try_client console_scale "$python $here/console_scale.py $MILONGA" console_packages
 limit_seconds=900 try_client backups "$python $here/backups.py $MILONGA $WORK/conda/s3/bin" backups_packages
+transact_lines=${TRANSACT_LINES:-${CARGO_TARGET_DIR:-$here/../../target}/debug/examples/transact_lines}
+limit_seconds=900 try_client bank "$python $here/bank.py $MILONGA $transact_lines $history_seconds" bank_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages

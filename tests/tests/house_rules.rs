@@ -108,6 +108,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
+            "milonga-store",
             "milonga-wire",
         ],
     ),
@@ -186,9 +187,11 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-node",
             "milonga-objects",
             "milonga-sequencer",
+            "milonga-store",
             "milonga-wire",
         ],
     ),
+    ("examples/rust", &["milonga-client", "milonga-store"]),
     (
         "tests/histories",
         &[

@@ -173,6 +173,28 @@ fn objects_and_their_transactions_stay_whole_while_their_streams_are_trimmed() {
     hold("trimmed_objects", "swarm", 1, 11);
 }
 
+/// TXN-1, TXN-3, GC-11; I28.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn keys_records_and_offsets_agree_after_crashes_trims_restores_and_promotions() {
+    hold_and_meet(
+        "bank",
+        6,
+        &[
+            "transfer from Rust",
+            "transfer by steps",
+            "transfer in JSON",
+            "transfer through a feed",
+            "transfer repeated",
+            "consumer fenced",
+            "past state read",
+            "stream trimmed by retention",
+            "restored bank audited",
+            "mirrored bank audited",
+        ],
+    );
+}
+
 /// WIDE-1, WIDE-2; I22.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

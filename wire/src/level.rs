@@ -28,6 +28,10 @@ impl FeatureLevel {
     pub const MAJORITY_RESTART: Self = Self(2);
     /// Layouts name the sites that are left out, and clients report slow appends.
     pub const EJECTIONS: Self = Self(2);
+
+    /// Transactions have conditions, and cover etcd's keys, Kafka's records and offsets. A keyspace
+    /// stores its quota, idempotency keys and the times of its changes.
+    pub const STORE_TRANSACTIONS: Self = Self(2);
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

@@ -2,6 +2,7 @@
 //! objects are replayed for the outcomes, and the decoder makes events of both.
 
 mod commits;
+mod feeds;
 mod pages;
 mod replay;
 mod scan;

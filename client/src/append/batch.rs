@@ -54,6 +54,7 @@ struct BatchAppend<'a> {
     backoff: Backoff,
     positions: Vec<Option<Position>>,
     before: Option<StreamsBefore>,
+    time_ms: Option<u64>,
     /// The records, if they travel before their positions are known.
     posted: Option<PostedBatch>,
     /// The way in which the slices of the newest token are written first.
@@ -159,6 +160,7 @@ impl<'a> BatchAppend<'a> {
             backoff: Backoff::new(&host.clock, &host.random, deadline),
             positions: vec![None; records.len()],
             before: None,
+            time_ms: None,
             posted: None,
             attempt: FirstAttempt::Alone,
             round: None,
@@ -196,6 +198,7 @@ impl<'a> BatchAppend<'a> {
                     let own =
                         readers.begin(&token, self.stamp.plus(from), &self.records[part.clone()]);
                     let is_whole = token.count as usize == self.records.len();
+                    self.time_ms = is_whole.then_some(token.time_ms);
                     self.before = is_whole.then_some(StreamsBefore {
                         term: token.term,
                         streams: token.streams,
@@ -208,6 +211,7 @@ impl<'a> BatchAppend<'a> {
                 }
                 IssuedPositions::Earlier(slice) => {
                     self.before = None;
+                    self.time_ms = None;
                     let end = Box::pin(resolve_slice(self.log, &self.backoff, &slice, None)).await;
                     let mut unfinished = Unfinished::default();
                     self.note_outcomes(&slice, end, &mut unfinished);
@@ -526,6 +530,7 @@ impl<'a> BatchAppend<'a> {
             stamp: self.stamp,
             positions: self.positions,
             before: self.before,
+            time_ms: self.time_ms,
             unknown,
             why,
         }

@@ -15,6 +15,9 @@ pub struct Appended {
     pub stamp: Stamp,
     /// The streams before the first record, if the sequencer named them for it.
     pub before: Option<StreamsBefore>,
+    /// The time of the records in the log, in milliseconds since 1970. `None` after a retry that
+    /// has given them different times, or has found them in an earlier term.
+    pub time_ms: Option<u64>,
 }
 
 /// A batch that several appends shared, with all of their records.
@@ -98,6 +101,8 @@ pub(crate) struct BatchOutcome {
     pub(crate) positions: Vec<Option<Position>>,
     /// The streams before the first record, if all records share one token.
     pub(crate) before: Option<StreamsBefore>,
+    /// The time of that token.
+    pub(crate) time_ms: Option<u64>,
     /// Records that may be in the log. All others without a position are proved not to be.
     pub(crate) unknown: Vec<RecordRange>,
     /// The cause, if a position is missing.
@@ -114,6 +119,7 @@ impl BatchOutcome {
                 positions,
                 stamp,
                 before: self.before.as_ref().filter(|_| from == 0).cloned(),
+                time_ms: self.time_ms,
             });
         }
 

@@ -36,6 +36,7 @@ mod screening;
 mod snapshots;
 #[cfg(test)]
 mod space_tests;
+mod steps;
 mod streams;
 #[cfg(test)]
 mod testing;

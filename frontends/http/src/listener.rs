@@ -45,6 +45,7 @@ impl HttpServer {
                 &self.log,
                 &RequestMemory::new(self.listener.message_bytes(), clock),
                 self.listener.login_options().clone(),
+                None,
             )
             .fallback(|| async { ApiError::NoPath });
             let routes = http::for_local_names(api, &self.listener);

@@ -13,4 +13,5 @@ mod read;
 pub(crate) mod routes;
 mod shared_tail;
 mod stream_names;
+mod txn;
 mod unread_body;

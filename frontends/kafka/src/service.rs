@@ -21,6 +21,7 @@ mod cleaner;
 mod compactor;
 pub(crate) mod connection;
 mod consumer_groups;
+mod feed_writes;
 mod feeds;
 pub(crate) mod frontend;
 mod group_handle;

@@ -24,3 +24,4 @@ pub mod request_memory;
 pub mod roles;
 pub mod terminal;
 pub mod unauthenticated;
+pub mod write_rates;

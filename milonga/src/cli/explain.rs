@@ -315,6 +315,7 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
                         ObjectPart::Whole => name,
                         ObjectPart::Key(key) => format!("`{}` of {name}", key.escape_ascii()),
                         ObjectPart::Keys(_) => format!("a key read from {name}"),
+                        ObjectPart::Condition(_) => format!("the result of a condition on {name}"),
                         ObjectPart::Lease(lease) => format!("lease {lease} of {name}"),
                     };
                     explained.add(

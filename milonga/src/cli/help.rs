@@ -13,7 +13,9 @@ const MILONGA: &CommandGroups = &[
     ("Try it", &["dev", "demo"]),
     (
         "Read and write",
-        &["log", "stream", "kv", "lock", "queue", "cursor", "object"],
+        &[
+            "txn", "log", "stream", "kv", "lock", "queue", "cursor", "object",
+        ],
     ),
     ("Serve other clients", &["etcd", "kafka", "http", "user"]),
     ("Run a cluster", &["start", "node", "cluster", "certs"]),

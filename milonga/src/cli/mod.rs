@@ -39,6 +39,7 @@ mod retain;
 mod servers;
 mod status;
 mod stream;
+mod txn;
 mod upgrade;
 mod user;
 mod verify;
@@ -232,6 +233,8 @@ enum Command {
   milonga queue done mails 4711"
     )]
     Queue(queue::QueueCommand),
+    /// Changes etcd's keys, sends records and commits offsets, all or nothing.
+    Txn(txn::TxnCommand),
     /// Reads and writes a replicated map.
     Kv(kv::KvArguments),
     /// Lists, rolls back and removes named objects, such as maps, locks and queues.
@@ -349,6 +352,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Cursor(cursor) => block_on(&context, cursor.run(&context)),
         Command::Lock(lock) => block_on(&context, lock.run(&context)),
         Command::Queue(queue) => block_on(&context, queue.run(&context)),
+        Command::Txn(txn) => block_on(&context, txn.run(&context)),
         Command::Kv(kv) => block_on(&context, kv.run(&context)),
         Command::Object(object) => block_on(&context, object.run(&context)),
         Command::Retain(retain) => block_on(&context, retain.run(&context)),

@@ -10,7 +10,7 @@
 //!   background until the page ends.
 //! - `cargo run -- …` runs the binary under test, `cargo run -p … --example …` the
 //!   example built beside it. Other `cargo` commands are tested elsewhere, and skipped.
-//! - A block `console with PROGRAM` is skipped if that program is not installed.
+//! - A block `console with PROGRAM…` is skipped if one of those programs is not installed.
 //! - A block `console on N` runs on machine N. `console on each` runs on every machine, with its
 //!   number in place of `N=1`.
 
@@ -276,15 +276,14 @@ pub(crate) fn run(path: &str, section: Option<&str>, first: &str, machines: &Mac
         assert_eq!(code, "0", "{first}: {said:#?}");
     }
     for block in blocks {
-        let program = block.on.strip_prefix("with ");
-        if let Some(program) = program
-            && Command::new(program).arg("-h").output().is_err()
-        {
+        let programs = block.on.strip_prefix("with ");
+        let is_missing = |program: &&str| Command::new(program).arg("-h").output().is_err();
+        if let Some(program) = programs.and_then(|it| it.split(' ').find(is_missing)) {
             skip(&format!("there is no {program} here"));
             continue;
         }
         let on = match block.on.as_str() {
-            on if on.is_empty() || program.is_some() => 1..=1,
+            on if on.is_empty() || programs.is_some() => 1..=1,
             "on each" => 1..=3,
             on => {
                 let number = on.strip_prefix("on ").unwrap().parse().unwrap();

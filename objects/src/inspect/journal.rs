@@ -66,6 +66,10 @@ impl<O: Inspect> Object for JournaledObject<O> {
         self.journal.push(position, observation, O::IS_SMALL);
     }
 
+    fn note_time(&mut self, time_ms: u64) {
+        self.state.note_time(time_ms);
+    }
+
     fn snapshot(&self, to: &mut ImageWriter) {
         self.state.snapshot(to);
     }

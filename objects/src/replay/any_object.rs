@@ -45,6 +45,8 @@ pub(crate) trait AnyObject: Any + Send {
     /// Applies an update, unless one with its idempotency key took place before. Keeps the outcome
     /// for waiting callers if the update is `mine`.
     fn update(&mut self, at: Position, mine: bool, once: Option<&IdempotencyKey>, update: &[u8]);
+    fn note_time(&mut self, time_ms: u64);
+
     /// Notes a record of its stream, whether that is an update or not.
     fn pass(&mut self, position: Position);
     /// Resets the state to a snapshot.
@@ -278,6 +280,10 @@ impl<O: Object> AnyObject for TypedObject<O> {
         }
     }
 
+    fn note_time(&mut self, time_ms: u64) {
+        self.state.note_time(time_ms);
+    }
+
     fn pass(&mut self, position: Position) {
         self.passed = Some(position);
     }
@@ -303,9 +309,10 @@ impl<O: Object> AnyObject for TypedObject<O> {
         };
         match part {
             ObjectPart::Whole => whole,
-            ObjectPart::Key(_) | ObjectPart::Keys(_) | ObjectPart::Lease(_) => {
-                self.state.seen(part).unwrap_or(whole)
-            }
+            ObjectPart::Key(_)
+            | ObjectPart::Keys(_)
+            | ObjectPart::Lease(_)
+            | ObjectPart::Condition(_) => self.state.seen(part).unwrap_or(whole),
         }
     }
 
@@ -316,7 +323,8 @@ impl<O: Object> AnyObject for TypedObject<O> {
         match (part, O::part(&update)) {
             (ObjectPart::Key(one), ObjectPart::Key(other)) => *one == other,
             (ObjectPart::Keys(keys), ObjectPart::Key(key)) => keys.contains(&key),
-            (ObjectPart::Whole, _) | (_, ObjectPart::Whole) => true,
+            (ObjectPart::Whole | ObjectPart::Condition(_), _)
+            | (_, ObjectPart::Whole | ObjectPart::Condition(_)) => true,
             (_, ObjectPart::Keys(keys)) => keys.bounds().is_some(),
             // The keys removed with a lease are no longer known.
             (ObjectPart::Lease(_), _) | (_, ObjectPart::Lease(_)) => false,

@@ -5,6 +5,7 @@
 //! decision lacks, such as a snapshot or the outcome of a transaction.
 
 pub(crate) mod any_object;
+pub(crate) mod checked_objects;
 pub(crate) mod followers;
 pub(crate) mod losses;
 pub(crate) mod pending_outcomes;

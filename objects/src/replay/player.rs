@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use milonga_client::{Appended, End, EntryKind, Log, SpaceClass, StreamsBefore};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Moment};
@@ -18,7 +18,7 @@ use crate::codec::{
 use crate::error::{PlayError, UpdateError};
 use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::replay::record_feed::Playback;
-use crate::replay::state::{MissingInput, ReplayState};
+use crate::replay::state::{DecisionList, MissingInput, ReplayState};
 use crate::snapshot;
 use crate::wide::groups::GroupHold;
 use crate::wide::lookahead::{StreamRecord, WriterSilence, find_decision, streams_of};
@@ -70,8 +70,9 @@ struct DecisionScan {
     stream: Option<StreamId>,
     term: Term,
     scanned_to: Position,
-    /// The transaction that blocks replay, and the end of its writer's time to publish the outcome.
-    stuck: Option<(Position, Moment)>,
+    /// The writers of all transactions below this end have until that moment to publish their
+    /// outcomes. So any number of dead ones cost one timeout.
+    due: Option<(End, Moment)>,
 }
 
 /// Records that this process has appended together.
@@ -227,6 +228,9 @@ impl Player {
         own: &OwnRecords,
         term: Term,
     ) -> Result<bool, PlayError> {
+        let Some(time_ms) = own.appended.time_ms else {
+            return Ok(false);
+        };
         if let Some(before) = &own.appended.before
             && before.term == term
             && self.playback.is_behind(own.first(), term)
@@ -258,7 +262,10 @@ impl Player {
                     return Ok(false);
                 }
                 let stamp = own.appended.stamp.plus(*number);
-                if state.apply(**position, stamp, &links, record).is_err() {
+                if state
+                    .apply(**position, stamp, time_ms, &links, record)
+                    .is_err()
+                {
                     return Ok(false);
                 }
                 state.played = position.next();
@@ -337,11 +344,13 @@ impl Player {
             match &found.entry.kind {
                 EntryKind::Data {
                     stamp,
+                    time_ms,
                     streams,
                     payload,
                     ..
                 } => {
-                    if let Err(missing) = state.apply(position, *stamp, streams, payload) {
+                    if let Err(missing) = state.apply(position, *stamp, *time_ms, streams, payload)
+                    {
                         return Ok(Some(missing));
                     }
                     state.played = state.played.max(position.next());
@@ -518,7 +527,6 @@ impl Player {
             let end = self.log.end_of(&[stream]).await?;
             let is_complete = self.scan_decisions(of, stream, &end, begun).await?;
             if self.replay_state.lock().decision(of, streams).is_some() {
-                self.scan.stuck = None;
                 return Ok(());
             }
             if !is_complete {
@@ -526,23 +534,28 @@ impl Player {
             }
 
             let now = host.clock.now();
-            let until = match self.scan.stuck {
-                Some((stuck, until)) if stuck == of => until,
+            let until = match &self.scan.due {
+                Some((seen, until)) if of < seen.counter && seen.term == end.term => *until,
                 Some(_) | None => {
-                    let timeout = WRITER_TIMEOUT + host.random.jittered(WRITER_TIMEOUT);
-                    now.plus(timeout)
+                    let until = now.plus(WRITER_TIMEOUT + host.random.jittered(WRITER_TIMEOUT));
+                    self.scan.due = Some((end.clone(), until));
+                    until
                 }
             };
-            self.scan.stuck = Some((of, until));
 
             if now >= until {
-                return match self.replay_decision(of, commit, end.term).await? {
+                let (decided, mut found) = self.replay_decisions(of, commit, &end).await?;
+                return match decided {
                     ReplayedDecision::Decided(verdict) => {
-                        let decision = TransactionDecision { of, verdict };
-                        publish_decision(&self.log, streams, decision.clone()).await;
-                        self.replay_state
-                            .lock()
-                            .add_replayed_decision(streams, decision);
+                        found.push((streams.to_vec(), TransactionDecision { of, verdict }));
+                        if let Err(error) = append_decisions(&self.log, found.clone()).await {
+                            tracing::debug!(%error, "could not publish decisions");
+                        }
+
+                        let mut state = self.replay_state.lock();
+                        for (streams, decision) in found {
+                            state.add_replayed_decision(&streams, decision);
+                        }
                         Ok(())
                     }
                     ReplayedDecision::Trimmed(_) => {
@@ -592,9 +605,12 @@ impl Player {
 
             tracing::warn!(%of, "aborting a transaction whose checked objects were freed");
             let verdict = TransactionOutcome::Aborted(AbortReason::Late);
-            append_decision(&self.log, streams, TransactionDecision { of, verdict })
-                .await
-                .map_err(|error| PlayError::unfinished(of, error))?;
+            append_decisions(
+                &self.log,
+                vec![(streams.to_vec(), TransactionDecision { of, verdict })],
+            )
+            .await
+            .map_err(|error| PlayError::unfinished(of, error))?;
         }
     }
 
@@ -654,34 +670,97 @@ impl Player {
         commit: &CommitRecord,
         term: Term,
     ) -> Result<ReplayedDecision, PlayError> {
+        Ok(self.replay_in_helper(of, commit, term).await?.0)
+    }
+
+    /// Like [`Player::replay_decision`]. Also returns the missing outcomes of the transactions that
+    /// follow up to `end`, as far as the same objects decide them: a dead server, or a restore,
+    /// leaves hundreds.
+    pub(crate) async fn replay_decisions(
+        &self,
+        of: Position,
+        commit: &CommitRecord,
+        end: &End,
+    ) -> Result<(ReplayedDecision, DecisionList), PlayError> {
+        let (decision, mut helper) = self.replay_in_helper(of, commit, end.term).await?;
+        if matches!(decision, ReplayedDecision::Decided(_))
+            && let Err(error) = Box::pin(helper.play_without_waiting(end)).await
+        {
+            tracing::debug!(%error, "later transactions are decided later");
+        }
+
+        let mut later = helper.replay_state.lock().unpublished(None, end.counter);
+        later.retain(|(_, decision)| decision.of > of);
+        Ok((decision, later))
+    }
+
+    /// Replays up to `end`, or up to the first record whose input is not in the log yet.
+    async fn play_without_waiting(&mut self, end: &End) -> Result<(), PlayError> {
+        let begun = self.log.host().clock.now();
+        self.playback.begin_to(end.counter, end.term);
+
+        while self.playback.fetch().await? {
+            let Some(missing) = self.apply_ready()? else {
+                continue;
+            };
+            let MissingInput::Decision(of, streams, _) = missing else {
+                break;
+            };
+
+            let end = self.log.end_of(&streams[..1]).await?;
+            self.scan_decisions(of, streams[0], &end, begun).await?;
+            if self.replay_state.lock().decision(of, &streams).is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes over the outcomes that another replay has decided, and has not seen in the log.
+    pub(crate) fn learn_outcomes(&self, other: &Mutex<ReplayState>) {
+        let known = other.lock().unpublished(None, Position(u64::MAX));
+        let mut state = self.replay_state.lock();
+        for (streams, decision) in known {
+            state.add_decision(streams, decision);
+        }
+    }
+
+    /// Returns the decision, and the player of the checked objects.
+    async fn replay_in_helper(
+        &self,
+        of: Position,
+        commit: &CommitRecord,
+        term: Term,
+    ) -> Result<(ReplayedDecision, Self), PlayError> {
         let mut trimmed = None;
         loop {
-            match self.replay_checked(of, commit, term).await? {
+            let mut helper = Self::new(&self.log, &self.known, None);
+            helper.learn_outcomes(&self.replay_state);
+            match helper.replay_checked(of, commit, term).await? {
                 // A snapshot below the transaction, and its trim, may have overtaken the replay.
                 ReplayedDecision::Trimmed(at) if trimmed != Some(at) => trimmed = Some(at),
-                decision => return Ok(decision),
+                decision => return Ok((decision, helper)),
             }
         }
     }
 
     async fn replay_checked(
-        &self,
+        &mut self,
         of: Position,
         commit: &CommitRecord,
         term: Term,
     ) -> Result<ReplayedDecision, PlayError> {
-        let mut replay = Self::new(&self.log, &self.known, None);
         // If a checked object stops, its reason explains why there is no decision.
-        replay.isolates_failures = true;
+        self.isolates_failures = true;
         for ObjectId { stream, kind } in commit.decided_by() {
             match self.find_kind(kind) {
-                Ok(kind) => replay.add_restored(*stream, kind, of).await?,
+                Ok(kind) => self.add_restored(*stream, kind, of).await?,
                 Err(why) => return Ok(ReplayedDecision::Impossible(why)),
             }
         }
 
-        replay.play_to(of, term).await?;
-        let state = replay.replay_state.lock();
+        self.play_to(of, term).await?;
+        let state = self.replay_state.lock();
         if let Some(verdict) = state.decide(of, commit) {
             return Ok(ReplayedDecision::Decided(verdict));
         }
@@ -706,28 +785,28 @@ impl Player {
     }
 }
 
-/// Publishes the outcome of a transaction in all of its streams. Returns false after a
-/// failure: other replicas decide it again.
-pub(crate) async fn publish_decision(
-    log: &Log,
-    streams: &[StreamId],
-    found: TransactionDecision,
-) -> bool {
-    let appended = append_decision(log, streams, found).await;
-    if let Err(error) = &appended {
-        tracing::debug!(%error, "could not publish a decision");
+/// Publishes the outcomes of transactions, each in all of its streams, in few batches. After an
+/// error, any of them may be missing.
+pub(crate) async fn append_decisions(log: &Log, found: DecisionList) -> Result<(), UpdateError> {
+    let mut by_streams: BTreeMap<Vec<StreamId>, Vec<Bytes>> = BTreeMap::new();
+    for (mut streams, found) in found {
+        streams.sort_unstable();
+        by_streams
+            .entry(streams)
+            .or_default()
+            .push(decision(found)?);
     }
-    appended.is_ok()
-}
 
-/// Like [`publish_decision`], but returns the error.
-pub(crate) async fn append_decision(
-    log: &Log,
-    streams: &[StreamId],
-    found: TransactionDecision,
-) -> Result<(), UpdateError> {
-    // Replicas and snapshots wait for it, also those that would free space.
-    let log = log.with_space(SpaceClass::Reserve);
-    log.append_to(decision(found)?, streams).await?;
-    Ok(())
+    // Replicas and snapshots wait for them, also those that would free space.
+    let log = &log.with_space(SpaceClass::Reserve);
+    let appends = by_streams.into_iter().map(|(streams, records)| async move {
+        let mut rest = &records[..];
+        while !rest.is_empty() {
+            let batch = parts::first_batch(rest);
+            log.append_batch(batch, &streams).await?;
+            rest = &rest[batch.len()..];
+        }
+        Ok(())
+    });
+    join_all(appends).await.into_iter().collect()
 }

@@ -20,6 +20,7 @@ use crate::codec::{
 use crate::error::PlayError;
 use crate::image::ImageReader;
 use crate::replay::any_object::{AnyObject, TypedObject};
+use crate::replay::checked_objects::CheckedObjects;
 use crate::replay::pending_outcomes::PendingOutcomes;
 use crate::replay::wide_inputs::{PassedHold, WideInputs};
 use crate::wide::groups::GroupHold;
@@ -44,6 +45,9 @@ pub(crate) struct ReplayState {
     /// published nor known here. Each has the streams of its record.
     open: BTreeMap<(Position, StreamId), Vec<StreamId>>,
     pub(crate) wide: WideInputs,
+    pub(crate) checked: CheckedObjects,
+    /// The time of the record that is being applied.
+    time_ms: u64,
     /// Snapshots for roll-backs further on, by their streams and the positions of their manifests.
     images: BTreeMap<(StreamId, Position), ImageReader>,
     /// Outcomes of this client's transactions.
@@ -61,6 +65,9 @@ pub(crate) struct ReplayState {
 
 /// Finds the position at which the object of a stream got its name, in the loaded directory.
 pub(crate) type DirectoryLookup = fn(&ReplayState, StreamId) -> Option<Position>;
+
+/// Outcomes of transactions, each with the streams of its record.
+pub(crate) type DecisionList = Vec<(Vec<StreamId>, TransactionDecision)>;
 
 /// Input that is missing to apply the next record.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -96,6 +103,8 @@ impl ReplayState {
             unpublished: BTreeMap::new(),
             open: BTreeMap::new(),
             wide: WideInputs::default(),
+            checked: CheckedObjects::default(),
+            time_ms: 0,
             images: BTreeMap::new(),
             verdicts: PendingOutcomes::default(),
             applied: None,
@@ -233,6 +242,7 @@ impl ReplayState {
         &mut self,
         position: Position,
         stamp: Stamp,
+        time_ms: u64,
         links: &[StreamLink],
         payload: &[u8],
     ) -> Result<(), MissingInput> {
@@ -244,6 +254,9 @@ impl ReplayState {
 
         let mine = self.session.is_none_or(|session| session == stamp.session);
         self.apply_wide_below(position, None)?;
+        self.time_ms = time_ms;
+        self.for_each_object(links, position, |object| object.note_time(time_ms));
+
         match ObjectRecord::parse(payload) {
             Ok(ObjectRecord::Wide(WideRecord::Part(head), part)) if head.number == 0 => {
                 if let Some(whole) = self.join_parts(position, links, head, part)? {
@@ -418,7 +431,8 @@ impl ReplayState {
                 if !is_due(&passed) {
                     self.wide.holds.insert(at, passed);
                 } else if let Some(writes) = &passed.writes {
-                    self.apply_writes(position, writes);
+                    // A share does not tell its writer, and outcomes are kept only for waiters.
+                    self.apply_writes(position, true, writes);
                     self.note_changed(position, &passed.links);
                 }
             }
@@ -447,8 +461,15 @@ impl ReplayState {
 
     /// Notes that the outcome of the transaction at `of` is in the streams `published`.
     fn note_outcome(&mut self, of: Position, published: &[StreamId]) {
-        self.open
-            .retain(|(position, _), streams| *position != of || !is_same_set(published, streams));
+        for stream in published {
+            if self
+                .open
+                .get(&(of, *stream))
+                .is_some_and(|streams| is_same_set(published, streams))
+            {
+                self.note_closed(*stream, of);
+            }
+        }
     }
 
     /// Notes that the transaction at `of` no longer depends on `stream`.
@@ -569,11 +590,7 @@ impl ReplayState {
     }
 
     /// Unpublished outcomes of transactions below `as_of`, in `stream` or in any.
-    pub(crate) fn unpublished(
-        &self,
-        stream: Option<StreamId>,
-        as_of: Position,
-    ) -> Vec<(Vec<StreamId>, TransactionDecision)> {
+    pub(crate) fn unpublished(&self, stream: Option<StreamId>, as_of: Position) -> DecisionList {
         let below = self.unpublished.range(..as_of);
         let own =
             below.filter(|(_, (streams, _))| stream.is_none_or(|stream| streams.contains(&stream)));
@@ -663,7 +680,10 @@ impl ReplayState {
                 verdict
             }
             None => match (published, self.written_stream(position, links, commit)) {
-                (Some(verdict), _) => verdict,
+                (Some(verdict), _) => {
+                    self.note_wait(commit);
+                    verdict
+                }
                 (None, Some(stream)) => {
                     let alone = commit.sole_object().filter(|it| self.object(it).is_none());
                     return Err(if let Some(object) = alone {
@@ -685,12 +705,29 @@ impl ReplayState {
 
         if verdict == TransactionOutcome::Committed {
             self.check_images(position, commit)?;
-            self.apply_writes(position, commit);
+            self.apply_writes(position, mine, commit);
+        }
+        if commit.objects.len() > 1 {
+            for check in &commit.checks {
+                self.checked.note_check(commit.object(check.object));
+            }
         }
         if mine {
             self.verdicts.add(position, verdict);
         }
         Ok(())
+    }
+
+    /// Notes that `commit` could not be decided here. Only objects with names are loaded for that.
+    fn note_wait(&mut self, commit: &CommitRecord) {
+        let Some((_, created)) = self.directory else {
+            return;
+        };
+        for object in commit.decided_by() {
+            if created(self, object.stream).is_some() {
+                self.checked.note_wait(object, self.time_ms);
+            }
+        }
     }
 
     /// Decides the transaction at `position`; `None` if it cannot be decided here.
@@ -724,7 +761,7 @@ impl ReplayState {
             if found != check.seen && conflict.is_none() {
                 conflict = Some(AbortReason::Changed {
                     object: commit.object(check.object).clone(),
-                    part: check.part.clone(),
+                    part: check.part.for_report(),
                     found,
                 });
             }
@@ -762,7 +799,7 @@ impl ReplayState {
     }
 
     /// `commit` must be within the streams of its record (AUTH-42).
-    fn apply_writes(&mut self, position: Position, commit: &CommitRecord) {
+    fn apply_writes(&mut self, position: Position, mine: bool, commit: &CommitRecord) {
         for (number, write) in commit.writes.iter().enumerate() {
             let named_object = commit.object(write.object);
             let mut image = match &write.change {
@@ -778,7 +815,7 @@ impl ReplayState {
                     continue;
                 }
                 match &write.change {
-                    EncodedChange::Update(update) => object.update(position, false, None, update),
+                    EncodedChange::Update(update) => object.update(position, mine, None, update),
                     EncodedChange::Reset(_) if object.kind() == named_object.kind => {
                         if let Some(image) = image.take() {
                             object.reset(position, image);

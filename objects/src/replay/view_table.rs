@@ -18,7 +18,7 @@ const LOADED_TOGETHER: usize = 60;
 #[derive(Default)]
 pub(crate) struct ViewTable {
     open: BTreeMap<ObjectId, OpenObject>,
-    /// Objects with views that have not caught up. All others are in the replay state.
+    /// Objects with views that have not caught up. All others are optional, or replayed.
     pending: BTreeMap<ObjectId, ObjectKind>,
     /// Pending objects that a caller waits for.
     awaited: BTreeSet<ObjectId>,
@@ -29,6 +29,8 @@ pub(crate) struct ViewTable {
 struct OpenObject {
     views: usize,
     is_permanent: bool,
+    /// It is not in the replay state, and not pending until it gets an ordinary view.
+    is_optional: bool,
     /// Present if the object was opened by name.
     is_removed: Option<Arc<AtomicBool>>,
     changed: Arc<Notify>,
@@ -41,12 +43,29 @@ struct OpenObject {
 impl ViewTable {
     /// Counts a new view of `object`. Returns the signal of its changes.
     pub(crate) fn add(&mut self, object: &ObjectId, kind: ObjectKind) -> Arc<Notify> {
-        if !self.open.contains_key(object) {
+        if !self.open.contains_key(object) || self.is_optional(object) {
             self.pending.insert(object.clone(), kind);
         }
         let open = self.open.entry(object.clone()).or_default();
         open.views += 1;
         Arc::clone(&open.changed)
+    }
+
+    /// Like [`ViewTable::add`], but no caller waits for the load.
+    pub(crate) fn add_optional(&mut self, object: &ObjectId) {
+        let optional = || OpenObject {
+            is_optional: true,
+            ..OpenObject::default()
+        };
+        self.open
+            .entry(object.clone())
+            .or_insert_with(optional)
+            .views += 1;
+    }
+
+    /// True if [`ViewTable::add_optional`] has opened `object`, and it is not loaded yet.
+    pub(crate) fn is_optional(&self, object: &ObjectId) -> bool {
+        self.open.get(object).is_some_and(|it| it.is_optional)
     }
 
     /// Counts a dropped view of `object`. Returns true if the object must be unloaded.
@@ -117,6 +136,9 @@ impl ViewTable {
     /// Notes that `object` has caught up. Returns false if it has no view any more.
     pub(crate) fn mark_loaded(&mut self, object: &ObjectId) -> bool {
         self.pending.remove(object);
+        if let Some(open) = self.open.get_mut(object) {
+            open.is_optional = false;
+        }
         self.open.contains_key(object)
     }
 

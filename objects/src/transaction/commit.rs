@@ -79,6 +79,9 @@ impl std::fmt::Display for ConflictReport {
             ObjectPart::Whole => write!(f, "the {}", self.object)?,
             ObjectPart::Key(key) => write!(f, "`{}` of the {}", key.escape_ascii(), self.object)?,
             ObjectPart::Keys(_) => write!(f, "a key in the range read of the {}", self.object)?,
+            ObjectPart::Condition(_) => {
+                write!(f, "the subject of a condition on the {}", self.object)?;
+            }
             ObjectPart::Lease(lease) => {
                 let attempts = self.attempts;
                 return write!(
@@ -234,13 +237,11 @@ impl Objects {
                 of: position,
                 verdict: verdict.clone(),
             };
-            let (objects, streams) = (self.clone(), encoded.streams.clone());
-            let publish: BoxFuture<'static, ()> =
-                Box::pin(async move { objects.publish(&streams, decision).await });
+            let decisions = vec![(encoded.streams.clone(), decision)];
             if in_background {
-                log.host().tasks.spawn(publish);
+                self.publish_soon(decisions);
             } else {
-                publish.await;
+                Box::pin(self.publish(decisions)).await;
             }
         }
         Ok((position, verdict))
@@ -262,18 +263,19 @@ impl Objects {
         }
 
         let records = std::slice::from_ref(&encoded.record);
-        let appended = log
-            .append_batch(records, streams)
-            .await
-            .map_err(UpdateError::from)?;
+        let appended = log.append_shared(records, streams);
+        let (appended, shared) = appended.await.map_err(UpdateError::from)?;
         let position = appended.positions[0];
+        self.wait_for_batch_of(position).await;
         if let Some(verdict) = waiter.take(position) {
             return Ok((position, Some(verdict)));
         }
 
-        let applied = self
-            .apply_own(OwnRecords::new(appended, streams, records.to_vec()))
-            .await;
+        let own = match shared {
+            Some(batch) => OwnRecords::new(batch.appended, streams, batch.records),
+            None => OwnRecords::new(appended, streams, records.to_vec()),
+        };
+        let applied = Box::pin(self.apply_own(own)).await;
         applied.map_err(|why| DecideError::Undecided { position, why })?;
         Ok((position, waiter.take(position)))
     }
@@ -301,6 +303,7 @@ impl TransactionBuilder {
     /// That append tells the outcome to replicas that have not opened the objects which were read.
     /// If this process ends before it, they stall for about a second, and then decide by themselves
     /// (X4). So this suits servers, and not commands that end after their transaction.
+    /// The outcomes of frequent transactions are appended together, twenty times a second.
     #[must_use]
     pub fn publish_in_background(mut self) -> Self {
         self.publishes_in_background = true;

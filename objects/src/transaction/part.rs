@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use milonga_wire::Position;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::types::keys::Keys;
@@ -17,15 +18,40 @@ pub enum ObjectPart {
     Keys(Keys),
     /// The existence of a lease.
     Lease(Position),
+    /// The truth of a condition, which the object's type defines and encodes: see
+    /// [`Transaction::require`](crate::Transaction::require). Reports of conflicts omit the bytes.
+    Condition(Bytes),
 }
 
 impl ObjectPart {
     /// The version of this part, if it consists of keys. `of` computes the version of a range.
     pub fn keys_version(&self, of: impl FnOnce(&Keys) -> PartVersion) -> Option<PartVersion> {
         match self {
-            Self::Whole | Self::Lease(_) => None,
+            Self::Whole | Self::Lease(_) | Self::Condition(_) => None,
             Self::Key(key) => Some(of(&Keys::one(key.clone()))),
             Self::Keys(keys) => Some(of(keys)),
+        }
+    }
+
+    /// The version of this part, if it is a condition of type `C`. `holds` evaluates that, and must
+    /// be a pure function of the object's state. A malformed condition does not hold.
+    pub fn condition_version<C: DeserializeOwned>(
+        &self,
+        holds: impl FnOnce(C) -> bool,
+    ) -> Option<PartVersion> {
+        let Self::Condition(encoded) = self else {
+            return None;
+        };
+        Some(PartVersion::of_condition(
+            postcard::from_bytes(encoded).is_ok_and(holds),
+        ))
+    }
+
+    /// This part as the outcome of a transaction names it. That must fit one record of the log.
+    pub(crate) fn for_report(&self) -> Self {
+        match self {
+            Self::Condition(_) => Self::Condition(Bytes::new()),
+            Self::Whole | Self::Key(_) | Self::Keys(_) | Self::Lease(_) => self.clone(),
         }
     }
 }
@@ -43,6 +69,13 @@ pub struct PartVersion {
 }
 
 impl PartVersion {
+    pub(crate) fn of_condition(holds: bool) -> Self {
+        Self {
+            count: holds.into(),
+            newest: None,
+        }
+    }
+
     /// Version of a single key that was written at `version`, or is missing.
     pub fn one(version: Option<Position>) -> Self {
         Self {

@@ -14,13 +14,16 @@ use crate::codec::{
 };
 use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::objects::Objects;
-use crate::replay::player::{Player, ReplayedDecision, WRITER_TIMEOUT, append_decision};
+use crate::replay::player::{Player, ReplayedDecision, WRITER_TIMEOUT, append_decisions};
 use crate::replay::record_feed::read_stream;
 use crate::snapshot::readable;
 use crate::wide::lookahead::{
     Lookahead, PROGRESS_TIMEOUT, StreamRecord, WriterSilence, find_decision,
 };
 use crate::wide::{groups, parts};
+
+/// Open transactions whose outcomes a snapshot searches one by one.
+const SEARCHES_MAX: usize = 8;
 
 impl Objects {
     /// Publishes the missing outcomes of the transactions that depend on `stream`, which is read
@@ -101,10 +104,16 @@ impl Objects {
             let known = state.unpublished(Some(stream), as_of);
             (known, state.open_transactions(stream, as_of))
         };
-
-        for (streams, decision) in known {
-            append_decision(self.log(), &streams, decision).await?;
+        append_decisions(self.log(), known).await?;
+        if open.len() <= SEARCHES_MAX {
+            return self.close_all(stream, open).await;
         }
+
+        // Outcomes are published in batches. Once the last is there, one round finds the others.
+        self.close_all(stream, open.last().into_iter().copied().collect())
+            .await?;
+        self.round().await?;
+        let open = self.replay_state().open_transactions(stream, as_of);
         self.close_all(stream, open).await
     }
 
@@ -166,12 +175,13 @@ impl Objects {
                 continue;
             }
 
-            let term = log.end().await.map_err(PlayError::from)?.term;
+            let end = log.end().await.map_err(PlayError::from)?;
             let player = Player::new(log, self.registry(), None);
-            return match player.replay_decision(of, &commit, term).await? {
+            let (decided, mut found) = player.replay_decisions(of, &commit, &end).await?;
+            return match decided {
                 ReplayedDecision::Decided(verdict) => {
-                    let decision = TransactionDecision { of, verdict };
-                    Ok(append_decision(log, &record.streams, decision).await?)
+                    found.push((record.streams, TransactionDecision { of, verdict }));
+                    Ok(append_decisions(log, found).await?)
                 }
                 // It is published by now, or this history cannot help to decide it.
                 ReplayedDecision::Trimmed(_) => Ok(()),

@@ -201,6 +201,7 @@ pub struct Transaction<'a> {
     /// Versions of the keys that were read, by object.
     keys: BTreeMap<(u32, Bytes), PartVersion>,
     others: Vec<VersionCheck>,
+    conditions: Vec<VersionCheck>,
     /// Checks on parts that were not read.
     expected: Vec<VersionCheck>,
     /// Written parts, which some isolation levels check.
@@ -218,6 +219,7 @@ impl<'a> Transaction<'a> {
             isolation,
             keys: BTreeMap::new(),
             others: vec![],
+            conditions: vec![],
             expected: vec![],
             touched: vec![],
             writes: Writes::default(),
@@ -263,7 +265,10 @@ impl<'a> Transaction<'a> {
 
         match part {
             ObjectPart::Key(key) => drop(self.keys.insert((number, key), seen)),
-            part @ (ObjectPart::Whole | ObjectPart::Keys(_) | ObjectPart::Lease(_)) => {
+            part @ (ObjectPart::Whole
+            | ObjectPart::Keys(_)
+            | ObjectPart::Lease(_)
+            | ObjectPart::Condition(_)) => {
                 self.others.push(VersionCheck {
                     object: number,
                     part,
@@ -272,6 +277,29 @@ impl<'a> Transaction<'a> {
             }
         }
         Ok(read(&typed.state))
+    }
+
+    /// Borrows the state of an object as it was before this transaction. The state may be old, so
+    /// every fact that the writes depend on must be stated with [`Transaction::require`].
+    ///
+    /// # Errors
+    /// [`PlayError`] if the object cannot be replayed.
+    pub fn state_of<O: Object>(&self, object: &View<O>) -> Result<&'a O, PlayError> {
+        Ok(&self.replay_state.playable::<O>(object.named())?.state)
+    }
+
+    /// Commits the transaction only if `condition` holds at its position. Otherwise the body runs
+    /// again. Unlike a read, this does not conflict with changes that leave the condition true.
+    ///
+    /// The object evaluates it in [`Object::seen`], with [`ObjectPart::condition_version`].
+    /// Programs of release 0.3 stop at such a record, so check first that the cluster has
+    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
+    pub fn require<O: Object>(&mut self, object: &View<O>, condition: &impl serde::Serialize) {
+        self.conditions.push(VersionCheck {
+            object: self.writes.number(object.named()),
+            part: ObjectPart::Condition(bytes_of(condition).into()),
+            seen: PartVersion::of_condition(true),
+        });
     }
 
     /// Commits the transaction only if a part of an object has the version `seen`, whatever it is
@@ -350,12 +378,12 @@ impl<'a> Transaction<'a> {
                             ObjectPart::Whole => true,
                             ObjectPart::Key(read) => read == key,
                             ObjectPart::Keys(read) => read.contains(key),
-                            ObjectPart::Lease(_) => false,
+                            ObjectPart::Lease(_) | ObjectPart::Condition(_) => false,
                         }
                 };
                 keys.contains_key(&(number, key.clone())) || self.others.iter().any(covers)
             }
-            ObjectPart::Lease(_) => false,
+            ObjectPart::Lease(_) | ObjectPart::Condition(_) => false,
             ObjectPart::Whole | ObjectPart::Keys(_) => {
                 keys.keys().any(|(read, _)| *read == number)
                     || self.others.iter().any(|other| other.object == number)
@@ -382,7 +410,10 @@ impl<'a> Transaction<'a> {
         for (object, part, seen) in protected {
             match part {
                 ObjectPart::Key(key) => drop(keys.insert((object, key), seen)),
-                part @ (ObjectPart::Whole | ObjectPart::Keys(_) | ObjectPart::Lease(_)) => {
+                part @ (ObjectPart::Whole
+                | ObjectPart::Keys(_)
+                | ObjectPart::Lease(_)
+                | ObjectPart::Condition(_)) => {
                     let check = VersionCheck { object, part, seen };
                     if !checks.contains(&check) {
                         checks.push(check);
@@ -397,6 +428,7 @@ impl<'a> Transaction<'a> {
             seen,
         });
         checks.extend(keys);
+        checks.extend(self.conditions);
         // Expected parts come first, since the first conflict is the one reported.
         self.expected.extend(checks);
         Some((self.expected, self.writes))

@@ -4,10 +4,20 @@ use futures_util::future::join;
 use milonga_wire::{Position, Role, StreamId, StreamTrim};
 
 use crate::codec::{AbortReason, ObjectId, TransactionDecision, TransactionOutcome, VersionCheck};
-use crate::replay::player::publish_decision;
+use crate::replay::player::append_decisions;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::transaction::commit::tests::{append_untold, number, process, text, value};
 use crate::{Map, ObjectPart, Objects, PartVersion, PlayError, Transaction, Writes};
+
+async fn publish_decision(
+    log: &milonga_client::Log,
+    streams: &[StreamId],
+    decision: TransactionDecision,
+) {
+    append_decisions(log, vec![(streams.to_vec(), decision)])
+        .await
+        .unwrap();
+}
 
 /// O7: a process catches up with one object before it decides anything about another.
 #[tokio::test(start_paused = true)]

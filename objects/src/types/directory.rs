@@ -16,7 +16,7 @@ use crate::full_disk::TABLE_ENTRY_BYTES;
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::replay::any_object::AnyObject;
 use crate::replay::state::ReplayState;
-use crate::{Object, ObjectPart, Objects, PartVersion, View};
+use crate::{Object, ObjectPart, Objects, PartVersion, Transaction, View};
 
 /// Bytes of the longest name.
 pub const NAME_BYTES_MAX: usize = 255;
@@ -351,6 +351,16 @@ impl<O: Object> View<O> {
                 tracing::debug!(%error, "the directory cannot be read");
             }
         }
+    }
+}
+
+impl Transaction<'_> {
+    /// The stream of the object of type `O` with this name, for [`Transaction::update_stream`].
+    /// `None` unless this process's copy of the directory lists one. The object is not loaded.
+    pub fn stream_of<O: Object>(&self, name: &str) -> Option<StreamId> {
+        let directory = self.replay_state.typed::<DirectoryState>(*STREAM)?;
+        let listed = directory.state.get(name)?;
+        (directory.stopped().is_none() && listed.kind == O::KIND).then_some(listed.stream)
     }
 }
 

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use milonga_client::{AppendError, Appended, Log, SpaceClass, Unavailable};
 use milonga_host::BoxFuture;
-use milonga_wire::limits::ENTRY_BYTES_MAX;
+use milonga_wire::limits::{BATCH_RECORDS_MAX, ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
 use milonga_wire::{Position, StreamId};
 
 use super::lookahead::{Lookahead, PROGRESS_TIMEOUT, StreamRecord, WriterSilence};
@@ -31,6 +31,17 @@ pub(crate) type AppendedParts = Vec<(Appended, Vec<Bytes>)>;
 /// True if `encoding` must be appended in parts.
 pub(crate) fn is_large(encoding: &[u8]) -> bool {
     encoding.len() > ENTRY_BYTES_MAX
+}
+
+/// The first of `records`, as far as one batch of the log takes them.
+pub(crate) fn first_batch(records: &[Bytes]) -> &[Bytes] {
+    let mut bytes = 0;
+    let fits = |record: &&Bytes| {
+        bytes += record.len();
+        bytes <= SLICE_BYTES_MAX && !is_large(record)
+    };
+    let count = records.iter().take_while(fits).count();
+    &records[..count.min(BATCH_RECORDS_MAX as usize)]
 }
 
 /// Appends an encoding of any size. Returns the position at which it counts.

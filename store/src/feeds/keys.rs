@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::{StreamExt, try_unfold};
 use milonga_host::BoxFuture;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
+use milonga_wire::FeatureLevel;
 
 use super::ChangeStream;
 use crate::keys::DEFAULT_KEYSPACE;
@@ -26,6 +27,8 @@ pub struct EtcdChange {
     pub key: Bytes,
     /// Its new value; `None` if it was deleted.
     pub value: Option<Bytes>,
+    /// Its time, in milliseconds since 1970; `None` if it is older than the feed.
+    pub time_ms: Option<u64>,
 }
 
 /// Reason why changes cannot be followed.
@@ -94,6 +97,7 @@ impl KeyChanges {
                 next: from.map_or(retained, |from| retained.max(from)),
             };
             opened.retain().await.map_err(OpenError::from)?;
+            opened.keep_times().await;
             Ok(opened)
         })
     }
@@ -105,6 +109,27 @@ impl KeyChanges {
             from: self.next,
         };
         self.view.update(&retain).await.map(drop)
+    }
+
+    /// Has the keyspace note the times of changes, as soon as the feature level allows it.
+    async fn keep_times(&self) {
+        let object = &self.object;
+        if self
+            .view
+            .read_stale(|keyspace| keyspace.keeps_times_for(object))
+        {
+            return;
+        }
+
+        let decided = self.view.log().layout().await;
+        if decided.is_ok_and(|it| it.layout.level >= FeatureLevel::STORE_TRANSACTIONS) {
+            let object = object.clone();
+            // After a failure, the next change tries again.
+            let _ = self
+                .view
+                .update(&KeyspaceUpdate::KeepTimes { object })
+                .await;
+        }
     }
 
     /// Waits for changes, once those returned before are in the object. Returns those of whole
@@ -130,6 +155,8 @@ impl KeyChanges {
                     tracing::debug!(%error, "history is kept for longer");
                 }
 
+                self.keep_times().await;
+
                 let from = self.next;
                 let (events, revision) = self.view.read_stale(|keyspace| {
                     let mut events = keyspace.puts_before_history(&self.prefix, from);
@@ -151,6 +178,9 @@ impl KeyChanges {
                             revision: kv.mod_revision,
                             key: kv.key,
                             value: is_put.then_some(kv.value),
+                            time_ms: self
+                                .view
+                                .read_stale(|it| it.time_of(&self.object, kv.mod_revision)),
                         })
                     })
                     .collect();
@@ -205,7 +235,7 @@ fn record(change: EtcdChange) -> (u64, TopicRecord) {
         key: Some(change.key),
         value: change.value,
         headers: vec![("revision".to_owned(), revision.to_string().into())],
-        ..TopicRecord::default()
+        time_ms: change.time_ms.unwrap_or(0).cast_signed(),
     };
     (revision, record)
 }

@@ -18,13 +18,13 @@ const RECORDS_MAX: usize = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Converts a change into its position and record.
-fn record(change: KeyChange) -> (u64, TopicRecord) {
+fn record(change: KeyChange, time_ms: Option<u64>) -> (u64, TopicRecord) {
     let at = change.position.0;
     let record = TopicRecord {
         key: Some(change.key),
         value: change.value,
         headers: vec![("position".to_owned(), at.to_string().into())],
-        time_ms: 0,
+        time_ms: time_ms.unwrap_or(0).cast_signed(),
     };
     (at, record)
 }
@@ -42,6 +42,8 @@ struct MapChanges {
     name: String,
     map: Map,
     watch: Watch,
+    /// The position that created the topic.
+    timed_from: Position,
     cursors: Cursors,
     cursor_name: String,
     cursor: Cursor,
@@ -71,7 +73,10 @@ impl MapChanges {
             while changes.len() < RECORDS_MAX && !has_all {
                 let next = self.watch.next_ready().await.map_err(text)?;
                 has_all = next.is_none();
-                changes.extend(next.map(record));
+                changes.extend(next.map(|change| {
+                    let is_timed = change.position > self.timed_from;
+                    record(change, self.watch.last_time_ms().filter(|_| is_timed))
+                }));
             }
 
             let last = changes.last().map(|(at, _)| Position(*at));
@@ -152,6 +157,7 @@ pub fn open_map(
     name: String,
     object: String,
     known: Option<u64>,
+    timed_from: Position,
 ) -> BoxFuture<'static, Result<ChangeStream, String>> {
     Box::pin(async move {
         let log = objects.log();
@@ -194,6 +200,7 @@ pub fn open_map(
             name,
             map,
             watch,
+            timed_from,
             cursors,
             cursor_name: object,
             cursor,

@@ -6,12 +6,37 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::keys::error::EtcdError;
-use crate::keys::keyspace::KeyRange;
+use crate::keys::keyspace::{KeyRange, Keyspace};
 use crate::keys::limits::{DecodeLimits, REQUEST_BYTES_MAX};
 use crate::keys::messages::{
     DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget,
     TxnRequest,
 };
+
+/// Keys that begin with this are steps of a transaction, and are never stored (TXN-4).
+pub const STEP_PREFIX: &str = "milonga:";
+
+/// True if `key` begins with [`STEP_PREFIX`].
+pub fn is_step(key: &[u8]) -> bool {
+    key.starts_with(STEP_PREFIX.as_bytes())
+}
+
+/// False while the keyspace has stored keys that begin with [`STEP_PREFIX`], from release 0.3 or
+/// from an import. All such keys are ordinary ones until the last is deleted.
+pub fn has_steps(keyspace: &Keyspace) -> bool {
+    let steps = KeyRange::new(&STEP_PREFIX.into(), &"milonga;".into());
+    keyspace.by_creation(&steps).next().is_none()
+}
+
+/// Checks that a key may be stored by a writer that has no steps.
+pub(crate) fn storable(key: &[u8]) -> Result<(), EtcdError> {
+    if is_step(key) {
+        return Err(EtcdError::InvalidStep(format!(
+            "keys that begin with `{STEP_PREFIX}` are reserved; choose another"
+        )));
+    }
+    Ok(())
+}
 
 /// Checks a `Range` request.
 ///
@@ -75,10 +100,21 @@ pub fn delete(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
 /// [`EtcdError::TooManyOperations`], [`EtcdError::DuplicateKey`], or the error of a condition or an
 /// operation.
 pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
+    shape(request, operations_max)?;
+    distinct_writes(request)
+}
+
+/// The part of [`txn`] that also applies to steps.
+pub(crate) fn shape(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
     operations(request, operations_max)?;
     if count_nested(request) > DecodeLimits::new(operations_max).items_max {
         return Err(EtcdError::TooManyOperations);
     }
+    Ok(())
+}
+
+/// The rest of [`txn`].
+pub(crate) fn distinct_writes(request: &TxnRequest) -> Result<(), EtcdError> {
     writes(&request.success)?;
     writes(&request.failure)?;
     Ok(())

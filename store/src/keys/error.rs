@@ -156,6 +156,18 @@ pub enum EtcdError {
     /// A refusal by `Lock` or `Election`, where etcd keeps the text and loses the code.
     #[error("{0}")]
     WithoutCode(String),
+    /// A step of a transaction is malformed, or breaks a limit of its topic.
+    #[error("milonga: {0}")]
+    InvalidStep(String),
+    /// A step needs a topic, or a state of the cluster, that does not exist.
+    #[error("milonga: {0}")]
+    ImpossibleStep(String),
+    /// The client lacks the right to a part of a transaction with steps.
+    #[error("etcdserver: permission denied: {0}")]
+    DeniedStep(String),
+    /// The user has exceeded its write rate; nothing was changed.
+    #[error("etcdserver: too many requests")]
+    RateExceeded,
 }
 
 impl EtcdError {
@@ -163,7 +175,7 @@ impl EtcdError {
     pub fn is_denial(&self) -> bool {
         matches!(
             self,
-            Self::UserNameEmpty | Self::InvalidToken | Self::PermissionDenied
+            Self::UserNameEmpty | Self::InvalidToken | Self::PermissionDenied | Self::DeniedStep(_)
         )
     }
 }

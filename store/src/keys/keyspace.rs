@@ -3,7 +3,7 @@
 //! Every change takes place at one record of the log. All front ends replay the same records, so
 //! they agree on every revision and every outcome.
 //!
-//! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position.
+//! - ETCD-1 Revisions count from 1; each update that changes keys adds 1, whatever its position.
 //!   They jump only at a restore, or on an operator's request.
 //! - ETCD-2 A transaction takes place as a whole or not at all.
 //! - ETCD-3 At a revision that is not compacted, a range always gives the same keys.
@@ -12,6 +12,8 @@
 //! Source: the documentation of etcd's API, and its servers' answers.
 
 pub mod browse;
+mod change_times;
+mod condition;
 mod copy;
 mod effects;
 mod history;
@@ -21,6 +23,7 @@ mod lease_guard;
 mod lease_table;
 mod range;
 mod range_cursor;
+mod receipts;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -34,19 +37,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_client::SpaceClass;
-use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, SnapshotSteps};
+use milonga_objects::{
+    ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion, SnapshotSteps,
+};
 use milonga_wire::Position;
 
+use self::change_times::ChangeTimes;
+use self::receipts::ReceiptTable;
 use self::version::{existing, newest_content};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::KeyValue;
 
+pub(crate) use self::condition::KeyCondition;
 pub use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub use self::history::{HistoryCursor, SortedKeys};
 pub use self::lease_guard::leased_puts;
 pub use self::lease_table::Lease;
 pub use self::range::{KeyRange, shared_prefix_len};
 pub use self::range_cursor::{RangeCursor, RangeProgress};
+pub use self::receipts::{StoredReceipt, TransactionReceipt};
+pub(crate) use self::transaction::is_met;
+pub(crate) use self::update::protobuf;
 pub use self::update::{
     ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, LeaseUpdate, MemberInfo, UpdateEffect,
     has_put,
@@ -56,6 +67,9 @@ pub use self::version::{KeyContent, KeyVersion};
 
 /// Keys or changes that a snapshot encodes between two requests, in about a millisecond.
 const SNAPSHOT_STEP_ITEMS: usize = 2 << 10;
+
+/// The default quota, as in etcd.
+pub const QUOTA_BYTES: u64 = 2 << 30;
 
 /// The state at one revision, and the changes before it that clients may need.
 #[derive(Debug)]
@@ -76,6 +90,10 @@ pub struct Keyspace {
     pub bytes: usize,
     /// The import that has begun and not ended.
     import: Option<u64>,
+    /// The quota that transactions of the store observe, wherever they run.
+    pub quota_bytes: u64,
+    receipts: ReceiptTable,
+    times: ChangeTimes,
     /// Replaced whenever versions are removed, so that a snapshot in steps notices that.
     generation: Arc<()>,
 }
@@ -92,6 +110,9 @@ impl Default for Keyspace {
             leases: BTreeMap::new(),
             bytes: 0,
             import: None,
+            quota_bytes: QUOTA_BYTES,
+            receipts: ReceiptTable::default(),
+            times: ChangeTimes::default(),
             generation: Arc::default(),
         }
     }
@@ -124,6 +145,21 @@ impl Keyspace {
     /// The revision at which `key` was created, if it exists.
     pub fn created(&self, key: &[u8]) -> Option<i64> {
         newest_content(self.keys.get(key)?).map(|newest| newest.created)
+    }
+
+    /// The result of the transaction that had the idempotency key with this digest.
+    pub(crate) fn receipt(&self, key: &[u8; 16]) -> Option<&StoredReceipt> {
+        self.receipts.get(key)
+    }
+
+    /// True if the times of changes are kept for `object`.
+    pub(crate) fn keeps_times_for(&self, object: &str) -> bool {
+        self.times.readers.contains_key(object)
+    }
+
+    /// The time of a revision, in milliseconds since 1970, if it was kept for `object`.
+    pub(crate) fn time_of(&self, object: &str, revision: i64) -> Option<u64> {
+        self.times.find(object, revision)
     }
 
     /// The next value of a key, if it was put again before it was deleted.
@@ -192,6 +228,7 @@ impl Keyspace {
     fn finish_revision(&mut self) {
         if self.has_changes() {
             self.revision += 1;
+            self.times.add(self.revision);
         }
     }
 
@@ -246,6 +283,7 @@ impl Keyspace {
         }
 
         self.generation = Arc::default();
+        self.times.drop_below(revision);
         let changes = self.changes.iter().take_while(|(at, _)| *at <= revision);
         for (_, key) in changes {
             let Some(versions) = self.keys.get_mut(key) else {
@@ -282,11 +320,31 @@ impl Keyspace {
                 Ok(UpdateEffect::Done)
             }
             KeyspaceUpdate::Release { object } => {
+                self.times.release(&object);
                 self.retained.remove(&object);
+                Ok(UpdateEffect::Done)
+            }
+            KeyspaceUpdate::KeepTimes { object } => {
+                self.times.keep_for(object, self.revision + 1);
+                Ok(UpdateEffect::Done)
+            }
+            KeyspaceUpdate::SetQuota { bytes } => {
+                self.quota_bytes = bytes;
                 Ok(UpdateEffect::Done)
             }
             _ if self.import.is_some() => Err(EtcdError::Importing),
             KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),
+            KeyspaceUpdate::Planned { request, receipt } => {
+                let response = self.commit(&request)?;
+                if let Some(receipt) = receipt {
+                    self.receipts.add(StoredReceipt {
+                        receipt,
+                        position: at,
+                        revision: self.revision + i64::from(self.has_changes()),
+                    });
+                }
+                Ok(UpdateEffect::Txn(response))
+            }
             KeyspaceUpdate::Guarded { writable, update } => {
                 if !self.has_only(&writable, &update) {
                     return Err(EtcdError::LeaseKeysChanged);
@@ -337,6 +395,14 @@ impl Object for Keyspace {
         }
     }
 
+    fn note_time(&mut self, time_ms: u64) {
+        self.times.now_ms = time_ms;
+    }
+
+    fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
+        part.condition_version(|all: Vec<KeyCondition>| all.into_iter().all(|it| self.meets(it)))
+    }
+
     fn snapshot(&self, to: &mut ImageWriter) {
         self.begin_image(to, usize::MAX)(self, to);
     }
@@ -361,6 +427,9 @@ impl Object for Keyspace {
                 ..
             }
             | KeyspaceUpdate::Expire { .. }
+            | KeyspaceUpdate::Planned { .. }
+            | KeyspaceUpdate::KeepTimes { .. }
+            | KeyspaceUpdate::SetQuota { .. }
             | KeyspaceUpdate::Join { .. } => SpaceClass::Essential,
             KeyspaceUpdate::Txn(_)
             | KeyspaceUpdate::RaiseRevision { .. }

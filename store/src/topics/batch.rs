@@ -86,6 +86,20 @@ impl BatchHeader {
         (is_whole && header.count <= header.records).then_some(header)
     }
 
+    /// A header with only the fields that the check of sequence numbers reads.
+    pub(crate) fn of_sequence(producer: i64, epoch: i16, sequence: i32, records: u32) -> Self {
+        Self {
+            records,
+            count: records,
+            latest_ms: NO_TIME,
+            first_ms: NO_TIME,
+            attributes: 0,
+            producer,
+            epoch,
+            sequence,
+        }
+    }
+
     /// True if the records are compressed.
     pub fn is_compressed(&self) -> bool {
         self.attributes & COMPRESSION != 0
@@ -452,7 +466,7 @@ fn put_bytes(to: &mut Vec<u8>, bytes: Option<&[u8]>) {
 }
 
 /// A record of a topic.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct TopicRecord {
     /// Decides the partition. A compacted topic keeps the newest record of each key.
     pub key: Option<Bytes>,

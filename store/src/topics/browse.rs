@@ -13,7 +13,7 @@ pub use self::batches::{
 pub use self::catalog::{
     CatalogReader, GroupInfo, MemberInfo, OffsetInfo, TopicInfo, read_catalog,
 };
-pub use self::effects::{PRODUCE, committing_producer};
+pub use self::effects::{PRODUCE, committing_producer, feeds_records};
 use crate::topics::catalog::Catalog;
 use crate::topics::partition::Partition;
 use crate::topics::share::partition::SharePartition;

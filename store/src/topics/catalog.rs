@@ -2,6 +2,7 @@
 //! Pure.
 
 mod brokers;
+mod condition;
 mod consumers;
 mod group_settings;
 mod groups;
@@ -16,12 +17,14 @@ mod topics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion};
 use milonga_wire::{ClusterId, Position, SpaceClass};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::brokers::{BrokerAddress, BrokerEntry, InvalidAddress};
+pub(crate) use self::condition::CatalogCondition;
+pub use self::condition::GroupPartition;
 pub use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
 pub use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
 use self::shares::ShareGroupTable;
@@ -205,6 +208,9 @@ pub enum CatalogUpdate {
         /// Also deletes all share groups without members. Their last use is not recorded.
         with_shares: bool,
     },
+    /// Commits an offset within a transaction of the store, also while the group has members. Needs
+    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
+    SetOffset(GroupPartition, i64),
 }
 
 impl CatalogUpdate {
@@ -214,6 +220,7 @@ impl CatalogUpdate {
             Self::SaveGeneration { group, .. }
             | Self::Commit { group, .. }
             | Self::AnnounceOffsets { group, .. }
+            | Self::SetOffset(GroupPartition { group, .. }, _)
             | Self::ChangeConsumers { group, .. } => Some(group),
             _ => None,
         }
@@ -473,8 +480,13 @@ impl Object for Catalog {
                 unchanged_since,
                 with_shares,
             } => self.expire_groups(unchanged_since, with_shares)?,
+            CatalogUpdate::SetOffset(name, offset) => self.set_offset(at, name, offset),
         }
         Ok(CatalogOutcome::Applied)
+    }
+
+    fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
+        part.condition_version(|all: Vec<CatalogCondition>| all.iter().all(|it| self.meets(it)))
     }
 
     fn space(update: &CatalogUpdate) -> SpaceClass {

@@ -150,7 +150,7 @@ impl Compaction {
 }
 
 /// Two keys with one digest would lose a record, so it is a cryptographic one.
-fn digest(key: &[u8]) -> [u8; 16] {
+pub(crate) fn digest(key: &[u8]) -> [u8; 16] {
     let digest = ring::digest::digest(&ring::digest::SHA256, key);
     let (first, _) = digest
         .as_ref()

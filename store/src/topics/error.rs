@@ -159,6 +159,9 @@ pub enum KafkaError {
     DuplicateResource = 92,
     /// The SCRAM credential is invalid.
     UnacceptableCredential = 93,
+    /// Kafka's `UNKNOWN_PRODUCER_ID`. A client that does not know [`Self::TransactionAbortable`]
+    /// aborts after this error of a commit, and goes on with its next epoch.
+    ProducerStateLost = 59,
 }
 
 /// A refusal with a message, which clients and admin tools show.

@@ -13,6 +13,7 @@ use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Object, Objects, OpenError, PlayError, View};
 use milonga_wire::{FeatureLevel, Position};
 
+use crate::keys::keyspace::Keyspace;
 use crate::topics::cache::SharedCache;
 use crate::topics::catalog::{Catalog, CatalogUpdate, TopicEntry, folder_of, object_of};
 use crate::topics::open::CONCURRENT_PARTITIONS_MAX;
@@ -22,12 +23,13 @@ use crate::topics::settings;
 use crate::topics::share::partition::SharePartition;
 use crate::topics::transaction_table::{TransactionTable, TransactionUpdate};
 
-/// Makes the types of catalogues, transactions and share partitions known to `objects`, for
-/// snapshots without a front end, and to decide a commit whose front end has died. Snapshots of
-/// partitions would release nothing.
+/// Makes the types of keyspaces, catalogues, transactions and share partitions known to `objects`,
+/// for snapshots without a front end, and to decide the transactions of others (TXN-3). Snapshots
+/// of partitions would release nothing.
 pub fn register(objects: &Objects) {
-    objects.register::<Catalog>();
-    objects.register::<TransactionTable>();
+    objects.load_when_checked::<Keyspace>();
+    objects.load_when_checked::<Catalog>();
+    objects.load_when_checked::<TransactionTable>();
     objects.register::<SharePartition>();
 }
 

@@ -33,7 +33,7 @@ pub enum SendOrder {
 }
 
 /// Progress of an idempotent producer.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ProducerState {
     epoch: i16,
     /// First and last sequence number, and offset, of the latest batches.
@@ -80,15 +80,15 @@ pub struct ProducerSummary {
     pub first_open: Option<u64>,
 }
 
-/// The producers that wrote to a partition most recently.
-#[derive(Debug, Default)]
-pub struct ProducerTable {
+/// The producers that wrote to a partition most recently, at most `CAPACITY`.
+#[derive(Debug, Default, Eq, PartialEq)]
+pub struct ProducerTable<const CAPACITY: usize = PRODUCERS_MAX> {
     states: BTreeMap<i64, ProducerState>,
     /// Least recently active first.
     by_last_write: BTreeSet<(Position, i64)>,
 }
 
-impl ProducerTable {
+impl<const CAPACITY: usize> ProducerTable<CAPACITY> {
     /// The producers, by id.
     pub fn states(&self) -> &BTreeMap<i64, ProducerState> {
         &self.states
@@ -155,6 +155,27 @@ impl ProducerTable {
         order: SendOrder,
         offset: u64,
     ) -> Result<Option<u64>, KafkaError> {
+        if let Some(original) = self.check_sequence(header, order)? {
+            return Ok(Some(original));
+        }
+
+        let producer = self.touch(at, header.producer, header.epoch);
+        if producer.batches.len() == DUPLICATES_KNOWN {
+            producer.batches.pop_front();
+        }
+        producer
+            .batches
+            .push_back((header.sequence, header.last_sequence(), offset));
+        producer.latest_ms = Some(header.latest_ms);
+        Ok(None)
+    }
+
+    /// Like [`ProducerTable::check_batch`], but notes nothing.
+    pub(crate) fn check_sequence(
+        &self,
+        header: &BatchHeader,
+        order: SendOrder,
+    ) -> Result<Option<u64>, KafkaError> {
         if self.is_fenced(header) {
             return Err(KafkaError::InvalidProducerEpoch);
         }
@@ -163,7 +184,6 @@ impl ProducerTable {
         }
 
         let first = header.sequence;
-        let last = header.last_sequence();
         let expected = self.expected_sequence(header);
         if first != expected.unwrap_or(0) {
             match (order, expected) {
@@ -174,12 +194,6 @@ impl ProducerTable {
             }
         }
 
-        let producer = self.touch(at, header.producer, header.epoch);
-        if producer.batches.len() == DUPLICATES_KNOWN {
-            producer.batches.pop_front();
-        }
-        producer.batches.push_back((first, last, offset));
-        producer.latest_ms = Some(header.latest_ms);
         Ok(None)
     }
 
@@ -189,7 +203,7 @@ impl ProducerTable {
         let was_known = known.is_some();
         if let Some(known) = known {
             self.by_last_write.remove(&(known.wrote, id));
-        } else if self.states.len() == PRODUCERS_MAX
+        } else if self.states.len() == CAPACITY
             && let Some((_, oldest)) = self.by_last_write.pop_first()
         {
             self.states.remove(&oldest);

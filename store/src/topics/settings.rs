@@ -24,6 +24,10 @@ pub use crate::topics::setting_values::{SettingChange, refuse};
 /// The setting that makes a topic a change feed: `map:NAME`, or `etcd:PREFIX`.
 pub const CHANGES: &str = "milonga.changes";
 
+/// The setting with which a change feed of etcd's keys takes records, each of which writes a key.
+pub const WRITABLE: &str = "milonga.writable";
+pub(super) const WRITABLE_ROW: SettingRow = (WRITABLE, "false", Boolean, Works);
+
 const UNLIMITED: &str = "9223372036854775807";
 /// The highest `max.decompressed.message.bytes`, which stands for no limit.
 const RECORD_BYTES_MAX: i64 = INT - 8;
@@ -97,6 +101,9 @@ pub fn apply_changes(
         settings.insert(name, value);
     }
 
+    if is_writable(&settings) && writable_prefix(&settings).is_none() {
+        return Err(refuse(WRITABLE, "needs `milonga.changes=etcd:PREFIX`"));
+    }
     let lag_min_ms: i64 = number(&settings, "min.compaction.lag.ms");
     if lag_min_ms > number(&settings, "max.compaction.lag.ms") {
         let why = "must not exceed `max.compaction.lag.ms`";
@@ -111,6 +118,16 @@ pub fn apply_changes(
         return Err(refuse("min.insync.replicas", &why));
     }
     Ok(settings)
+}
+
+/// The prefix of the keys that producers may write; `None` unless this is a writable change feed.
+pub fn writable_prefix(settings: &TopicSettings) -> Option<&str> {
+    let prefix = settings.get(CHANGES)?.strip_prefix("etcd:");
+    prefix.filter(|_| is_writable(settings))
+}
+
+fn is_writable(settings: &TopicSettings) -> bool {
+    settings.get(WRITABLE).is_some_and(|it| it == "true")
 }
 
 /// Names and defaults of all settings of Kafka.
@@ -204,6 +221,10 @@ fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
     if name == CHANGES {
         return check_source(value).map(|()| value.to_owned());
     }
+    if name == WRITABLE {
+        return check_row(WRITABLE_ROW, value);
+    }
+
     let unknown = || refuse(name, "is not a setting of topics in Kafka 4.4; omit it");
     check_row(find_row(&SETTINGS, name).ok_or_else(unknown)?, value)
 }
@@ -213,6 +234,13 @@ fn check_source(source: &str) -> Result<(), AdminError> {
         Some(("map", name)) if name.starts_with(INTERNAL_PREFIX) => {
             let why = "must be a user's map: names that begin with `milonga/` are reserved";
             Err(refuse(CHANGES, why))
+        }
+        Some(("etcd", prefix)) if prefix.ends_with('*') => {
+            let why = format!(
+                "takes a prefix, not a pattern; write `{}`",
+                source.trim_end_matches('*')
+            );
+            Err(refuse(CHANGES, &why))
         }
         Some(("map" | "etcd", _)) => Ok(()),
         Some(_) | None => Err(refuse(CHANGES, "must be `map:NAME` or `etcd:PREFIX`")),

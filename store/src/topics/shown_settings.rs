@@ -81,6 +81,7 @@ pub fn show_topic(own: &TopicSettings) -> Vec<ShownSetting> {
         let meaning = "The source whose changes this topic receives.";
         let shown = ShownSetting::fixed(CHANGES, source, SOURCE_TOPIC, TYPE_STRING, meaning);
         all.push(shown);
+        all.push(show(settings::WRITABLE_ROW));
         all.sort_by_key(|it| it.name);
     }
     all

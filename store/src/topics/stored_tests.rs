@@ -388,7 +388,7 @@ fn compaction_after(append: PartitionUpdate) -> PartitionUpdate {
 
 /// Expects a line for each update with its outcome, and one for the snapshot after all of them.
 /// Each item has its length before it.
-fn check_bytes<O: Object + Default>(updates: Vec<O::Update>, expected: &str) {
+pub(crate) fn check_bytes<O: Object + Default>(updates: Vec<O::Update>, expected: &str) {
     let mut object = O::default();
     let mut lines = vec![];
     for (position, update) in (FIRST.0..).zip(updates) {

@@ -27,7 +27,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::topics::catalog::{CatalogUpdate, CommittedOffset, PartitionName, PendingOffset};
 use crate::topics::error::KafkaError;
+use crate::topics::key_writes::{BatchSequence, KeyWriteError, KeyWrites, WRITES_BYTES_MAX};
 use crate::topics::partition::PartitionUpdate;
+use crate::topics::producers::ProducerTable;
+
+/// Limit of the staged writes of all transactions together. Replay depends on it.
+const STAGED_BYTES_MAX: usize = 128 << 20;
+
+/// Pairs of a producer and a partition of a feed that are remembered. Replay depends on it.
+const FEED_SENDERS_MAX: usize = 100_000;
 
 /// A producer, as the partitions know it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -198,6 +206,9 @@ impl ProducerTransaction {
             TransactionUpdate::Extend { .. }
             | TransactionUpdate::Forget { .. }
             | TransactionUpdate::ExpireIds { .. }
+            | TransactionUpdate::Stage { .. }
+            | TransactionUpdate::Count(_)
+            | TransactionUpdate::Refuse { .. }
             | TransactionUpdate::Finish { .. } => return None,
         };
 
@@ -277,6 +288,35 @@ pub enum TransactionUpdate {
         /// The position from which on a use keeps an id.
         unchanged_since: Position,
     },
+    /// Adds writes of keys to an open transaction, unless their batch is a retry. This variant and
+    /// the following ones need
+    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
+    Stage {
+        /// The transactional id.
+        id: String,
+        /// The batch.
+        batch: StagedBatch,
+    },
+    /// Notes a batch without a transaction, whose keys the same record writes.
+    Count(BatchSequence),
+    /// Notes that the same record aborts a transaction which its producer wanted to commit.
+    Refuse {
+        /// The transactional id.
+        id: String,
+    },
+}
+
+/// A transactional batch for a writable change feed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StagedBatch {
+    /// The producer, which must still hold the transactional id.
+    pub producer: ProducerName,
+    /// The partition, which must belong to the transaction.
+    pub partition: PartitionName,
+    /// The sequence numbers of the records.
+    pub sequence: BatchSequence,
+    /// The content of the records.
+    pub writes: KeyWrites,
 }
 
 impl TransactionUpdate {
@@ -302,8 +342,10 @@ impl TransactionUpdate {
             | Self::Extend { id, .. }
             | Self::End { id, .. }
             | Self::Finish { id, .. }
+            | Self::Stage { id, .. }
+            | Self::Refuse { id }
             | Self::Forget { id, .. } => id,
-            Self::ExpireIds { .. } => "",
+            Self::ExpireIds { .. } | Self::Count(_) => "",
         }
     }
 }
@@ -313,6 +355,9 @@ impl TransactionUpdate {
 enum TransactionsSnapshot {
     /// Followed by each transactional id with its entry.
     V1,
+    /// Written only once a writable change feed was used. Followed by one item with the producers
+    /// of such feeds and the refused ids, by so many ids with their staged writes, and then as `V1`.
+    V2 { staged: usize },
 }
 
 /// All transactions, by transactional id.
@@ -321,6 +366,12 @@ pub struct TransactionTable {
     entries: BTreeMap<String, ProducerTransaction>,
     /// The transactional id of each entry, by its producer id.
     ids: BTreeMap<i64, String>,
+    /// The keys that open transactions write if they commit.
+    staged: BTreeMap<String, KeyWrites>,
+    /// The ids whose last transaction was aborted at its commit.
+    refused: BTreeSet<String>,
+    /// The sequence numbers in all partitions of writable change feeds.
+    feed_producers: ProducerTable<FEED_SENDERS_MAX>,
 }
 
 impl PendingMarkers {
@@ -351,6 +402,8 @@ impl TransactionTable {
 
     /// Replaces or removes an entry.
     fn replace(&mut self, id: String, entry: Option<ProducerTransaction>) {
+        self.staged.remove(&id);
+        self.refused.remove(&id);
         if let Some(before) = self.entries.remove(&id) {
             self.ids.remove(&before.producer.id);
         }
@@ -363,6 +416,76 @@ impl TransactionTable {
     /// The entry of a transactional id.
     pub fn get(&self, id: &str) -> Option<&ProducerTransaction> {
         self.entries.get(id)
+    }
+
+    /// The keys that the open transaction of `id` writes if it commits.
+    pub fn staged(&self, id: &str) -> Option<&KeyWrites> {
+        self.staged.get(id)
+    }
+
+    /// True if the last transaction of `id` was aborted, since its keys could not be written.
+    pub fn is_refused(&self, id: &str) -> bool {
+        self.refused.contains(id)
+    }
+
+    /// True if a batch for a writable change feed is its producer's next, and false for a retry.
+    /// The sequence is also the condition of a transaction that this stays true.
+    ///
+    /// # Errors
+    /// Those of [`ProducerTable::check_batch`].
+    pub fn is_next(&self, sequence: &BatchSequence) -> Result<bool, KafkaError> {
+        let original = self
+            .feed_producers
+            .check_sequence(&sequence.header(), sequence.order)?;
+        Ok(original.is_none())
+    }
+
+    /// The position at which a batch for a writable change feed was taken, if this is a retry.
+    pub fn original_of(&self, sequence: &BatchSequence) -> Option<Position> {
+        self.feed_producers
+            .offset_of(&sequence.header())
+            .map(Position)
+    }
+
+    /// Such batches get no offsets, so the table has their positions in that place.
+    fn count(&mut self, at: Position, sequence: &BatchSequence) -> Result<(), KafkaError> {
+        self.feed_producers
+            .check_batch(at, &sequence.header(), sequence.order, at.0)
+            .map(drop)
+    }
+
+    fn stage(&mut self, at: Position, id: String, batch: StagedBatch) -> Result<(), KafkaError> {
+        if !self
+            .of(&id, batch.producer)?
+            .partitions
+            .contains(&batch.partition)
+        {
+            return Err(KafkaError::InvalidTransactionState);
+        }
+        if !self.is_next(&batch.sequence)? {
+            return Ok(());
+        }
+
+        let own = self.staged(&id).map_or(0, KeyWrites::bytes);
+        let all: usize = self.staged.values().map(KeyWrites::bytes).sum();
+        let room = WRITES_BYTES_MAX
+            .saturating_sub(own)
+            .min(STAGED_BYTES_MAX.saturating_sub(all));
+        if batch.writes.bytes() > room {
+            return Err(KeyWriteError::TooLarge.code());
+        }
+
+        self.count(at, &batch.sequence)?;
+        // A decision that was made without these writes now meets a conflict.
+        self.entries.entry(id.clone()).or_default().changed = at;
+        self.staged.entry(id).or_default().extend(batch.writes);
+        Ok(())
+    }
+
+    fn expire_ids(&mut self, unchanged_since: Position) {
+        for id in self.unused_ids(unchanged_since) {
+            self.replace(id, None);
+        }
     }
 
     /// All transactional ids in order, each with its entry.
@@ -485,25 +608,41 @@ impl Object for TransactionTable {
                     self.replace(id, None);
                 }
             }
-            TransactionUpdate::ExpireIds { unchanged_since } => {
-                for id in self.unused_ids(unchanged_since) {
-                    self.replace(id, None);
-                }
-            }
+            TransactionUpdate::ExpireIds { unchanged_since } => self.expire_ids(unchanged_since),
+            TransactionUpdate::Stage { id, batch } => self.stage(at, id, batch)?,
+            TransactionUpdate::Count(sequence) => self.count(at, &sequence)?,
+            TransactionUpdate::Refuse { id } => drop(self.refused.insert(id)),
         }
         Ok(())
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&TransactionsSnapshot::V1);
+        if self.feed_producers.states().is_empty() {
+            to.write(&TransactionsSnapshot::V1);
+        } else {
+            to.write(&TransactionsSnapshot::V2 {
+                staged: self.staged.len(),
+            });
+            to.write(&(self.feed_producers.states(), &self.refused));
+            self.staged.iter().for_each(|writes| to.write(&writes));
+        }
         self.entries.iter().for_each(|entry| to.write(&entry));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let TransactionsSnapshot::V1 = from.read_required()?;
         let mut table = Self::default();
-        while let Some((id, entry)) = from.read()? {
-            table.replace(id, Some(entry));
+        if let TransactionsSnapshot::V2 { staged } = from.read_required()? {
+            let (producers, refused) = from.read_required()?;
+            table.feed_producers.restore_states(producers);
+            table.refused = refused;
+            table.staged = (0..staged)
+                .map(|_| from.read_required())
+                .collect::<Result<_, _>>()?;
+        }
+
+        while let Some((id, entry)) = from.read::<(String, ProducerTransaction)>()? {
+            table.ids.insert(entry.producer.id, id.clone());
+            table.entries.insert(id, entry);
         }
         Ok(table)
     }
@@ -511,6 +650,7 @@ impl Object for TransactionTable {
     fn space(update: &TransactionUpdate) -> SpaceClass {
         match update {
             TransactionUpdate::ExpireIds { .. } => SpaceClass::Reserve,
+            TransactionUpdate::Stage { .. } => SpaceClass::Bulk,
             _ => SpaceClass::Essential,
         }
     }
@@ -533,6 +673,7 @@ impl Object for TransactionTable {
             ObjectPart::Keys(_) => Some(PartVersion::all(
                 self.entries.values().map(|entry| entry.changed),
             )),
+            ObjectPart::Condition(_) => part.condition_version(|it| self.is_next(&it) == Ok(true)),
             ObjectPart::Whole | ObjectPart::Lease(_) => None,
         }
     }

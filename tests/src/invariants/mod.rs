@@ -43,6 +43,7 @@
 //!   (`scenarios/machines/majority.rs`).
 //! - I27 Within seconds, an ill machine delays no append on the others, and it returns once it is
 //!   well (`scenarios/machines/illness.rs`).
+//! - I28 etcd's keys, Kafka's records and the offsets of groups agree at every position ([`bank`]).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!
@@ -50,6 +51,7 @@
 //! operation without a known result constrains nothing.
 
 pub mod agreement;
+pub mod bank;
 pub mod collection;
 pub mod durability;
 pub mod end;

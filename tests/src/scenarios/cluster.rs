@@ -53,6 +53,7 @@ impl Shape {
 }
 
 /// A running, initialised cluster.
+#[derive(Clone)]
 pub struct Cluster {
     /// Every server: layout servers, sequencers, log units.
     pub servers: Vec<Vec<NodeId>>,

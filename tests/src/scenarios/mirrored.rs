@@ -67,13 +67,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             spared: vec![],
         };
         let nemesis = Nemesis::start(&world, &profile, &targets);
-        let mut operator = Operator {
-            world: world.clone(),
-            random,
-            source,
-            mirror,
-            clients: 0,
-        };
+        let mut operator = Operator::new(&world, random, source, mirror);
         let began = world.clock().now();
         while world.clock().now().since(began) < profile.busy {
             let timeout = Duration::from_millis(operator.random.below(8_000));
@@ -116,7 +110,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
 }
 
 /// Runs `milonga cluster mirror` and `promote`, each time on another machine.
-struct Operator {
+pub(super) struct Operator {
     world: World,
     random: Random,
     source: Cluster,
@@ -125,8 +119,18 @@ struct Operator {
 }
 
 impl Operator {
+    pub(super) fn new(world: &World, random: Random, source: Cluster, mirror: Cluster) -> Self {
+        Self {
+            world: world.clone(),
+            random,
+            source,
+            mirror,
+            clients: 0,
+        }
+    }
+
     /// Clients of both clusters.
-    fn connect(&mut self, deadline: Duration) -> (Log, Log) {
+    pub(super) fn connect(&mut self, deadline: Duration) -> (Log, Log) {
         self.clients += 1;
         let client = |cluster: &Cluster| {
             let name = format!("{}operator-{}", cluster.prefix, self.clients);
@@ -139,7 +143,7 @@ impl Operator {
 
     /// Copies for a while, sometimes with two copiers. Fails if the source has trimmed what the
     /// mirror would have to be compared with.
-    async fn copy(&mut self, timeout: Duration) -> Result<(), ()> {
+    pub(super) async fn copy(&mut self, timeout: Duration) -> Result<(), ()> {
         let (source, mirror) = self.connect(Options::default().deadline);
         let one = copy_on(&source, &mirror);
         let both = async {
@@ -162,7 +166,11 @@ impl Operator {
     }
 
     /// Promotes the mirror, and returns the position at which it takes appends.
-    async fn promote(&mut self, is_planned: bool, timeout: Duration) -> Option<Position> {
+    pub(super) async fn promote(
+        &mut self,
+        is_planned: bool,
+        timeout: Duration,
+    ) -> Option<Position> {
         let (source, mirror) = self.connect(timeout);
         let promoted = transfer::promote(&mirror, is_planned.then_some(&source));
         match self.world.clock().within(timeout, promoted).await {

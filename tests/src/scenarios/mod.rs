@@ -4,6 +4,7 @@ pub mod admin_changes;
 pub mod append_read_seal_crash;
 pub mod audit;
 pub mod backed_up_streams;
+pub mod bank;
 pub mod busy;
 pub mod caretaker;
 mod churn;
@@ -48,7 +49,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 32] = [
+pub const ALL: [(&str, Scenario); 33] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -75,6 +76,7 @@ pub const ALL: [(&str, Scenario); 32] = [
     ("admin_changes", admin_changes::play),
     ("transactions", transactions::play),
     ("trimmed_objects", trimmed_objects::play),
+    ("bank", bank::play),
     ("from_backup", from_backup::play),
     ("backed_up_streams", backed_up_streams::play),
     ("backed_up_objects", trimmed_objects::play_with_backups),

@@ -152,7 +152,7 @@ fn play_on(world: World, profile: Profile, variant: LedgerVariant) -> BoxFuture<
     })
 }
 
-fn admin(workload: &Workload, name: &str) -> Log {
+pub(super) fn admin(workload: &Workload, name: &str) -> Log {
     let node = workload.world.add_client(name, Role::Control, 0);
     let options = Options::default().with_deadline(QUIET);
     log(

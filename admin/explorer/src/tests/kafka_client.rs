@@ -54,6 +54,7 @@ pub(super) struct KafkaClient {
 impl KafkaClient {
     pub(super) async fn start(log: &Log) -> Self {
         let options = FrontendOptions {
+            creates_on_use: true,
             name: "kafka".to_owned(),
             address: BrokerAddress {
                 host: "localhost".to_owned(),
@@ -102,8 +103,12 @@ impl KafkaClient {
     }
 
     pub(super) async fn create_feed(&self, topic: &str, source: &str) {
+        self.create_wide_feed(topic, source, 1).await;
+    }
+
+    pub(super) async fn create_wide_feed(&self, topic: &str, source: &str, partitions: i32) {
         let settings = encode![int(1), text("milonga.changes"), text(source)];
-        let topic = encode![text(topic), int(1), [0, 1], int(0), settings];
+        let topic = encode![text(topic), int(partitions), [0, 1], int(0), settings];
         self.call(19, 0, encode![int(1), topic, int(9_000)]).await;
     }
 

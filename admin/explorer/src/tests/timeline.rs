@@ -4,7 +4,7 @@ use bytes::Bytes;
 use milonga_objects::map::{ExpectedValue, MapUpdate};
 use milonga_objects::users::{Operation, ResourceKind};
 use milonga_objects::{IdempotencyKey, Map, PlayError, RetentionPolicy};
-use milonga_store::{Topic, TopicRecord};
+use milonga_store::{GroupPartition, Store, StoreTransaction, Topic, TopicRecord};
 use milonga_wire::{Position, Span, StreamId};
 use serde_json::json;
 
@@ -388,5 +388,33 @@ async fn a_hole_is_resolved_before_the_timeline_passes_it() {
     assert_eq!(
         events.iter().map(|it| it.kind).collect::<Vec<_>>(),
         ["record", "junk", "record"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_its_record_its_offset_and_its_change_feed_are_one_event() {
+    let world = World::new();
+    let kafka = KafkaClient::start(&world.log).await;
+    kafka.create("sales", 1).await;
+    kafka.create_wide_feed("changes", "etcd:", 3).await;
+    let sale = StoreTransaction::new()
+        .put("shoes", "6")
+        .send("sales", TopicRecord::new("shoes", "sold"))
+        .commit_offset(&GroupPartition::new("g", "sales", 0), 1);
+
+    Store::new(&world.log).transact(&sale).await.unwrap();
+    world
+        .log
+        .host()
+        .clock
+        .sleep(std::time::Duration::from_secs(5))
+        .await;
+
+    let page = ask!(world, timeline, {"limit": 10}).items;
+    assert_eq!(lines(&page[..1]), ["?"]);
+    assert_eq!(
+        world.newest().await.len(),
+        1,
+        "the idle partitions of the feed are left out"
     );
 }

@@ -8,6 +8,7 @@ use milonga_objects::PlayError;
 use milonga_objects::inspect::RecordContent;
 use milonga_wire::{Position, Span};
 
+use super::feeds::{join_causes, omit_idle_partitions};
 use super::replay::ScannedEntry;
 use super::scan::LogScan;
 use crate::api::error::{Answer, ExploreError};
@@ -76,6 +77,10 @@ impl Inquiry {
             let event = decoder.decode(entry, content.as_ref());
             changes += event.as_ref().map_or(0, |it| it.changes.len());
             items.extend(event.filter(|it| query.housekeeping || !it.is_housekeeping));
+        }
+
+        if !query.housekeeping {
+            join_causes(&mut items, &entries, &decoder);
         }
 
         let (next, tail) = if is_forward {
@@ -196,6 +201,9 @@ impl Inquiry {
         }
 
         let mut content = RecordContent::parse(entry);
+        if let Some(content) = &mut content {
+            omit_idle_partitions(&self.names, content);
+        }
         let mut objects = streams_of(entry).filter_map(|it| self.names.fed_by(it));
         // A wide transaction also writes to other streams than those of this record.
         let may_concern = objects.any(|it| self.viewer.within(it).is_some())

@@ -150,11 +150,17 @@ function changeRow(event, change, index) {
     element("div.effect",
       record?.key && element("span.record-key", preview(record.key)),
       change.previous && [element("del", preview(change.previous)), value && faint("→")],
-      (value || record) && element("a.quiet", { href: href("change", { position: event.position, skip: index }) }, preview(value)),
-      change.detail && !record && faint(change.detail),
+      (value || record) && element("a.quiet", { href: valueUrl(event, change, index) }, preview(value)),
+      change.detail && faint(change.detail),
       outcome !== event.outcome && outcomeBadge(outcome),
       ["open", "aborted"].includes(record?.transaction) && stateBadge(record.transaction),
       change.committed && committedRecords(change)));
+}
+
+// The record of a change feed may stand at the position of its cause, so its offset names it.
+function valueUrl({ position }, { object: namespace, target, record, detail }, skip) {
+  if (!detail || record?.offset == null) return href("change", { position, skip });
+  return href("record", { namespace, topic: target.text, partition: record.partition, offset: record.offset, at: null });
 }
 
 // The first records of a Kafka transaction in one partition. Earlier positions have stored them.

@@ -37,6 +37,7 @@ impl GrpcError for EtcdError {
             | Self::AuthFailed
             | Self::InvalidAuthManagement
             | Self::PermissionNotGiven
+            | Self::InvalidStep(_)
             | Self::UsersLimit(_) => Code::InvalidArgument,
             Self::Compacted | Self::FutureRevision | Self::TtlTooLarge => Code::OutOfRange,
             Self::LeaseNotFound => Code::NotFound,
@@ -53,6 +54,7 @@ impl GrpcError for EtcdError {
             | Self::RoleNotGranted
             | Self::PermissionNotGranted
             | Self::SecretInPlainText
+            | Self::ImpossibleStep(_)
             | Self::LoginsRequiredByPort => Code::FailedPrecondition,
             Self::TimedOut
             | Self::Unavailable(_)
@@ -60,12 +62,13 @@ impl GrpcError for EtcdError {
             | Self::LogLost
             | Self::Stopping
             | Self::LeaseKeysChanged => Code::Unavailable,
-            Self::TooManyLargeRequests | Self::NoSpace | Self::TooManyLogins => {
-                Code::ResourceExhausted
-            }
+            Self::TooManyLargeRequests
+            | Self::NoSpace
+            | Self::TooManyLogins
+            | Self::RateExceeded => Code::ResourceExhausted,
             Self::InvalidToken => Code::Unauthenticated,
             Self::SortedRangeStream | Self::FilteredRangeStream => Code::Unimplemented,
-            Self::PermissionDenied => Code::PermissionDenied,
+            Self::PermissionDenied | Self::DeniedStep(_) => Code::PermissionDenied,
             Self::NoLeader
             | Self::NotLeader
             | Self::SessionExpired

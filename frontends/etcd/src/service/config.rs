@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use milonga_store::keys::keyspace::QUOTA_BYTES;
+
 /// Name and addresses of a front end, as it reports them, and what it promises to its clients.
 #[derive(Clone, Debug)]
 pub struct FrontendInfo {
@@ -32,7 +34,7 @@ pub struct FrontendLimits {
 impl Default for FrontendLimits {
     fn default() -> Self {
         Self {
-            quota_bytes: 2 << 30,
+            quota_bytes: QUOTA_BYTES,
             operations_max: 128,
         }
     }

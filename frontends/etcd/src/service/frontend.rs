@@ -10,8 +10,10 @@ use milonga_frontend_server::request_memory::{self, RequestMemory};
 use milonga_host::{BoxFuture, Host, Moment};
 use milonga_objects::OpenError;
 use milonga_objects::retention::RetentionTask;
+use milonga_store::DEFAULT_NAMESPACE;
 use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::keys::limits::DecodeLimits;
+use milonga_store::transaction::Transactor;
 use tokio_util::sync::CancellationToken;
 
 use super::auth::Auth;
@@ -88,12 +90,12 @@ impl Frontend {
     ) -> BoxFuture<'a, Result<Self, OpenError>> {
         Box::pin(async move {
             let replica = Replica::open(log, name, &info).await?;
-            let served = ServedData::Keyspace(replica.view().stream());
+            let served = ServedData::Store(replica.view().stream(), DEFAULT_NAMESPACE.to_owned());
             let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
             logins.policy().await?;
 
             let quota = Quota::new(&replica, info.limits.quota_bytes);
-            let keys = Keys::new(&replica, &quota, info.limits.operations_max);
+            let keys = Keys::new(&replica, &quota, name, info.limits.operations_max);
             let members = Members::new(&replica, &info);
             let leases = Leases::new(&replica, &quota, &members);
             let health = Health::new(&replica, &quota);
@@ -169,11 +171,11 @@ impl Frontend {
     /// One line for each method: its name in gRPC, paths for JSON, service, handler and rule.
     #[rustfmt::skip]
     fn add_methods(&self, add: &mut Methods) {
-        add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range, rules::range);
+        add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range, rules::range_or_step);
         add.server_stream("etcdserverpb.KV/RangeStream", &[], &self.keys, Keys::range_stream, rules::range);
         add.unary("etcdserverpb.KV/Put", &["kv/put"], &self.keys, Keys::put, rules::put);
         add.unary("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], &self.keys, Keys::delete_range, rules::delete);
-        add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn, rules::txn);
+        add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn, rules::txn_or_steps);
         add.unary("etcdserverpb.KV/Compact", &["kv/compaction"], &self.compactor, Compactor::compact, rules::writing_operator);
         add.bidi_stream("etcdserverpb.Watch/Watch", &["watch"], &self.replica, serve_watches);
         add.unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], &self.leases, Leases::grant_lease, rules::lease_holder);
@@ -217,6 +219,11 @@ impl Frontend {
     /// The memory for its requests, which other routes on its listener should share.
     pub fn request_memory(&self) -> &RequestMemory {
         &self.request_memory
+    }
+
+    /// The runner of transactions on its copy of the keys, which other routes should share.
+    pub fn transactor(&self) -> &Arc<Transactor> {
+        &self.keys.steps.transactor
     }
 
     /// The background work that writes snapshots of this front end's copy, so that old updates give
@@ -277,6 +284,7 @@ async fn run_periodic_checks(host: Host, leases: Weak<Leases>, quota: Weak<Quota
         if joined.is_none_or(|at| host.clock.now().since(at) >= JOIN_EVERY) {
             joined = leases.renew_membership().await.then(|| host.clock.now());
         }
+        quota.publish().await;
         quota.report_usage();
         leases.expire_leases().await;
         drop((leases, quota));

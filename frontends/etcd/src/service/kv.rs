@@ -2,23 +2,28 @@
 
 use std::sync::Arc;
 
+use milonga_host::BoxFuture;
 use milonga_store::keys::check;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{
     Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
 };
+use milonga_store::transaction::steps::{names_offset, names_step};
 
 use super::access::Access;
 use super::quota::Quota;
 use super::replica::{Answer, Replica};
+use super::steps::StepRunner;
 use crate::protocol::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, Operation, OperationResult, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
+use crate::state::rules;
 
 /// Serves ranges, puts, deletions and transactions.
 pub(super) struct Keys {
     pub(super) replica: Arc<Replica>,
+    pub(super) steps: StepRunner,
     quota: Arc<Quota>,
     operations_max: usize,
 }
@@ -27,10 +32,12 @@ impl Keys {
     pub(super) fn new(
         replica: &Arc<Replica>,
         quota: &Arc<Quota>,
+        keyspace: &str,
         operations_max: usize,
     ) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
+            steps: StepRunner::new(replica, keyspace),
             quota: Arc::clone(quota),
             operations_max,
         })
@@ -38,10 +45,14 @@ impl Keys {
 
     pub(super) async fn range(
         self: Arc<Self>,
-        _: Access,
+        access: Access,
         request: RangeRequest,
     ) -> Answer<RangeResponse> {
         check::range(&request)?;
+        if names_offset(&request.key, &request.range_end) {
+            return Box::pin(self.get_offset(access, request)).await;
+        }
+
         let mut response = if request.serializable {
             self.read_serializable(|keyspace| keyspace.range(&request))
                 .await?
@@ -50,6 +61,16 @@ impl Keys {
                 .read(|keyspace| keyspace.range(&request))
                 .await??
         };
+        response.header = Some(self.complete(response.header));
+        Ok(response)
+    }
+
+    async fn get_offset(&self, access: Access, request: RangeRequest) -> Answer<RangeResponse> {
+        let read = self.change_if(access, vec![], Operation::Range(request));
+        let Some(OperationResult::Range(mut response)) = only_result(read.await?) else {
+            unreachable!("a range is answered by one");
+        };
+
         response.header = Some(self.complete(response.header));
         Ok(response)
     }
@@ -121,6 +142,33 @@ impl Keys {
         access: Access,
         request: TxnRequest,
     ) -> Answer<TxnResponse> {
+        let mut response = if names_step(&request) {
+            self.run_steps(access, request).await?
+        } else {
+            self.run_on_keys(access, request).await?
+        };
+        response.header = Some(self.complete(response.header));
+        Ok(response)
+    }
+
+    /// Runs a transaction that names keys below `milonga:`, and checks its rights (AUTH-27).
+    fn run_steps(&self, access: Access, request: TxnRequest) -> BoxFuture<'_, Answer<TxnResponse>> {
+        Box::pin(async move {
+            if self.replica.read_local(check::has_steps) == Ok(true)
+                || self.replica.read(check::has_steps).await?
+            {
+                return self.steps.run(&access, request, self.operations_max).await;
+            }
+
+            let needed = rules::txn(&request);
+            let mut admission = access.admit(&needed).await?;
+            let response = Box::pin(self.run_on_keys(access, request)).await?;
+            admission.confirm_answer(&needed).await?;
+            Ok(response)
+        })
+    }
+
+    async fn run_on_keys(&self, access: Access, request: TxnRequest) -> Answer<TxnResponse> {
         check::size(&request)?;
         check::txn(&request, self.operations_max)?;
 
@@ -131,22 +179,28 @@ impl Keys {
             view.read_stale(|keyspace| keyspace.check_overlap(&ranges))?;
         }
 
-        let mut response = if check::is_serializable(&request) {
+        if check::is_serializable(&request) {
             self.read_serializable(|keyspace| keyspace.read(&request))
-                .await?
+                .await
         } else if check::is_read_only(&request) {
             self.replica
                 .read(|keyspace| keyspace.read(&request))
-                .await??
+                .await?
         } else {
-            self.commit(access, request).await?
-        };
-        response.header = Some(self.complete(response.header));
-        Ok(response)
+            self.append(access, request).await
+        }
     }
 
-    /// Appends a checked transaction.
+    /// Carries out a checked transaction.
     pub(super) async fn commit(&self, access: Access, request: TxnRequest) -> Answer<TxnResponse> {
+        if names_step(&request) {
+            self.run_steps(access, request).await
+        } else {
+            self.append(access, request).await
+        }
+    }
+
+    async fn append(&self, access: Access, request: TxnRequest) -> Answer<TxnResponse> {
         check::size(&request)?;
         if has_put(&request) {
             self.quota.check().await?;

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
 use milonga_store::keys::error::EtcdError;
-use milonga_store::keys::keyspace::{CompactedBytes, Keyspace};
+use milonga_store::keys::keyspace::{CompactedBytes, Keyspace, KeyspaceUpdate};
+use milonga_wire::FeatureLevel;
 
 use super::replica::Replica;
 
@@ -19,6 +20,7 @@ pub(super) struct Quota {
     bytes_max: u64,
     compacted_bytes: Mutex<CompactedBytes>,
     is_nearly_full: AtomicBool,
+    is_published: AtomicBool,
 }
 
 impl Quota {
@@ -28,6 +30,7 @@ impl Quota {
             bytes_max,
             compacted_bytes: Mutex::default(),
             is_nearly_full: AtomicBool::new(false),
+            is_published: AtomicBool::new(false),
         })
     }
 
@@ -48,8 +51,9 @@ impl Quota {
     }
 
     fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
-        let quota = self.bytes_max;
-        keyspace.bytes as u64 > quota && self.bytes_in_use(keyspace) > quota
+        self.compacted_bytes
+            .lock()
+            .exceeds(keyspace, self.bytes_max)
     }
 
     /// Checks that the keyspace may grow.
@@ -60,6 +64,25 @@ impl Quota {
             return Err(EtcdError::NoSpace);
         }
         Ok(())
+    }
+
+    /// Stores the quota in the keyspace, for transactions at other front ends. It does so once, so
+    /// the front end that has started last decides.
+    pub(super) async fn publish(&self) {
+        let view = self.replica.view();
+        if self.is_published.load(Ordering::Relaxed) || view.log().is_mirror() {
+            return;
+        }
+
+        let bytes = self.bytes_max;
+        let decided = view.log().layout().await;
+        let is_stored = view.read_stale(|keyspace| keyspace.quota_bytes == bytes)
+            || decided.is_ok_and(|it| it.layout.level >= FeatureLevel::STORE_TRANSACTIONS)
+                && view
+                    .update(&KeyspaceUpdate::SetQuota { bytes })
+                    .await
+                    .is_ok();
+        self.is_published.store(is_stored, Ordering::Relaxed);
     }
 
     /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.

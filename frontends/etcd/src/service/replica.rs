@@ -12,6 +12,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, UpdateError, View};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
+use milonga_store::topics::namespace_admin;
 use milonga_wire::Refusal;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -64,7 +65,9 @@ impl Replica {
         name: &str,
         info: &FrontendInfo,
     ) -> Result<Arc<Self>, OpenError> {
-        let view = Objects::new(log).open::<Keyspace>(name).await?;
+        let objects = Objects::new(log);
+        namespace_admin::register(&objects);
+        let view = objects.open::<Keyspace>(name).await?;
         view.sync().await?;
         let caller = log.caller();
         if !caller.may_write_to(view.stream()) {

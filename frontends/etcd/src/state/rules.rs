@@ -6,6 +6,8 @@ use bytes::Bytes;
 use milonga_frontend_server::login::{Principal, Rights};
 use milonga_objects::users::Operation::{self as Action, Alter, Read, Write};
 use milonga_objects::users::{Resource, ResourceKind};
+use milonga_store::keys::check::is_step;
+use milonga_store::transaction::steps::{names_offset, names_step};
 
 use crate::protocol::{
     AlarmAction, AlarmRequest, CampaignRequest, DeleteRangeRequest, LeaderKey, LeaderRequest,
@@ -159,11 +161,29 @@ pub(crate) fn range(request: &RangeRequest) -> Requirement {
     Requirement::Keys(vec![KeyUse::new(Read, &request.key, &request.range_end)])
 }
 
+/// The rights to steps depend on the keyspace, so their handler checks them (AUTH-27).
+pub(crate) fn range_or_step(request: &RangeRequest) -> Requirement {
+    if names_offset(&request.key, &request.range_end) {
+        return Requirement::Login;
+    }
+    range(request)
+}
+
+pub(crate) fn txn_or_steps(request: &TxnRequest) -> Requirement {
+    if names_step(request) {
+        return Requirement::Login;
+    }
+    txn(request)
+}
+
 pub(crate) fn watch(request: &WatchCreateRequest) -> Requirement {
     Requirement::Keys(vec![KeyUse::new(Read, &request.key, &request.range_end)])
 }
 
 pub(crate) fn put(request: &PutRequest) -> Requirement {
+    if is_step(&request.key) {
+        return Requirement::Login;
+    }
     Requirement::Keys(change(&request.key, &Bytes::new(), request.prev_kv).collect())
 }
 

@@ -11,8 +11,10 @@ use milonga_frontend_server::login::LoginError;
 use milonga_frontend_server::refusal::RefusalClass;
 use milonga_frontend_server::request_memory::BodyError;
 use milonga_frontend_server::roles::RefusedClient;
+use milonga_frontend_server::write_rates::RateExceeded;
 use milonga_objects::cursors::Cursor;
 use milonga_objects::{DecideError, PlayError, UpdateError};
+use milonga_store::{EtcdError, StoreError};
 use milonga_wire::{Position, ServerName};
 use serde_json::{Value, json};
 
@@ -72,6 +74,10 @@ pub(crate) enum ApiError {
     Replay(#[from] PlayError),
     #[error(transparent)]
     CursorWrite(#[from] Box<DecideError>),
+    #[error("{}", explain_transaction(.0))]
+    Transaction(#[from] Box<StoreError>),
+    #[error(transparent)]
+    Rate(#[from] RateExceeded),
 }
 
 impl ApiError {
@@ -86,7 +92,7 @@ impl ApiError {
             Self::Request(_) | Self::Body(BodyError::Incomplete) => StatusCode::BAD_REQUEST,
             Self::Http(status, _) => *status,
             Self::LoginRequired => StatusCode::UNAUTHORIZED,
-            Self::TooManyLogins => StatusCode::TOO_MANY_REQUESTS,
+            Self::TooManyLogins | Self::Rate(_) => StatusCode::TOO_MANY_REQUESTS,
             Self::Login(error) => match &**error {
                 LoginError::Invalid => StatusCode::UNAUTHORIZED,
                 LoginError::Throttled => StatusCode::TOO_MANY_REQUESTS,
@@ -113,6 +119,7 @@ impl ApiError {
             },
             Self::Replay(error) => status_of_replay(error),
             Self::CursorWrite(error) => status_of_update(error),
+            Self::Transaction(error) => status_of_transaction(error),
         }
     }
 
@@ -192,6 +199,34 @@ fn status_of_update(error: &DecideError) -> StatusCode {
         DecideError::Update(UpdateError::Unknown { .. } | UpdateError::Unresolved(_))
         | DecideError::Undecided { .. } => StatusCode::GATEWAY_TIMEOUT,
     }
+}
+
+fn status_of_transaction(error: &StoreError) -> StatusCode {
+    match error {
+        StoreError::Denied(_) | StoreError::Keys(EtcdError::PermissionDenied) => {
+            StatusCode::FORBIDDEN
+        }
+        StoreError::UnknownTopic(_) | StoreError::Keys(EtcdError::LeaseNotFound) => {
+            StatusCode::NOT_FOUND
+        }
+        StoreError::Keys(EtcdError::RequestTooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
+        StoreError::Keys(EtcdError::NoSpace) => StatusCode::INSUFFICIENT_STORAGE,
+        StoreError::Keys(EtcdError::Importing)
+        | StoreError::Unavailable(_)
+        | StoreError::Open(_) => StatusCode::SERVICE_UNAVAILABLE,
+        StoreError::Invalid(_) | StoreError::Keys(_) => StatusCode::BAD_REQUEST,
+        StoreError::ReusedKey | StoreError::OtherRevision(_) | StoreError::LevelTooLow => {
+            StatusCode::CONFLICT
+        }
+        StoreError::Write(error) => status_of_update(error),
+    }
+}
+
+fn explain_transaction(error: &StoreError) -> String {
+    if error.is_unknown() {
+        return StoreError::UNKNOWN_ADVICE.to_owned();
+    }
+    error.to_string()
 }
 
 /// The reason, and the client's next step.

@@ -40,7 +40,7 @@ struct Fixture {
 }
 
 fn grants(operation: Operation, prefix: &str) -> BTreeSet<Grant> {
-    [ResourceKind::Stream, ResourceKind::Group]
+    [ResourceKind::Stream, ResourceKind::Group, ResourceKind::Key]
         .map(|kind| Grant::allow(operation, kind, NamePattern::Prefix(prefix.into())))
         .into()
 }
@@ -167,6 +167,7 @@ fn case_of(route: &str) -> (&'static str, [u16; 4]) {
         "GET /v1/log" | "GET /v1/log/follow" => ("?stream=a", [403, 403, 200, 200]),
         "POST /v1/log" => ("?stream=a x", [403, 403, 403, 200]),
         "GET /v1/log/end" | "GET /v1/log/streams" => ("", [403, 200, 200, 200]),
+        "POST /v1/txn" => (r#" {"then":[{"get":{"key":"a"}}]}"#, [403, 403, 200, 200]),
         "GET /v1/log/appends/{stamp}" => ("x", [403; 4]),
         "GET /v1/log/cursors/{name}" => ("a", [403, 403, 404, 404]),
         "PUT /v1/log/cursors/{name}" => (r#"a {"position":0,"stream":"a"}"#, [403, 403, 200, 200]),
@@ -492,4 +493,22 @@ async fn a_record_from_the_middle_of_a_stream_has_its_name() {
         let clock = &fixture.log.host().clock;
         clock.sleep(Duration::from_secs(11)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_user_has_idempotency_keys_of_its_own() {
+    let fixture = Fixture::new().await;
+    let put = async |user, value| {
+        let body = serde_json::json!({"then": [{"put": {"key": "a", "value": value}}], "idempotency_key": "k"});
+        fixture.ask(user, &format!("POST /v1/txn {body}")).await
+    };
+
+    let mut revisions = vec![];
+    for user in ["writer", "wide", "writer"] {
+        revisions.push(json_of(put(user, "1").await).await["revision"].clone());
+    }
+
+    assert_eq!(revisions, [2, 3, 2]);
+    assert_eq!(put("writer", "2").await.status(), 409);
+    assert_eq!(put("reader", "1").await.status(), 403);
 }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use milonga_client::Log;
 use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_frontend_server::write_rates::WriteRates;
 use milonga_objects::{Cursors, Objects};
+use milonga_store::DEFAULT_KEYSPACE;
+use milonga_store::transaction::{Transactor, TransactorLifetime};
 
 use super::object_streams::ObjectStreams;
 use super::shared_tail::SharedTail;
@@ -21,6 +24,8 @@ pub(super) struct ApiState {
     pub(super) names: StreamNames,
     pub(super) tail: SharedTail,
     pub(super) memory: RequestMemory,
+    pub(super) transactor: Arc<Transactor>,
+    pub(super) rates: WriteRates,
 }
 
 impl ApiState {
@@ -35,6 +40,12 @@ impl ApiState {
             names: StreamNames::new(log),
             tail: SharedTail::default(),
             memory: memory.clone(),
+            transactor: Arc::new(Transactor::new(
+                &objects,
+                DEFAULT_KEYSPACE,
+                TransactorLifetime::Server,
+            )),
+            rates: WriteRates::new(&log.host().clock),
         }
     }
 }

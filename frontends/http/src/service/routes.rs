@@ -18,6 +18,7 @@ use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::roles::check_client;
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_objects::users::Operation;
+use milonga_store::transaction::Transactor;
 
 use super::access::{ALL_STREAMS, ClientAccess, allows_some_stream};
 use super::append::{append, outcome};
@@ -26,6 +27,7 @@ use super::cursors::{move_cursor, remove_cursor, show_cursor};
 use super::follow::follow;
 use super::login::{LOGIN_PATH, identify, log_in};
 use super::read::{end, read, streams};
+use super::txn::transact;
 use super::unread_body::discard_unread_body;
 use crate::protocol::DESCRIPTION;
 use crate::protocol::error::ApiError;
@@ -67,8 +69,16 @@ pub(super) struct ApiRoute {
 /// The routes below `/v1` that serve `log`. The bodies of appends count against `memory`.
 ///
 /// Each request needs the `Arc<Peer>` of its connection as an extension.
-pub fn log_routes(log: &Log, memory: &RequestMemory, logins: LoginOptions) -> Router {
-    router(Arc::new(ApiState::new(log, memory, logins)))
+/// Transactions run on `transactor`, or else on a copy of the default keyspace of their own.
+pub fn log_routes(
+    log: &Log,
+    memory: &RequestMemory,
+    logins: LoginOptions,
+    transactor: Option<Arc<Transactor>>,
+) -> Router {
+    let mut api = ApiState::new(log, memory, logins);
+    api.transactor = transactor.unwrap_or(api.transactor);
+    router(Arc::new(api))
 }
 
 pub(super) fn route_table() -> Vec<ApiRoute> {
@@ -79,6 +89,7 @@ pub(super) fn route_table() -> Vec<ApiRoute> {
     vec![
         route(Method::GET, "/v1/openapi.json", Public, describe),
         route(Method::POST, LOGIN_PATH, Admitted, log_in),
+        route(Method::POST, "/v1/txn", Admitted, transact),
         route(Method::GET, "/v1/log", SomeStream(Read), read),
         route(Method::POST, "/v1/log", SomeStream(Write), append),
         route(Method::GET, "/v1/log/end", SomeStream(Describe), end),
@@ -206,7 +217,7 @@ mod tests {
         request
             .extensions_mut()
             .get_or_insert(Arc::new(Peer::LOCAL));
-        let response = log_routes(&log, &memory, LoginOptions::default())
+        let response = log_routes(&log, &memory, LoginOptions::default(), None)
             .oneshot(request)
             .await
             .unwrap();

@@ -161,7 +161,7 @@ impl Feeds {
         let object = object_of(&self.namespace.name, name, 0, first.created);
 
         match kind {
-            "map" => open_map(self.maps.clone(), source, object, known).await,
+            "map" => open_map(self.maps.clone(), source, object, known, first.created).await,
             "etcd" => open_keys(first.view.objects().clone(), source, object, known).await,
             _ => Err(format!("no change source `{kind}` here")),
         }
@@ -331,7 +331,7 @@ async fn feed(
             }) {
                 let partition = partition_of(&record, partitions.len());
                 let record = TopicRecord {
-                    time_ms: now_ms,
+                    time_ms: Some(record.time_ms).filter(|it| *it > 0).unwrap_or(now_ms),
                     ..record
                 };
                 records.entry(partition).or_default().push(record);

@@ -3,9 +3,11 @@
 use milonga_client::Log;
 use milonga_host::Clock;
 use milonga_objects::{Objects, OpenError, PlayError, View};
+use milonga_store::DEFAULT_KEYSPACE;
 use milonga_store::topics::catalog::{Catalog, CatalogOutcome, CatalogUpdate, TopicEntry};
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::transaction_table::TransactionTable;
+use milonga_store::transaction::{Transactor, TransactorLifetime};
 use milonga_wire::Position;
 
 use crate::state::replicas::ReplicaCounts;
@@ -15,6 +17,8 @@ pub(crate) struct Namespace {
     pub(crate) name: String,
     pub(crate) catalog: View<Catalog>,
     pub(crate) transactions: View<TransactionTable>,
+    /// Writes keys for writable change feeds. It loads the keyspace at its first use.
+    pub(crate) keys: Transactor,
 }
 
 impl Namespace {
@@ -32,6 +36,7 @@ impl Namespace {
             name,
             catalog,
             transactions,
+            keys: Transactor::new(objects, DEFAULT_KEYSPACE, TransactorLifetime::Server),
         })
     }
 

@@ -20,6 +20,8 @@ pub struct FrontendOptions {
     pub address: BrokerAddress,
     /// Default number of partitions of a topic.
     pub partitions: u16,
+    /// Creates a missing topic when a client asks for it.
+    pub creates_on_use: bool,
     /// Memory for all caches together: new batches, pages of the index, and values of maps.
     pub cache_bytes: u64,
     /// Memory for the batches in all responses. Beyond that, responses are small.

@@ -104,7 +104,12 @@ impl Services {
             membership.clone(),
             partitions.clone(),
         ));
-        let topics = Topics::new(namespace.clone(), feeds.clone(), options.partitions);
+        let topics = Topics::new(
+            namespace.clone(),
+            feeds.clone(),
+            options.partitions,
+            options.creates_on_use,
+        );
         let cleaner = Cleaner::new(
             namespace.clone(),
             membership.clone(),

@@ -7,6 +7,7 @@ use milonga_objects::map::MapState;
 use milonga_objects::users::Operation;
 use milonga_objects::{Object, TABLE_ENTRY_BYTES, UpdateError};
 use milonga_store::feeds;
+use milonga_store::level::has_transactions;
 use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, TopicEntry,
     folder_of,
@@ -14,7 +15,7 @@ use milonga_store::topics::catalog::{
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::settings::{
-    CHANGES, SettingChange, TopicSettings, apply_changes, refuse,
+    CHANGES, SettingChange, TopicSettings, WRITABLE, apply_changes, refuse,
 };
 
 use crate::service::access::Access;
@@ -34,6 +35,8 @@ pub(crate) struct Topics {
     namespace: Arc<Namespace>,
     feeds: Arc<Feeds>,
     default_partitions: u16,
+    /// True if a client that asks for a missing topic may create it.
+    pub(crate) creates_on_use: bool,
 }
 
 impl Topics {
@@ -41,11 +44,13 @@ impl Topics {
         namespace: Arc<Namespace>,
         feeds: Arc<Feeds>,
         default_partitions: u16,
+        creates_on_use: bool,
     ) -> Self {
         Self {
             namespace,
             feeds,
             default_partitions,
+            creates_on_use,
         }
     }
 
@@ -202,6 +207,8 @@ impl Topics {
             return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
         }
 
+        self.check_level(&after).await?;
+
         // Only the differences, so that concurrent changes of other settings stay.
         let settings: BTreeMap<_, _> = before
             .keys()
@@ -307,6 +314,7 @@ impl Topics {
             self.namespace.log_replicas().await?,
         )?;
 
+        self.check_level(&settings).await?;
         if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
             && let Some(listed) = self
                 .namespace
@@ -319,6 +327,20 @@ impl Topics {
             return Err(refuse(CHANGES, "names an object that is not a map"));
         }
         Ok((partitions, settings))
+    }
+
+    async fn check_level(&self, settings: &TopicSettings) -> Result<(), AdminError> {
+        if settings.contains_key(WRITABLE)
+            && !has_transactions(self.namespace.log())
+                .await
+                .or(Err(KafkaError::NotReadable))?
+        {
+            return Err(refuse(
+                WRITABLE,
+                "needs a higher feature level; run `milonga cluster upgrade` first",
+            ));
+        }
+        Ok(())
     }
 
     /// Checks that there is room for a topic to have so many partitions. Concurrent requests may

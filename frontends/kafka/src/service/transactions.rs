@@ -27,14 +27,15 @@ use milonga_store::topics::transaction_table::{
 };
 
 use crate::service::access::Access;
+use crate::service::feed_writes::commit_staged;
 use crate::service::groups::{Groups, MemberName};
 use crate::service::log_follower::LogFollower;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
 
-/// Markers that fit into the record of a decision, beside the transactions and the catalogue.
-const MARKERS_WITH_DECISION: usize = STREAMS_PER_ENTRY_MAX - 2;
+/// Markers that fit into the record of a decision, beside the transactions, catalogue and keys.
+const MARKERS_WITH_DECISION: usize = STREAMS_PER_ENTRY_MAX - 3;
 /// Groups of partitions that are written to at the same time.
 const CONCURRENT_GROUPS: usize = 32;
 /// Time after a decision from which any front end writes its missing markers.
@@ -417,11 +418,47 @@ impl Transactions {
 
     /// Decides a transaction, and writes its markers (KAFKA-5): at its producer's request, or
     /// because another producer begins. Returns false if it has changed since `known`.
+    ///
+    /// A commit whose keys cannot be written becomes an abort at once. Otherwise a delayed copy of
+    /// its request could still commit, after the producer was told of the failure.
     async fn write_end(
         &self,
         access: &Access,
         known: ProducerTransaction,
         update: &TransactionUpdate,
+    ) -> Result<bool, KafkaError> {
+        let decided = self.write_decision(access, &known, update, None).await;
+        let (Err(KafkaError::TransactionAbortable), TransactionUpdate::End { id, next, .. }) =
+            (decided, update)
+        else {
+            return decided;
+        };
+
+        let abort = TransactionUpdate::End {
+            id: id.clone(),
+            committed: false,
+            next: *next,
+        };
+        let refusal = TransactionUpdate::Refuse { id: id.clone() };
+        let is_aborted =
+            Box::pin(self.write_decision(access, &known, &abort, Some(&refusal))).await?;
+        if is_aborted { decided } else { Ok(false) }
+    }
+
+    /// True if the last commit of `id` became an abort. A repeated request must hear that again.
+    pub(crate) fn is_refused(&self, id: &str) -> bool {
+        self.namespace
+            .transactions
+            .read_stale(|all| all.is_refused(id))
+    }
+
+    /// Like [`Transactions::write_end`]. The record of the decision also gets `refusal`.
+    async fn write_decision(
+        &self,
+        access: &Access,
+        known: &ProducerTransaction,
+        update: &TransactionUpdate,
+        refusal: Option<&TransactionUpdate>,
     ) -> Result<bool, KafkaError> {
         let committed = matches!(
             update,
@@ -454,14 +491,35 @@ impl Transactions {
 
         let transactions = &self.namespace.transactions;
         let catalog = &self.namespace.catalog;
+        let mut keyspace = None;
+        if committed && transactions.read_stale(|all| all.staged(update.id()).is_some()) {
+            keyspace = Some(
+                self.namespace
+                    .keys
+                    .keyspace()
+                    .await
+                    .or(Err(KafkaError::NotReadable))?,
+            );
+        }
+
         let decision = catalog.objects().transaction().publish_in_background();
         let ended = decision.run(|write| {
             let same = |all: &TransactionTable| {
                 all.get(update.id())
-                    .map_or(known == ProducerTransaction::default(), |now| *now == known)
+                    .map_or(*known == ProducerTransaction::default(), |now| now == known)
             };
             if !write.read_part(transactions, part_of(update.id()), same)? {
                 return Ok(false);
+            }
+            if let Some(writes) = write
+                .state_of(transactions)?
+                .staged(update.id())
+                .filter(|_| committed)
+            {
+                let Some(keyspace) = &keyspace else {
+                    return Ok(false);
+                };
+                commit_staged(&self.namespace, access, write, keyspace, writes)?;
             }
             for (group, offsets) in known.offsets.iter().filter(|_| committed) {
                 let commit = CatalogUpdate::CommitTransaction {
@@ -471,6 +529,9 @@ impl Transactions {
                 write.update(catalog, &commit);
             }
             write.update(transactions, update);
+            if let Some(refusal) = refusal {
+                write.update(transactions, refusal);
+            }
             if let Some((streams, markers)) = &with_decision {
                 for stream in streams {
                     write.update_stream::<Partition>(*stream, &markers.marker());

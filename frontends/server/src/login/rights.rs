@@ -94,6 +94,8 @@ pub enum ServedData {
     Topics(String),
     /// The keys in this stream.
     Keyspace(StreamId),
+    /// The keys in this stream, and the topics of that namespace.
+    Store(StreamId, String),
     /// Only streams.
     Streams,
 }
@@ -183,6 +185,14 @@ impl Rights {
         self.requires_login
     }
 
+    /// The name of the client, if it is a user.
+    pub fn user(&self) -> Option<&str> {
+        let principal = &self.client.principal;
+        principal
+            .name()
+            .filter(|_| matches!(principal, Principal::User(_)))
+    }
+
     /// The client.
     pub fn client(&self) -> &Client {
         &self.client
@@ -215,13 +225,16 @@ impl Rights {
 
         let has_text = |text: &str| caller.may_write_to(StreamId::of_text(text));
         match (resource, &*self.served) {
-            (Resource::Named(ResourceKind::Topic, name), ServedData::Topics(namespace)) => {
-                has_text(&format!("{namespace}/{}", String::from_utf8_lossy(name)))
-            }
+            (
+                Resource::Named(ResourceKind::Topic, name),
+                ServedData::Topics(namespace) | ServedData::Store(_, namespace),
+            ) => has_text(&format!("{namespace}/{}", String::from_utf8_lossy(name))),
             (Resource::Named(ResourceKind::Stream, name), _) => {
                 str::from_utf8(name).is_ok_and(has_text)
             }
-            (_, ServedData::Keyspace(stream)) if resource.kind() == ResourceKind::Key => {
+            (_, ServedData::Keyspace(stream) | ServedData::Store(stream, _))
+                if resource.kind() == ResourceKind::Key =>
+            {
                 caller.may_write_to(*stream)
             }
             _ => bears_name_of(caller, resource),

@@ -185,7 +185,7 @@ fn transaction_failure(
                     return report_ended_lease(context, &key.unwrap_or_default(), *lease);
                 }
                 ObjectPart::Key(key) => encode(key).0,
-                ObjectPart::Whole | ObjectPart::Keys(_) => String::new(),
+                ObjectPart::Whole | ObjectPart::Keys(_) | ObjectPart::Condition(_) => String::new(),
             };
             report_conflict(context, &key, abort.position).about(*abort)
         }

@@ -146,7 +146,8 @@ impl FrontendRole for EtcdOptions {
 
             let frontend = server.frontend().clone();
             let metrics = MetricsRegistry::install()?;
-            let others = log_routes(log, frontend.request_memory(), logins)
+            let transactor = Some(frontend.transactor().clone());
+            let others = log_routes(log, frontend.request_memory(), logins, transactor)
                 .route("/metrics", get(|| async move { metrics.response() }));
             let url = server.url();
             let mut opened = OpenFrontend::new(

@@ -48,6 +48,10 @@ struct KafkaOptions {
     /// Partitions of auto-created topics.
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: u16,
+    /// Creates a missing topic when a client asks for it. With `false`, a consumer that starts
+    /// early cannot take the name of a change feed.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    auto_create_topics: bool,
     /// Memory for the caches of all partitions together.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_size)]
     cache_size: u64,
@@ -133,6 +137,7 @@ impl KafkaOptions {
             name: self.name.clone(),
             address: address.parse().map_err(Failure::usage)?,
             partitions: self.partitions,
+            creates_on_use: self.auto_create_topics,
             cache_bytes: self.cache_size,
             response_bytes: listener.message_bytes(),
             logins: listener.login_options().clone(),

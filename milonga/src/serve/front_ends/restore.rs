@@ -13,7 +13,7 @@ use milonga_client::control::transfer::RestoreError;
 use milonga_client::{Log, Position, Unavailable};
 use milonga_host::Clock;
 use milonga_objects::Objects;
-use milonga_store::keys::restored;
+use milonga_store::restored_keys;
 use milonga_store::topics::namespace_admin;
 use milonga_wire::{DecidedLayout, Refusal};
 
@@ -153,10 +153,10 @@ pub(crate) async fn skip_lost_revisions(
     log: &Log,
     unless_served_since: Option<Position>,
 ) -> Outcome {
-    for name in restored::keyspaces(&Objects::new(log)).await? {
+    for name in restored_keys::keyspaces(&Objects::new(log)).await? {
         // Objects of its own, so that one keyspace is in memory at a time.
         let objects = Objects::new(log);
-        match restored::skip_lost_revisions(&objects, &name, unless_served_since).await? {
+        match restored_keys::skip_lost_revisions(&objects, &name, unless_served_since).await? {
             Some(revision) => notice(format_args!(
                 "the keyspace `{name}` goes on at revision {revision}; watches from earlier ones fail as compacted"
             )),

@@ -469,7 +469,7 @@ impl Object for MapState {
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
         match part {
-            ObjectPart::Whole => None,
+            ObjectPart::Whole | ObjectPart::Condition(_) => None,
             ObjectPart::Key(key) => Some(PartVersion::one(
                 self.entries.get(key).map(|held| held.version),
             )),

@@ -37,13 +37,16 @@ pub struct Watch {
     player: Option<Player>,
     changes: ChangeSignal,
     last_returned: Option<Position>,
+    last_time_ms: Option<u64>,
 }
 
 /// A map that records its changes. It is replayed beside the map itself, from the same stream.
 #[derive(Default)]
 struct RecordedMap {
     state: MapState,
-    changes: VecDeque<(Position, Bytes, Option<MapValue>)>,
+    /// The position, time, key and value of each change.
+    changes: VecDeque<(Position, Option<u64>, Bytes, Option<MapValue>)>,
+    time_ms: Option<u64>,
     /// Keys to record, and the position to start at; `None` records nothing.
     wanted: Option<(Keys, Position)>,
 }
@@ -71,6 +74,10 @@ impl Object for RecordedMap {
         for key in removed {
             self.record(position, key, None);
         }
+    }
+
+    fn note_time(&mut self, time_ms: u64) {
+        self.time_ms = Some(time_ms);
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
@@ -105,7 +112,7 @@ impl RecordedMap {
             .state
             .written_from(from)
             .filter(|(key, _)| keys.contains(key))
-            .map(|(key, held)| (held.version, key.clone(), Some(held.value.clone())))
+            .map(|(key, held)| (held.version, None, key.clone(), Some(held.value.clone())))
             .collect();
         values.sort_by_key(|(position, ..)| *position);
         self.changes.extend(values);
@@ -116,7 +123,7 @@ impl RecordedMap {
             return;
         };
         if position >= *from && keys.contains(&key) {
-            self.changes.push_back((position, key, value));
+            self.changes.push_back((position, self.time_ms, key, value));
         }
     }
 }
@@ -137,6 +144,7 @@ impl Map {
             player: None,
             changes: self.changes(),
             last_returned: None,
+            last_time_ms: None,
         }
     }
 }
@@ -160,6 +168,12 @@ impl Watch {
         });
         let behind = self.last_returned.map_or(self.values_from, Position::next);
         next.unwrap_or(behind)
+    }
+
+    /// The time of the change that was returned last, in milliseconds since 1970. `None` for a
+    /// value that only a snapshot has.
+    pub fn last_time_ms(&self) -> Option<u64> {
+        self.last_time_ms
     }
 
     /// The lowest position from which a watch can start: the end of the oldest snapshot that is not
@@ -237,7 +251,7 @@ impl Watch {
                     (next, stopped, own)
                 };
 
-                if let Some((position, key, value)) = next {
+                if let Some((position, time_ms, key, value)) = next {
                     let value = match value {
                         Some(MapValue::Here(value)) => Ok(Some(value)),
                         None => Ok(None),
@@ -257,6 +271,7 @@ impl Watch {
                         typed.state.changes.pop_front();
                     }
                     self.last_returned = Some(position);
+                    self.last_time_ms = time_ms;
                     let value = value?;
                     return Ok(Some(KeyChange {
                         position,

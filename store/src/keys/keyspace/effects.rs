@@ -16,7 +16,10 @@ impl Inspect for Keyspace {
         let up_to =
             |action, revision| Effect::whole(action).with_detail(format!("to revision {revision}"));
         vec![match update {
-            KeyspaceUpdate::Txn(request) => return describe_txn(request, false),
+            KeyspaceUpdate::Planned { request, .. } => return describe_txn(request, true),
+            KeyspaceUpdate::Txn(request) => {
+                return describe_txn(request, false);
+            }
             KeyspaceUpdate::Guarded { update, .. } => return Self::describe(update.unguarded()),
             KeyspaceUpdate::Grant { lease, ttl } => {
                 of_lease("grant lease", lease).with_detail(format!("{ttl} s"))
@@ -29,6 +32,10 @@ impl Inspect for Keyspace {
             KeyspaceUpdate::DropHistory { revision } => {
                 up_to("drop history", revision).housekeeping()
             }
+            KeyspaceUpdate::KeepTimes { .. } => Effect::whole("keep times").housekeeping(),
+            KeyspaceUpdate::SetQuota { bytes } => Effect::whole("set quota")
+                .with_detail(format!("{bytes} bytes"))
+                .housekeeping(),
             KeyspaceUpdate::Import { .. } => Effect::whole("import"),
             KeyspaceUpdate::Join { member, .. } => Effect::whole("heartbeat")
                 .with_detail(member.name)
@@ -42,6 +49,7 @@ impl Inspect for Keyspace {
         let before = self.revision;
         let effects = match &update {
             KeyspaceUpdate::Txn(_)
+            | KeyspaceUpdate::Planned { .. }
             | KeyspaceUpdate::Guarded {
                 update: LeaseUpdate::Txn(_),
                 ..
@@ -104,7 +112,7 @@ impl Keyspace {
 }
 
 /// The writes of both branches.
-fn describe_txn(request: TxnRequest, is_nested: bool) -> Vec<Effect> {
+fn describe_txn(request: TxnRequest, is_part: bool) -> Vec<Effect> {
     let is_conditional = !request.compare.is_empty() || !request.failure.is_empty();
     let mut all = vec![];
     for (branch, operations) in [
@@ -124,7 +132,7 @@ fn describe_txn(request: TxnRequest, is_nested: bool) -> Vec<Effect> {
         }));
     }
 
-    if all.is_empty() && !is_nested {
+    if all.is_empty() && !is_part {
         all.push(Effect::whole("read").housekeeping());
     }
     all

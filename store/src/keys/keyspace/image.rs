@@ -16,15 +16,39 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, Sn
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::{KeyVersion, Keyspace, Lease, MemberInfo};
+use super::{KeyVersion, Keyspace, Lease, MemberInfo, QUOTA_BYTES};
 
 /// Usual bytes of a lease or a version in a snapshot, without key and value.
 const ITEM_BYTES: usize = 24;
+/// Usual bytes of a receipt, and of the mark of a time.
+const RECEIPT_BYTES: usize = 48;
+const MARK_BYTES: usize = 12;
+
 const END_OF_LIST: Option<(Bytes, KeyVersion)> = None;
 
 #[derive(Serialize, Deserialize)]
 enum SnapshotHead {
     V1(HeadV1),
+    /// Written only if an update of feature level 2 has left a trace. The receipts come before the
+    /// leases, and the marks of times after the versions.
+    V2(HeadV1, HeadAdditions),
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct HeadAdditions {
+    quota_bytes: u64,
+    time_readers: BTreeMap<String, i64>,
+    receipt_count: usize,
+    mark_count: usize,
+}
+
+impl HeadAdditions {
+    const NONE: Self = Self {
+        quota_bytes: QUOTA_BYTES,
+        time_readers: BTreeMap::new(),
+        receipt_count: 0,
+        mark_count: 0,
+    };
 }
 
 /// The plain fields of a [`Keyspace`].
@@ -55,8 +79,10 @@ struct PendingVersions {
     history_from: i64,
     /// The next key of the first list; `None` after its end.
     next_key: Option<Bytes>,
-    /// Indexes of the changes for the second list.
-    changes: Range<usize>,
+    /// Indexes of the changes for the second list; `None` after its end.
+    changes: Option<Range<usize>>,
+    /// Indexes of the marks of times.
+    marks: Range<usize>,
     step_items: usize,
 }
 
@@ -81,16 +107,26 @@ impl PendingVersions {
             to.write(&END_OF_LIST);
         }
 
-        let changes = self.changes.by_ref().take(self.step_items);
-        for (key, version) in changes.filter_map(|index| keyspace.version_of_change(index)) {
-            write_version(to, key, version);
-        }
-        if !self.changes.is_empty() {
-            return SnapshotProgress::Partial;
+        if let Some(left) = &mut self.changes {
+            let changes = left.by_ref().take(self.step_items);
+            for (key, version) in changes.filter_map(|index| keyspace.version_of_change(index)) {
+                write_version(to, key, version);
+            }
+            if left.start < left.end {
+                return SnapshotProgress::Partial;
+            }
+            to.write(&END_OF_LIST);
+            self.changes = None;
         }
 
-        to.write(&END_OF_LIST);
-        SnapshotProgress::Complete
+        for index in self.marks.by_ref().take(self.step_items) {
+            to.write(&keyspace.times.marks[index]);
+        }
+        if self.marks.is_empty() {
+            SnapshotProgress::Complete
+        } else {
+            SnapshotProgress::Partial
+        }
     }
 }
 
@@ -104,7 +140,8 @@ impl Keyspace {
     pub(super) fn image_bytes(&self) -> u64 {
         let versions_min = self.keys.len().max(self.changes.len());
         let contents = (self.bytes).saturating_sub(versions_min * size_of::<KeyVersion>());
-        (contents + (versions_min + self.leases.len()) * ITEM_BYTES) as u64
+        let others = self.receipts.all.len() * RECEIPT_BYTES + self.times.marks.len() * MARK_BYTES;
+        (contents + others + (versions_min + self.leases.len()) * ITEM_BYTES) as u64
     }
 
     /// Estimated size of the leases in a snapshot.
@@ -118,14 +155,30 @@ impl Keyspace {
         to: &mut ImageWriter,
         step_items: usize,
     ) -> SnapshotSteps<Self> {
-        to.write(&SnapshotHead::V1(HeadV1 {
+        let head = HeadV1 {
             revision: self.revision,
             compacted: self.compacted,
             dropped: self.dropped,
             retained: self.retained.clone(),
             import: self.import,
             lease_count: self.leases.len(),
-        }));
+        };
+        let additions = HeadAdditions {
+            quota_bytes: self.quota_bytes,
+            time_readers: self.times.readers.clone(),
+            receipt_count: self.receipts.all.len(),
+            mark_count: self.times.marks.len(),
+        };
+        to.write(&if additions == HeadAdditions::NONE {
+            SnapshotHead::V1(head)
+        } else {
+            SnapshotHead::V2(head, additions)
+        });
+
+        self.receipts
+            .all
+            .iter()
+            .for_each(|receipt| to.write(receipt));
         for (id, lease) in self.leases() {
             to.write(&LeaseItem {
                 id,
@@ -140,7 +193,8 @@ impl Keyspace {
             // An import may add any revision, and all its versions are changes.
             history_from: self.import.map_or(self.oldest_change(), |_| i64::MIN),
             next_key: Some(Bytes::new()),
-            changes: 0..self.changes.len(),
+            changes: Some(0..self.changes.len()),
+            marks: 0..self.times.marks.len(),
             step_items,
         };
         Box::new(move |keyspace, to| pending.write_step(keyspace, to))
@@ -164,21 +218,23 @@ impl Keyspace {
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
-        match from.read_required()? {
-            SnapshotHead::V1(head) => Self::read_v1(head, from),
-        }
-    }
-
-    fn read_v1(head: HeadV1, from: &mut ImageReader) -> Result<Self, ImageError> {
+        let (head, additions) = match from.read_required()? {
+            SnapshotHead::V1(head) => (head, HeadAdditions::NONE),
+            SnapshotHead::V2(head, additions) => (head, additions),
+        };
         let mut keyspace = Self {
             revision: head.revision,
             compacted: head.compacted,
             dropped: head.dropped,
             retained: head.retained,
             import: head.import,
+            quota_bytes: additions.quota_bytes,
             ..Self::default()
         };
 
+        for _ in 0..additions.receipt_count {
+            keyspace.receipts.add(from.read_required()?);
+        }
         for _ in 0..head.lease_count {
             let item: LeaseItem = from.read_required()?;
             let lease = Lease {
@@ -194,6 +250,11 @@ impl Keyspace {
         }
         while let Some((key, version)) = from.read_required()? {
             keyspace.add(&key, |_| version);
+        }
+
+        keyspace.times.readers = additions.time_readers;
+        for _ in 0..additions.mark_count {
+            keyspace.times.marks.push_back(from.read_required()?);
         }
         Ok(keyspace)
     }

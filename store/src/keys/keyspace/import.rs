@@ -27,6 +27,9 @@ impl Keyspace {
                 leases,
                 retained: std::mem::take(&mut self.retained),
                 import: Some(id),
+                quota_bytes: self.quota_bytes,
+                receipts: std::mem::take(&mut self.receipts),
+                times: std::mem::take(&mut self.times),
                 ..Self::default()
             };
             return Ok(UpdateEffect::Done);

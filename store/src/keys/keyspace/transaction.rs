@@ -31,6 +31,12 @@ impl Keyspace {
         Ok(response)
     }
 
+    /// Checks that a transaction would be carried out now.
+    pub(super) fn check_commit(&self, request: &TxnRequest) -> Result<(), EtcdError> {
+        self.check_revision(0)?;
+        self.check(request, &self.choose(request), Some(KEYS_READ_MAX))
+    }
+
     /// Answers a transaction that changes nothing.
     ///
     /// # Errors
@@ -92,7 +98,7 @@ impl Keyspace {
         branches
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    pub(crate) fn holds(&self, compare: &Compare) -> bool {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let current = self.revision + i64::from(self.has_changes());
         let mut found = self.at(&range, current).peekable();
@@ -261,7 +267,7 @@ fn value(compare: &Compare) -> &[u8] {
     }
 }
 
-fn is_met(result: CompareResult, ordering: Ordering) -> bool {
+pub(crate) fn is_met(result: CompareResult, ordering: Ordering) -> bool {
     match result {
         CompareResult::Equal => ordering.is_eq(),
         CompareResult::Greater => ordering.is_gt(),

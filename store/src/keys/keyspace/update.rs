@@ -9,6 +9,7 @@ use bytes::Bytes;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
+use super::receipts::TransactionReceipt;
 use super::version::KeyVersion;
 use crate::keys::error::EtcdError;
 use crate::keys::messages::{Operation, TxnRequest, TxnResponse};
@@ -91,6 +92,26 @@ pub enum KeyspaceUpdate {
         writable: WritableKeys,
         /// The client's update.
         update: LeaseUpdate,
+    },
+    /// The operations on keys of a transaction across objects, whose record has the conditions.
+    /// This variant and the following ones need
+    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
+    Planned {
+        /// The operations of the chosen branches, as one branch without comparisons.
+        #[serde(with = "protobuf")]
+        request: TxnRequest,
+        /// Present if the transaction has an idempotency key.
+        receipt: Option<TransactionReceipt>,
+    },
+    /// Keeps the times of later changes, until the history of `object` is released.
+    KeepTimes {
+        /// The name of the object that gets the changes.
+        object: String,
+    },
+    /// Stores the quota of etcd's front ends, for other writers of keys.
+    SetQuota {
+        /// Bytes of the keys and their history above which puts are refused.
+        bytes: u64,
     },
 }
 
@@ -189,20 +210,20 @@ pub enum UpdateEffect {
 }
 
 /// Protobuf inside of records: clients' messages are stored as they came.
-mod protobuf {
+pub(crate) mod protobuf {
     use bytes::Bytes;
     use prost::Message;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<S: Serializer, M: Message>(
+    pub(crate) fn serialize<S: Serializer, M: Message>(
         message: &M,
         to: S,
     ) -> Result<S::Ok, S::Error> {
         Bytes::from(message.encode_to_vec()).serialize(to)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>, M: Message + Default>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, M: Message + Default>(
         from: D,
     ) -> Result<M, D::Error> {
         M::decode(Bytes::deserialize(from)?).map_err(D::Error::custom)

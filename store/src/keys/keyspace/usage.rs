@@ -16,6 +16,11 @@ pub struct CompactedBytes {
 }
 
 impl CompactedBytes {
+    /// True if the keyspace exceeds `quota_bytes`.
+    pub fn exceeds(&mut self, keyspace: &Keyspace, quota_bytes: u64) -> bool {
+        keyspace.bytes as u64 > quota_bytes && self.bytes_in_use(keyspace) > quota_bytes
+    }
+
     /// Bytes that count for the quota. The keyspace holds compacted history until the next
     /// compaction, which needs a new revision: if that counted, a full keyspace would stay full.
     pub fn bytes_in_use(&mut self, keyspace: &Keyspace) -> u64 {

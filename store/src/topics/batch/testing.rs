@@ -23,6 +23,15 @@ pub fn transactional(sent_by: (i64, i16, i32), values: &[&str]) -> Bytes {
     encode(sent_by, TRANSACTIONAL, &records(0, values))
 }
 
+/// A batch of these records, perhaps within a transaction.
+pub fn keyed(sent_by: (i64, i16, i32), is_transactional: bool, records: &[TopicRecord]) -> Bytes {
+    encode(
+        sent_by,
+        if is_transactional { TRANSACTIONAL } else { 0 },
+        records,
+    )
+}
+
 /// Compresses a plain batch with gzip.
 pub fn gzipped(plain: &[u8]) -> Bytes {
     let mut checked = plain[UNCHECKED_BYTES..HEADER_BYTES].to_vec();

@@ -27,6 +27,15 @@ pub fn committing_producer(update: &[u8]) -> Option<i64> {
     }
 }
 
+/// For an update by which a change feed advances, true if this partition gets records by it.
+/// `None` for any other update of a partition.
+pub fn feeds_records(update: &[u8]) -> Option<bool> {
+    match postcard::from_bytes(update) {
+        Ok(PartitionUpdate::Feed { batch, .. }) => Some(batch.is_some()),
+        _ => None,
+    }
+}
+
 fn observation<T>(result: Result<T, KafkaError>) -> Observation {
     match result {
         Ok(_) => Observation::default(),
@@ -135,6 +144,10 @@ fn committed_by(update: &CatalogUpdate) -> Option<(String, Vec<(PartitionName, i
                 .map(|(name, it)| (name.clone(), it.offset))
                 .collect(),
         )),
+        CatalogUpdate::SetOffset(name, offset) => Some((
+            name.group.clone(),
+            vec![((name.topic.clone(), name.partition), *offset)],
+        )),
         CatalogUpdate::CommitTransaction { group, offsets } => Some((
             group.clone(),
             offsets
@@ -181,7 +194,9 @@ impl Inspect for Catalog {
                     .map(|(key, it)| of_setting(&name, key, it.as_deref()))
                     .collect();
             }
-            CatalogUpdate::Commit { .. } | CatalogUpdate::CommitTransaction { .. } => {
+            CatalogUpdate::Commit { .. }
+            | CatalogUpdate::SetOffset(..)
+            | CatalogUpdate::CommitTransaction { .. } => {
                 return committed_by(&update)
                     .map(describe_commit)
                     .unwrap_or_default();
@@ -257,6 +272,11 @@ impl Inspect for TransactionTable {
             TransactionUpdate::End { committed, .. } => of_id(ending(*committed)),
             TransactionUpdate::Extend { .. } => of_id("extend transaction").housekeeping(),
             TransactionUpdate::Forget { .. } => of_id("expire producer").housekeeping(),
+            TransactionUpdate::Stage { .. } => of_id("stage keys").housekeeping(),
+            TransactionUpdate::Count(_) => Effect::whole("count batch").housekeeping(),
+            TransactionUpdate::Refuse { .. } => {
+                of_id("refuse commit").with_detail("its keys could not be written")
+            }
             TransactionUpdate::ExpireIds { .. } => Effect::whole("expire producers"),
             TransactionUpdate::Finish { .. } => of_id("finish transaction").housekeeping(),
         }]
@@ -264,13 +284,15 @@ impl Inspect for TransactionTable {
 
     fn observe(&mut self, position: Position, update: TransactionUpdate) -> Observation {
         let id = update.id().to_owned();
-        let must_forget = matches!(
+        let has_no_entry = matches!(
             update,
-            TransactionUpdate::Forget { .. } | TransactionUpdate::ExpireIds { .. }
+            TransactionUpdate::Forget { .. }
+                | TransactionUpdate::ExpireIds { .. }
+                | TransactionUpdate::Count(_)
         );
         match self.apply(position, update) {
             Ok(()) => {
-                Observation::applied_if(self.get(&id).is_none() == must_forget, "it came too late")
+                Observation::applied_if(self.get(&id).is_none() == has_no_entry, "it came too late")
             }
             refusal => observation(refusal),
         }

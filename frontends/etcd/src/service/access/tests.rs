@@ -3,6 +3,7 @@
 mod changes;
 mod methods;
 mod snapshots;
+mod steps;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -61,6 +61,8 @@ messages! {
         producer_id: i64,
         producer_epoch: i16,
         committed: bool,
+        #[versions(4..)]
+        knows_transaction_abortable: Implied,
         /// The producer goes on under the name in the response (KIP-890).
         #[versions(5..)]
         raises_epoch: Implied,

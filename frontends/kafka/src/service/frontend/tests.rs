@@ -72,6 +72,7 @@ mod share_groups;
 mod transaction_limits;
 mod transactions;
 mod wide;
+mod writable_feeds;
 
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -166,6 +167,7 @@ fn connect_as(cluster: &Cluster, role: Role) -> Log {
 
 fn options(port: u16, client_bytes_per_second: Option<u64>) -> FrontendOptions {
     FrontendOptions {
+        creates_on_use: true,
         name: "kafka".to_owned(),
         address: BrokerAddress {
             host: "here".to_owned(),
@@ -957,9 +959,15 @@ async fn partly_fed_changes_are_read_again() {
     let at = map.put("shoes", "6").await.unwrap();
     let clock = objects.log().host().clock.clone();
     let known = Some(at.0);
-    let mut changes = open_map(objects, "stock".to_owned(), String::new(), known)
-        .await
-        .unwrap();
+    let mut changes = open_map(
+        objects,
+        "stock".to_owned(),
+        String::new(),
+        known,
+        Position::FIRST,
+    )
+    .await
+    .unwrap();
     let told = clock.within(SECOND * 10, changes.next()).await;
     assert_eq!(told.expect("it is there").unwrap().unwrap()[0].0, at.0);
 }

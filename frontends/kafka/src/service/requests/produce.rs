@@ -8,7 +8,7 @@ use milonga_host::BoxFuture;
 use milonga_objects::users::Operation;
 use milonga_store::topics::batch::{BatchHeader, BatchRules};
 use milonga_store::topics::catalog::{PartitionName, TopicEntry};
-use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::ByTopic;
 use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
 use milonga_store::topics::producers::SendOrder;
@@ -19,13 +19,13 @@ use crate::protocol::messages::records::{
     ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition,
 };
 use crate::protocol::request::RequestHeader;
+use crate::service::feed_writes::{FeedBatch, write_batch};
 use crate::service::metrics::count_request;
 use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::topic_keys::{
     TopicTarget, mark_forbidden, named_entries, with_keys, with_names,
 };
-use crate::service::services::Services;
 use crate::service::transactions::QueuedBegins;
 use crate::state::retries::ConnectionSequences;
 
@@ -106,7 +106,7 @@ pub(crate) async fn produce(
         async move {
             (
                 partition,
-                write(services, target, name, records, order, options).await,
+                write(context, target, name, records, order, options).await,
             )
         }
     };
@@ -120,6 +120,10 @@ pub(crate) async fn produce(
     Box::pin(async move {
         let has_begun = added.unwrap_or_default().are_written().await;
         let outcomes = answer_each(queued, |_, (partition, pending)| async move {
+            let (pending, message) = match pending {
+                Ok(pending) => (Ok(pending), None),
+                Err(AdminError { error, message }) => (Err(error), message),
+            };
             let stored = await_stored(pending).await.map_err(|error| match error {
                 KafkaError::InvalidTransactionState if !has_begun => KafkaError::NotWritten,
                 KafkaError::InvalidTransactionState if knows_abortable => {
@@ -127,23 +131,26 @@ pub(crate) async fn produce(
                 }
                 other => other,
             });
-            (partition, stored)
+            (partition, stored, message)
         })
         .await;
         count_request(header.api, clock.now().since(began));
 
         if options.acks == 0 {
-            let error = entries_in(&outcomes).find_map(|(_, (_, stored))| stored.err());
+            let error = entries_in(&outcomes).find_map(|(_, (_, stored, _))| stored.err());
             return error.map_or(Ok(None), Err);
         }
 
-        let answers = map_each(outcomes, |_, (partition, stored)| ProducedPartition {
-            partition,
-            error_code: KafkaError::produce_code_of(&stored, knows_storage_errors),
-            base_offset: stored.map_or(-1, |it| it.offset.cast_signed()),
-            log_append_time_ms: stored.ok().and_then(|it| it.append_ms).unwrap_or(-1),
-            log_start_offset: stored.map_or(-1, |it| it.log_start.cast_signed()),
-            ..Default::default()
+        let answers = map_each(outcomes, |_, (partition, stored, error_message)| {
+            ProducedPartition {
+                partition,
+                error_message,
+                error_code: KafkaError::produce_code_of(&stored, knows_storage_errors),
+                base_offset: stored.map_or(-1, |it| it.offset.cast_signed()),
+                log_append_time_ms: stored.ok().and_then(|it| it.append_ms).unwrap_or(-1),
+                log_start_offset: stored.map_or(-1, |it| it.log_start.cast_signed()),
+                ..Default::default()
+            }
         });
         let response = ProduceResponse {
             topics: with_keys(keys, answers),
@@ -204,42 +211,63 @@ async fn await_stored(
 
 /// Checks a batch, and queues it.
 async fn write(
-    services: &Services,
+    context: RequestContext<'_>,
     target: TopicTarget,
-    (topic, partition): PartitionName,
+    (topic, number): PartitionName,
     batch: Bytes,
     order: SendOrder,
     options: WriteOptions,
-) -> Result<PendingBatch, KafkaError> {
+) -> Result<PendingBatch, AdminError> {
+    let services = context.services;
     if !(ACKS_ALL..=1).contains(&options.acks) {
-        return Err(KafkaError::InvalidAcks);
+        return Err(KafkaError::InvalidAcks.into());
     }
     target.check()?;
     if services.membership.is_offline() {
-        return Err(KafkaError::NotWritten);
+        return Err(KafkaError::NotWritten.into());
     }
     options.added?;
 
     // First, since this may bring the topic into this copy of the catalogue.
-    let partition = target.open(services, &topic, partition).await?;
+    let partition = target.open(services, &topic, number).await?;
     let log_replicas = services.namespace.log_replicas().await?;
     let limits = services
         .namespace
         .topic(&topic, |TopicEntry { settings, .. }| {
-            // A change feed accepts no other records.
-            if settings.contains_key(CHANGES) {
-                return Err(KafkaError::TopicForbidden);
-            }
             if options.acks == ACKS_ALL && replicas_min(settings) > log_replicas.into() {
                 return Err(KafkaError::NotEnoughReplicas);
             }
-            Ok(batch_limits(settings))
+            Ok((batch_limits(settings), settings.contains_key(CHANGES)))
         });
+    let (limits, is_feed) = limits.ok_or(KafkaError::UnknownTopic)??;
     let rules = BatchRules {
         allows_transaction: options.is_transactional,
-        limits: limits.ok_or(KafkaError::UnknownTopic)??,
+        limits,
         now_ms: services.namespace.clock().wall_ms().cast_signed(),
     };
+
+    if is_feed {
+        let sent = FeedBatch {
+            partition: &partition,
+            number,
+            batch: &batch,
+            order,
+            rules,
+            adopted: services
+                .membership
+                .adopted()
+                .ok_or(KafkaError::NotWritten)?,
+        };
+        // Waiting here keeps the batches of a connection in order.
+        Box::pin(write_batch(&services.namespace, context.access, sent)).await?;
+        // The records get no offsets, but Kafka Streams would log a warning for each -1.
+        let offset = known_offset(partition.view.read_stale(|it| it.bounds().1));
+        return Ok(PendingBatch {
+            partition,
+            offset,
+            append_ms: None,
+        });
+    }
 
     if rules.decompresses(&batch) {
         tokio::task::yield_now().await;
@@ -285,7 +313,11 @@ async fn refuse_unless_stored(
         replicated.map_err(|_| KafkaError::TimedOut)?;
     }
 
+    Ok(known_offset(offset))
+}
+
+fn known_offset(offset: u64) -> oneshot::Receiver<AppendResult> {
     let (answer, answered) = oneshot::channel();
     let _ = answer.send(Ok(offset));
-    Ok(answered)
+    answered
 }

@@ -125,7 +125,18 @@ pub(super) async fn end(context: RequestContext<'_>, request: EndTxnRequest) -> 
             ended.await.map(|()| producer)
         }
     };
-    let next = next.await;
+    let abortable = if request.knows_transaction_abortable.holds() {
+        KafkaError::TransactionAbortable
+    } else {
+        KafkaError::ProducerStateLost
+    };
+    let next = next.await.map_err(|error| match error {
+        KafkaError::TransactionAbortable => abortable,
+        KafkaError::InvalidTransactionState if request.committed && transactions.is_refused(id) => {
+            abortable
+        }
+        other => other,
+    });
 
     EndTxnResponse {
         error_code: code_of(next, request.knows_producer_fenced),

@@ -93,3 +93,18 @@ async fn pages_of_any_size_have_each_partition_once() {
         assert_eq!(cursor, None);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn creation_on_first_use_can_be_turned_off() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let options = FrontendOptions {
+        creates_on_use: false,
+        ..options(1, None)
+    };
+    let front = Frontend::open(&connect(&cluster), options).await.unwrap();
+
+    let early = look_up(&front, "t", TopicId::default()).await;
+
+    assert_eq!(early.error_code, KafkaError::UnknownTopic.code());
+    create(&front, "t").await;
+}

@@ -32,7 +32,7 @@ pub(super) async fn send(
 }
 
 /// Returns the producer's next name, or the error code.
-async fn end(
+pub(super) async fn end(
     front: &Frontend,
     version: i16,
     producer: ProducerName,

@@ -395,3 +395,31 @@ async fn set(
     .results[0]
         .error_code
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_record_for_a_writable_feed_needs_the_grant_for_its_key() {
+    let bench = LoginBench::new().await;
+    bench
+        .front
+        .topics()
+        .create("f", None, writable_feeds::writable("etcd:/"))
+        .await
+        .unwrap();
+    let grants = [
+        (Operation::Write, Kind::Topic, "f"),
+        (Operation::Write, Kind::Key, "/own"),
+    ];
+    let mut connection = bench.add("shop", &grants).await;
+
+    for (key, code) in [("/own", 0), ("/other", 29)] {
+        let request = write_request(None, "f", 0, of_records(&[TopicRecord::new(key, "")]));
+        let answer = &send(&mut connection, request).await.topics[0].partitions[0];
+        assert_eq!(answer.error_code, code);
+        assert!(
+            answer
+                .error_message
+                .as_ref()
+                .map_or(code == 0, |it| it.contains(key))
+        );
+    }
+}

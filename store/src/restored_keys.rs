@@ -5,6 +5,7 @@ use milonga_wire::Position;
 
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use crate::keys::revision_jump::revision_after_restore;
+use crate::topics::namespace_admin;
 
 /// The names of all keyspaces.
 ///
@@ -26,6 +27,8 @@ pub async fn skip_lost_revisions(
     name: &str,
     unless_served_since: Option<Position>,
 ) -> Result<Option<i64>, OpenError> {
+    // The copy may end between a transaction and its outcome.
+    namespace_admin::register(objects);
     let view: View<Keyspace> = objects.open(name).await?;
     let read = |keyspace: &Keyspace| {
         // Each front end renews a lease of its own.

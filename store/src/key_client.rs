@@ -9,6 +9,7 @@ use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use crate::keys::messages::{
     DeleteRangeRequest, KeyValue, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use crate::topics::namespace_admin;
 
 /// The keys that etcd's clients see. All calls are linearizable with theirs.
 ///
@@ -23,7 +24,7 @@ pub struct KeyClient {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// Definite: the key is empty, the request exceeds 1.5 MiB, or an import is running.
+    /// Definite: the key is empty or reserved, the request exceeds 1.5 MiB, or an import is running.
     #[error(transparent)]
     Refused(#[from] EtcdError),
     /// The keyspace could not be read.
@@ -40,6 +41,8 @@ impl KeyClient {
     /// # Errors
     /// [`OpenError`].
     pub async fn open(objects: &Objects, name: &str) -> Result<Self, OpenError> {
+        // To decide a transaction whose writer has died.
+        namespace_admin::register(objects);
         Ok(Self {
             view: objects.open(name).await?,
         })
@@ -75,6 +78,7 @@ impl KeyClient {
             ..PutRequest::default()
         };
         check::put(&request)?;
+        check::storable(&request.key)?;
         self.change(Operation::Put(request)).await
     }
 
