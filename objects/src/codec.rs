@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use milonga_wire::limits::ENTRY_BYTES_MAX;
+use milonga_wire::limits::{ENTRY_BYTES_MAX, STREAMS_PER_ENTRY_MAX};
 use milonga_wire::{Position, StreamId, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,39 @@ pub(crate) enum ObjectRecord<'a> {
     Wide(WideRecord, #[serde(skip)] &'a [u8]),
     /// The object was removed, and its history is about to be freed. All copies stop here.
     End,
+    /// Stands for the decisions of transactions that have committed. From feature level 2 on.
+    Committed(Vec<ListedCommit>),
+}
+
+/// Transactions in one [`ObjectRecord::Committed`].
+pub(crate) const LISTED_COMMITS_MAX: usize = 1_024;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ListedCommit {
+    of: Position,
+    /// Bit n is set if the transaction is in the n-th lowest stream of the listing record.
+    streams: u64,
+}
+
+const _: () = assert!(STREAMS_PER_ENTRY_MAX <= u64::BITS as usize);
+
+impl ListedCommit {
+    pub(crate) fn new(of: Position, own: &[StreamId], all: &BTreeSet<StreamId>) -> Self {
+        let numbered = (0..u64::BITS).zip(all).filter(|(_, it)| own.contains(it));
+        let streams = numbered.map(|(bit, _)| 1_u64 << bit).sum();
+        Self { of, streams }
+    }
+
+    fn decision(&self, all: &BTreeSet<StreamId>) -> (Vec<StreamId>, TransactionDecision) {
+        let own = (0..u64::BITS)
+            .zip(all)
+            .filter(|(bit, _)| self.streams & (1 << bit) != 0);
+        let decision = TransactionDecision {
+            of: self.of,
+            verdict: TransactionOutcome::Committed,
+        };
+        (own.map(|(_, stream)| *stream).collect(), decision)
+    }
 }
 
 /// Header of a record of a large update (`wide/parts.rs`) or a wide transaction (`wide/groups.rs`).
@@ -346,11 +379,33 @@ impl ObjectRecord<'_> {
             | ObjectRecord::Wide(_, bytes)
             | ObjectRecord::Value(bytes) => *bytes = rest,
             ObjectRecord::Commit(commit) => commit.check().and(check_end(rest))?,
-            ObjectRecord::Decision(_) | ObjectRecord::Manifest(_) | ObjectRecord::End => {
+            ObjectRecord::Committed(all) if all.len() > LISTED_COMMITS_MAX => {
+                return Err(OperationError::malformed("too many outcomes"));
+            }
+            ObjectRecord::Decision(_)
+            | ObjectRecord::Committed(_)
+            | ObjectRecord::Manifest(_)
+            | ObjectRecord::End => {
                 check_end(rest)?;
             }
         }
         Ok(record)
+    }
+
+    /// The outcomes that this record of `streams` publishes, each with the streams that it is for.
+    pub(crate) fn decisions(
+        self,
+        streams: Vec<StreamId>,
+    ) -> Vec<(Vec<StreamId>, TransactionDecision)> {
+        if let Self::Decision(decision) = self {
+            return vec![(streams, decision)];
+        }
+        let Self::Committed(listed) = self else {
+            return vec![];
+        };
+
+        let streams = streams.into_iter().collect();
+        listed.iter().map(|it| it.decision(&streams)).collect()
     }
 }
 
@@ -462,7 +517,7 @@ pub fn kind_of_record(bytes: &[u8]) -> Result<&'static str, OperationError> {
     Ok(match ObjectRecord::parse(bytes)? {
         ObjectRecord::Update(_) | ObjectRecord::Once(..) => "update",
         ObjectRecord::Commit(_) => "transaction",
-        ObjectRecord::Decision(_) => "decision",
+        ObjectRecord::Decision(_) | ObjectRecord::Committed(_) => "decision",
         ObjectRecord::Chunk(..) => "part of a snapshot",
         ObjectRecord::Manifest(_) => "snapshot",
         ObjectRecord::Value(_) => "value",
@@ -504,6 +559,10 @@ pub(crate) fn wide(head: WideRecord, rest: &[u8]) -> Bytes {
 
 pub(crate) fn decision(decision: TransactionDecision) -> Result<Bytes, TooLarge> {
     with_bytes("a decision", &ObjectRecord::Decision(decision), b"")
+}
+
+pub(crate) fn committed(listed: Vec<ListedCommit>) -> Bytes {
+    begin(&ObjectRecord::Committed(listed)).into()
 }
 
 pub(crate) fn manifest(manifest: SnapshotManifest) -> Result<Bytes, TooLarge> {

@@ -40,6 +40,7 @@ use crate::replay::followers::Followers;
 use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, append_decisions};
 use crate::replay::state::{DecisionList, DirectoryLookup, ReplayState};
 use crate::replay::view_table::ViewTable;
+use crate::transaction::shared_outcomes;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
 /// trimmed so soon; this process could not replay trimmed records that it has missed.
@@ -122,8 +123,8 @@ pub(crate) struct KnownLosses {
 struct ReplayRounds {
     /// A task that publishes missing decisions is running.
     is_publishing: bool,
-    /// The outcomes of own transactions that wait to be published; `None` if no task does that.
-    own_decisions: Option<DecisionList>,
+    /// Own commits that wait to be published, with their streams; `None` if no task does that.
+    own_commits: Option<Vec<(Position, Vec<StreamId>)>>,
     /// The task that runs rounds. Their waiters keep it alive.
     task: Weak<DropGuard>,
     /// Highest number of a round that a caller has waited for.
@@ -609,25 +610,42 @@ impl Objects {
         }
     }
 
-    /// Publishes outcomes in the background: at once after a quiet time, and otherwise together
-    /// with those of the next [`PUBLISH_PAUSE`].
-    pub(crate) fn publish_soon(&self, mut decisions: DecisionList) {
-        match &mut self.shared.rounds.lock().own_decisions {
-            Some(waiting) => return waiting.extend(decisions),
+    /// Publishes a commit in the background: at once after a quiet time, and otherwise in one
+    /// record with those of the next [`PUBLISH_PAUSE`].
+    pub(crate) fn publish_soon(&self, of: Position, streams: Vec<StreamId>) {
+        match &mut self.shared.rounds.lock().own_commits {
+            Some(waiting) => return waiting.push((of, streams)),
             idle @ None => *idle = Some(vec![]),
         }
 
         let objects = self.clone();
+        let mut commits = vec![(of, streams)];
         self.log().host().tasks.spawn(async move {
-            while !decisions.is_empty() {
-                objects.publish(decisions).await;
+            while !commits.is_empty() {
+                objects.publish_commits(&commits).await;
                 objects.log().host().clock.sleep(PUBLISH_PAUSE).await;
 
-                let waiting = &mut objects.shared.rounds.lock().own_decisions;
-                decisions = waiting.take().unwrap_or_default();
-                *waiting = (!decisions.is_empty()).then(Vec::new);
+                let waiting = &mut objects.shared.rounds.lock().own_commits;
+                commits = waiting.take().unwrap_or_default();
+                *waiting = (!commits.is_empty()).then(Vec::new);
             }
         });
+    }
+
+    /// Like [`Objects::publish`], in shared records.
+    async fn publish_commits(&self, commits: &[(Position, Vec<StreamId>)]) {
+        let log = &self.shared.reserve;
+        let appends = shared_outcomes::pack(commits)
+            .into_iter()
+            .map(|(record, streams)| async move { log.append_to(record, &streams).await });
+        if let Some(error) = join_all(appends).await.into_iter().find_map(Result::err) {
+            return tracing::debug!(%error, "could not publish commits");
+        }
+
+        let mut state = self.replay_state();
+        for (of, _) in commits {
+            state.note_published(*of);
+        }
     }
 
     /// Queries the end and replays up to it. Meanwhile own updates may be applied.

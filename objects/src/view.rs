@@ -497,6 +497,7 @@ impl<O: Object> View<O> {
             | ObjectRecord::End
             | ObjectRecord::Wide(..)
             | ObjectRecord::Decision(_)
+            | ObjectRecord::Committed(_)
             | ObjectRecord::Manifest(_) => Ok(vec![]),
         }
     }

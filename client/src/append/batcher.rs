@@ -352,6 +352,7 @@ mod tests {
             },
             positions: positions.map(|p| p.map(Position)).to_vec(),
             before: None,
+            time_ms: None,
             unknown: vec![at(12, 2, 2)],
             why: None,
         };

@@ -647,10 +647,12 @@ impl Player {
             let mut state = self.replay_state.lock();
             for entry in entries {
                 if let EntryKind::Data { streams, .. } = &entry.kind
-                    && let Some(Ok(ObjectRecord::Decision(decision))) =
+                    && let Some(Ok(record)) =
                         entry.payload().map(|bytes| ObjectRecord::parse(bytes))
                 {
-                    state.add_decision(streams_of(streams), decision);
+                    for (published, decision) in record.decisions(streams_of(streams)) {
+                        state.add_decision(published, decision);
+                    }
                 }
             }
             drop(state);

@@ -308,13 +308,14 @@ impl ReplayState {
                 });
             }
             // Replicas that need the decision have searched for it ahead of replay.
-            Ok(ObjectRecord::Decision(decision)) => {
-                let published = streams_of(links);
-                let unpublished = self.unpublished.get(&decision.of);
-                if unpublished.is_some_and(|(streams, _)| is_same_set(&published, streams)) {
-                    self.unpublished.remove(&decision.of);
+            Ok(record @ (ObjectRecord::Decision(_) | ObjectRecord::Committed(_))) => {
+                for (published, decision) in record.decisions(streams_of(links)) {
+                    let unpublished = self.unpublished.get(&decision.of);
+                    if unpublished.is_some_and(|(streams, _)| is_same_set(&published, streams)) {
+                        self.unpublished.remove(&decision.of);
+                    }
+                    self.note_outcome(decision.of, &published);
                 }
-                self.note_outcome(decision.of, &published);
             }
             Ok(ObjectRecord::Wide(WideRecord::Begin, _)) => self.note_open(position, links),
             Ok(ObjectRecord::Wide(WideRecord::Finished(begin), _)) => {

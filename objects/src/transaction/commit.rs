@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use milonga_client::{EntryKind, Log};
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, Span, Stamp};
+use milonga_wire::{Position, Span, Stamp, StreamId};
 
 use crate::codec::{
     AbortReason, EncodedChange, IdempotencyKey, ObjectId, ObjectRecord, TransactionDecision,
@@ -141,7 +141,15 @@ pub struct TransactionBuilder {
     isolation: Isolation,
     once: Option<IdempotencyKey>,
     attempts: u32,
-    publishes_in_background: bool,
+    publishing: PublishMode,
+}
+
+/// The way in which a writer publishes the outcome of its transaction.
+#[derive(Clone, Copy)]
+enum PublishMode {
+    Awaited,
+    Background,
+    Together,
 }
 
 impl Objects {
@@ -169,7 +177,7 @@ impl Objects {
             isolation: Isolation::default(),
             once: None,
             attempts: u32::MAX,
-            publishes_in_background: false,
+            publishing: PublishMode::Awaited,
         }
     }
 
@@ -197,13 +205,13 @@ impl Objects {
         &self,
         encoded: &TransactionRecord,
     ) -> Result<(Position, TransactionOutcome), DecideError> {
-        self.commit_and_publish(encoded, false).await
+        self.commit_and_publish(encoded, PublishMode::Awaited).await
     }
 
     async fn commit_and_publish(
         &self,
         encoded: &TransactionRecord,
-        in_background: bool,
+        mode: PublishMode,
     ) -> Result<(Position, TransactionOutcome), DecideError> {
         let log = self.log_for(encoded.space);
         if encoded.is_wide(log.caller()) {
@@ -233,18 +241,33 @@ impl Objects {
         })?;
 
         if encoded.needs_decision {
-            let decision = TransactionDecision {
-                of: position,
-                verdict: verdict.clone(),
-            };
-            let decisions = vec![(encoded.streams.clone(), decision)];
-            if in_background {
-                self.publish_soon(decisions);
-            } else {
-                Box::pin(self.publish(decisions)).await;
+            let streams = encoded.streams.clone();
+            match (mode, &verdict) {
+                (PublishMode::Together, TransactionOutcome::Committed) => {
+                    self.publish_soon(position, streams);
+                }
+                (PublishMode::Together | PublishMode::Background, _) => {
+                    log.host()
+                        .tasks
+                        .spawn(self.publish_one(position, streams, verdict.clone()));
+                }
+                (PublishMode::Awaited, _) => {
+                    self.publish_one(position, streams, verdict.clone()).await;
+                }
             }
         }
         Ok((position, verdict))
+    }
+
+    fn publish_one(
+        &self,
+        of: Position,
+        streams: Vec<StreamId>,
+        verdict: TransactionOutcome,
+    ) -> BoxFuture<'static, ()> {
+        let objects = self.clone();
+        let decision = TransactionDecision { of, verdict };
+        Box::pin(async move { objects.publish(vec![(streams, decision)]).await })
     }
 
     /// Appends a transaction. Returns its position, and its outcome if that needs no confirmed end.
@@ -303,10 +326,20 @@ impl TransactionBuilder {
     /// That append tells the outcome to replicas that have not opened the objects which were read.
     /// If this process ends before it, they stall for about a second, and then decide by themselves
     /// (X4). So this suits servers, and not commands that end after their transaction.
-    /// The outcomes of frequent transactions are appended together, twenty times a second.
     #[must_use]
     pub fn publish_in_background(mut self) -> Self {
-        self.publishes_in_background = true;
+        self.publishing = PublishMode::Background;
+        self
+    }
+
+    /// Like [`TransactionBuilder::publish_in_background`], but all such commits of a twentieth of a
+    /// second share one record. Replicas that wait for an outcome wait that much longer.
+    ///
+    /// That record is in the streams of all those transactions, so a reader of one must be allowed
+    /// to read all. Like [`Transaction::require`], this needs feature level 2.
+    #[must_use]
+    pub fn publish_together(mut self) -> Self {
+        self.publishing = PublishMode::Together;
         self
     }
 
@@ -370,7 +403,7 @@ impl TransactionBuilder {
 
             let committed = self
                 .objects
-                .commit_and_publish(&attempt.encoded, self.publishes_in_background);
+                .commit_and_publish(&attempt.encoded, self.publishing);
             let (position, verdict) = Box::pin(committed).await?;
             let repeats = match verdict {
                 TransactionOutcome::Committed => None,
@@ -554,6 +587,7 @@ impl TransactionBuilder {
                         }
                 }),
                 ObjectRecord::Decision(_)
+                | ObjectRecord::Committed(_)
                 | ObjectRecord::Chunk(..)
                 | ObjectRecord::Manifest(_)
                 | ObjectRecord::End

@@ -12,6 +12,7 @@ pub(crate) mod part;
 pub(crate) mod past_outcome;
 mod publish;
 pub(crate) mod read_write_set;
+pub(crate) mod shared_outcomes;
 
 #[cfg(test)]
 pub(crate) mod undecided_tests;

@@ -214,23 +214,23 @@ impl Objects {
 /// Keeps in `open` the positions and streams of the records that may begin a transaction whose
 /// outcome is missing.
 fn track_open(open: &mut BTreeMap<Position, Vec<StreamId>>, record: StreamRecord) {
+    let mut close = |of, published: &[StreamId]| {
+        if open.get(&of).is_some_and(|it| is_same_set(published, it)) {
+            open.remove(&of);
+        }
+    };
+
     let first_part = PartHead::of_first(&record.payload).map(|(_, part)| part);
     let may_begin = match ObjectRecord::parse(first_part.unwrap_or(&record.payload)) {
         Ok(ObjectRecord::Commit(commit)) => !commit.needs_no_decision(),
         Ok(ObjectRecord::Wide(WideRecord::Begin, _)) => true,
-        Ok(
-            ObjectRecord::Decision(TransactionDecision { of, .. })
-            | ObjectRecord::Wide(WideRecord::Finished(of), _),
-        ) => {
-            if open
-                .get(&of)
-                .is_some_and(|it| is_same_set(&record.streams, it))
-            {
-                open.remove(&of);
+        Ok(ObjectRecord::Wide(WideRecord::Finished(of), _)) => return close(of, &record.streams),
+        Ok(other) => {
+            for (published, decision) in other.decisions(record.streams) {
+                close(decision.of, &published);
             }
-            false
+            return;
         }
-        Ok(_) => false,
         // Unlike an update, a transaction cannot be parsed from its first part.
         Err(_) => first_part.is_some(),
     };

@@ -187,10 +187,10 @@ impl TransactionRecord {
     /// True if `caller` cannot append it to all of its streams at once, but to the written ones.
     pub(crate) fn is_wide(&self, caller: &Caller) -> bool {
         let may_write = |streams: &[StreamId]| streams.iter().all(|it| caller.may_write_to(*it));
+        // Only the servers know whether a user may write to the objects that it has read.
         self.streams.len() > STREAMS_PER_ENTRY_MAX
             || !may_write(&self.streams) && may_write(&self.written)
-// Only the servers know whether a user may write to the objects that it has read.
-|| caller.role == milonga_wire::Role::User && self.streams.len() > self.written.len()
+            || caller.role == milonga_wire::Role::User && self.streams.len() > self.written.len()
     }
 }
 

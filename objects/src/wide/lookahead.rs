@@ -257,11 +257,13 @@ pub(crate) async fn find_decision(
 ) -> Result<Option<TransactionOutcome>, PlayError> {
     let mut ahead = Lookahead::new(log, stream, of.next());
     while let Some(record) = ahead.next().await? {
-        if let Ok(ObjectRecord::Decision(decision)) = ObjectRecord::parse(&record.payload)
-            && decision.of == of
-            && is_same_set(&record.streams, streams)
-        {
-            return Ok(Some(decision.verdict));
+        let Ok(parsed) = ObjectRecord::parse(&record.payload) else {
+            continue;
+        };
+        for (published, decision) in parsed.decisions(record.streams) {
+            if decision.of == of && is_same_set(&published, streams) {
+                return Ok(Some(decision.verdict));
+            }
         }
     }
     Ok(None)

@@ -9,12 +9,13 @@ use milonga_wire::{Position, Role, Span};
 use miniature::Cluster;
 use serde_json::{Value, json};
 
-use super::{json, steps};
+use super::{Transactor, TransactorLifetime, json, steps};
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use crate::keys::messages::{Operation, TxnRequest};
 use crate::topics::catalog::{Catalog, CatalogUpdate};
 use crate::{
-    EtcdError, GroupPartition, Store, StoreError, StoreOutcome, StoreTransaction, TopicRecord,
+    DEFAULT_KEYSPACE, EtcdError, GroupPartition, Store, StoreError, StoreOutcome, StoreTransaction,
+    TopicRecord,
 };
 
 /// A cluster with the topic `t`, which has one partition.
@@ -100,14 +101,14 @@ impl Shop {
         self.keyspace.read(Keyspace::revision).await.unwrap()
     }
 
-    async fn count_transactions(&self) -> usize {
+    async fn count_records(&self, kind: &str) -> usize {
         let span = Span::new(Position::FIRST, self.log().end().await.unwrap().counter);
         let entries = self.log().read_range(span).await.unwrap();
         entries
             .iter()
             .filter(|it| {
                 it.payload()
-                    .is_some_and(|it| kind_of_record(it) == Ok("transaction"))
+                    .is_some_and(|it| kind_of_record(it) == Ok(kind))
             })
             .count()
     }
@@ -173,7 +174,7 @@ async fn of_two_rivals_one_writes_its_key_record_and_offset_and_the_other_nothin
             (false, 3)
         );
         assert_eq!(
-            shop.count_transactions().await,
+            shop.count_records("transaction").await,
             3,
             "the rival has appended its plan"
         );
@@ -209,7 +210,33 @@ async fn writes_that_leave_the_conditions_true_cause_no_second_attempt() {
             Some(done.revision.cast_unsigned() - 2)
         );
     }
-    assert_eq!(shop.count_transactions().await, 31);
+    assert_eq!(shop.count_records("transaction").await, 31);
+}
+
+/// A reader that missed an outcome would decide that transaction, and publish it again.
+#[tokio::test(start_paused = true)]
+async fn a_server_publishes_its_commits_in_few_records_which_serve_all_readers() {
+    let shop = Shop::new().await;
+    shop.create("wide", 4, &[]).await;
+    let store = connect(&shop.cluster);
+    let server = Transactor::new(
+        store.objects(),
+        DEFAULT_KEYSPACE,
+        TransactorLifetime::Server,
+    );
+
+    for number in 0..20 {
+        let record = TopicRecord::new(number.to_string(), "v");
+        let sale = StoreTransaction::new().put("k", "v").send("wide", record);
+        server.commit(&sale, &|_, _| true).await.unwrap();
+    }
+
+    let mut count = 0;
+    for partition in 0..4 {
+        count += shop.records("wide", partition).await.len();
+    }
+    shop.keyspace.snapshot().await.unwrap();
+    assert_eq!((count, shop.count_records("decision").await), (20, 2));
 }
 
 /// TXN-1: the keyspace would refuse the put only when it applies it.
@@ -437,7 +464,7 @@ async fn one_wrong_step_refuses_all_and_is_named() {
         let text = shop.run_json(asked).await.unwrap_err().to_string();
         assert!(text.contains(expected), "{text}");
     }
-    assert_eq!(shop.count_transactions().await, 0);
+    assert_eq!(shop.count_records("transaction").await, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -354,7 +354,7 @@ impl Transactor {
     fn builder(&self) -> TransactionBuilder {
         match self.lifetime {
             TransactorLifetime::Program => self.objects.transaction(),
-            TransactorLifetime::Server => self.objects.transaction().publish_in_background(),
+            TransactorLifetime::Server => self.objects.transaction().publish_together(),
         }
     }
 

@@ -44,6 +44,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
 }
 
 async fn run(world: &World, profile: &Profile) -> Result<(), String> {
+    world.upgrade_programs();
     let random = world.random("scenario");
     let shape = Shape::draw(&random);
     let cluster = Cluster::start(world, profile, &shape).await?;

@@ -411,7 +411,15 @@ async fn a_key_its_record_its_offset_and_its_change_feed_are_one_event() {
         .await;
 
     let page = ask!(world, timeline, {"limit": 10}).items;
-    assert_eq!(lines(&page[..1]), ["?"]);
+    assert_eq!(
+        lines(&page[..1]),
+        [
+            "applied etcd: put shoes = 6 (revision 2)",
+            "applied kafka: produce sales shoes = sold (partition 0, offset 0)",
+            "applied kafka: commit offset g = 1 (sales/0)",
+            "applied kafka: produce changes shoes = 6 (partition 0, offset 0) (change feed, for revision 2)"
+        ]
+    );
     assert_eq!(
         world.newest().await.len(),
         1,

@@ -137,7 +137,7 @@ async fn write_at_once(
     all: &[KeyWrites],
 ) -> Result<(), AdminError> {
     let table = &namespace.transactions;
-    let transaction = namespace.objects().transaction().publish_in_background();
+    let transaction = namespace.objects().transaction().publish_together();
     let written = transaction.run(|write| {
         if let Some(sequence) = sequence {
             match write.state_of(table)?.is_next(&sequence) {

@@ -130,6 +130,7 @@ impl StoredValue {
                 })
             }
             ObjectRecord::Decision(_)
+            | ObjectRecord::Committed(_)
             | ObjectRecord::Chunk(..)
             | ObjectRecord::Manifest(_)
             | ObjectRecord::End

@@ -150,7 +150,7 @@ impl Teller {
             };
             match done {
                 Err(why) if is_defect(&why) => {
-                    world.violation(format!("I28: {}: {why}", self.machine.name))
+                    world.violation(format!("I28: {}: {why}", self.machine.name));
                 }
                 Err(why) => world.note(&format!("{}: {why}", self.machine.name)),
                 Ok(()) => {}

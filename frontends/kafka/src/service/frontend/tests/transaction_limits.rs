@@ -69,7 +69,7 @@ async fn a_stale_epoch_forces_an_abort_once_the_offsets_are_in_the_transaction()
 #[test]
 fn a_first_batch_after_a_marker_must_begin_with_0_only_if_the_marker_raised_the_epoch() {
     for (epoch, expected) in [(4, Err(KafkaError::OutOfOrderSequence)), (3, Ok(None))] {
-        let mut producers = ProducerTable::default();
+        let mut producers: ProducerTable = ProducerTable::default();
         producers.touch(Position(1), 7, 3);
         producers.touch(Position(2), 7, epoch).ended = Some(Position(0));
         let header = BatchHeader::parse(&transactional((7, epoch, 5), &["a"])).unwrap();

@@ -285,7 +285,7 @@ async fn a_producer_of_the_original_cluster_stages_nothing() {
     let producer = bench.open_transaction().await;
     assert_eq!(stage(&bench.front, producer, 0, &[put("/a", "")]).await, 0);
     let other = CatalogUpdate::Adopt {
-        cluster: milonga_wire::ClusterId([9; 16]),
+        cluster: milonga_wire::ClusterId([77; 16]),
     };
     bench.front.namespace().change(&other).await.unwrap();
 
