@@ -24,7 +24,7 @@ pub struct KeyClient {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// Definite: the key is empty or reserved, the request exceeds 1.5 MiB, or an import is running.
+    /// Definite: the key is empty or reserved, the request exceeds 1.5 MiB, or an import runs.
     #[error(transparent)]
     Refused(#[from] EtcdError),
     /// The keyspace could not be read.

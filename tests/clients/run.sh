@@ -106,7 +106,7 @@ kubernetes_packages() {
 }
 
 kubernetes_storage_packages() {
-    cp -r "$here/kubernetes_storage" "$WORK" && harness_packages || return
+    cp -R "$here/kubernetes_storage" "$WORK" && harness_packages || return
     nice go -C "$WORK/kubernetes_storage" test -mod=mod -vet=off -c k8s.io/apiserver/pkg/storage/etcd3
 }
 
@@ -218,7 +218,7 @@ rust_program() {
     python_packages grpcio-tools==1.62.3 || return
     printf '#!/bin/sh\nexec %s -m grpc_tools.protoc "$@"\n' "$python" >"$WORK/protoc"
     chmod +x "$WORK/protoc"
-    cp -r "$here/rust_etcd_client" "$WORK/rust" || return
+    cp -R "$here/rust_etcd_client" "$WORK/rust" || return
     PROTOC=$WORK/protoc cargo build --manifest-path "$WORK/rust/Cargo.toml" --target-dir "$WORK/rust/target"
 }
 
@@ -237,7 +237,7 @@ bank_packages() {
 # Builds in a copy, which leaves the repository clean. ORDERS: a build of examples/rust.
 build_examples() {
     local repository=$here/../.. copy=$WORK/examples
-    cp -r "$repository/examples" "$copy" && harness_packages --requirement "$copy/python/requirements.txt" || return
+    cp -R "$repository/examples" "$copy" && harness_packages --requirement "$copy/python/requirements.txt" || return
     go -C "$copy/go" build && mvn -q -B -f "$copy/java" dependency:copy-dependencies || return
     [ -n "${ORDERS:-}" ] || cargo build --locked --manifest-path "$repository/Cargo.toml" -p orders || return
     cp "${ORDERS:-${CARGO_TARGET_DIR:-$repository/target}/debug/orders}" "$copy/rust/orders"

@@ -356,7 +356,7 @@ enum TransactionsSnapshot {
     /// Followed by each transactional id with its entry.
     V1,
     /// Written only once a writable change feed was used. Followed by one item with the producers
-    /// of such feeds and the refused ids, by so many ids with their staged writes, and then as `V1`.
+    /// of such feeds and the refused ids, by so many ids with their staged writes, then as `V1`.
     V2 { staged: usize },
 }
 

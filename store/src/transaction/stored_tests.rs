@@ -67,7 +67,7 @@ fn conditions_receipts_and_times_keep_their_bytes() {
 
 #[test]
 fn staged_keys_keep_their_bytes() {
-    let producer = ProducerName { id: 7, epoch: 2 };
+    let producer = ProducerName::first(7).next(0).next(0);
     let record = TopicRecord {
         headers: vec![(REVISION_HEADER.into(), "4".into())],
         ..TopicRecord::new("a", "b")

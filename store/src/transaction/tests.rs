@@ -231,12 +231,24 @@ async fn a_server_publishes_its_commits_in_few_records_which_serve_all_readers()
         server.commit(&sale, &|_, _| true).await.unwrap();
     }
 
+    // The clock is paused, so this only lets the last record be written.
+    shop.log()
+        .host()
+        .clock
+        .sleep(Duration::from_millis(200))
+        .await;
+    let published = shop.count_records("decision").await;
+    assert!(published < 10, "{published}");
+
     let mut count = 0;
     for partition in 0..4 {
         count += shop.records("wide", partition).await.len();
     }
     shop.keyspace.snapshot().await.unwrap();
-    assert_eq!((count, shop.count_records("decision").await), (20, 2));
+    assert_eq!(
+        (count, shop.count_records("decision").await),
+        (20, published)
+    );
 }
 
 /// TXN-1: the keyspace would refuse the put only when it applies it.

@@ -50,7 +50,7 @@ impl Keys {
     ) -> Answer<RangeResponse> {
         check::range(&request)?;
         if names_offset(&request.key, &request.range_end) {
-            return Box::pin(self.get_offset(access, request)).await;
+            return Box::pin(self.read_offset(access, request)).await;
         }
 
         let mut response = if request.serializable {
@@ -65,7 +65,7 @@ impl Keys {
         Ok(response)
     }
 
-    async fn get_offset(&self, access: Access, request: RangeRequest) -> Answer<RangeResponse> {
+    async fn read_offset(&self, access: Access, request: RangeRequest) -> Answer<RangeResponse> {
         let read = self.change_if(access, vec![], Operation::Range(request));
         let Some(OperationResult::Range(mut response)) = only_result(read.await?) else {
             unreachable!("a range is answered by one");

@@ -206,7 +206,7 @@ async fn keys_change_with_the_commit_as_one_revision_and_never_with_an_abort() {
 
 /// The key is deleted again, so the repeated request would find its condition true.
 #[tokio::test(start_paused = true)]
-async fn another_revision_aborts_everything_for_good_and_the_producer_goes_on() {
+async fn another_revision_aborts_everything_and_the_producer_goes_on() {
     for (version, code) in [(3, 59), (4, 120), (5, 120)] {
         let bench = FeedBench::new().await;
         let keys = bench.store.keys().await.unwrap();
