@@ -42,7 +42,12 @@ impl Objects {
         Box::pin(async move {
             let mut open = BTreeMap::new();
             self.scan_open(stream, from, &mut open).await?;
-            self.close_all(stream, open.into_keys().collect()).await
+            self.close_all(
+                stream,
+                open.into_keys().collect(),
+                &mut WriterSilence::default(),
+            )
+            .await
         })
     }
 
@@ -66,7 +71,12 @@ impl Objects {
                     .map_err(UpdateError::from)?;
                 self.scan_open(stream, rest, &mut open).await?;
             }
-            self.close_all(stream, open.into_keys().collect()).await
+            self.close_all(
+                stream,
+                open.into_keys().collect(),
+                &mut WriterSilence::default(),
+            )
+            .await
         })
     }
 
@@ -99,33 +109,33 @@ impl Objects {
         stream: StreamId,
         as_of: Position,
     ) -> Result<(), SnapshotError> {
-        let (known, open) = {
+        let (known, mut open) = {
             let state = self.replay_state();
             let known = state.unpublished(Some(stream), as_of);
             (known, state.open_transactions(stream, as_of))
         };
         append_decisions(self.log(), known).await?;
-        if open.len() <= SEARCHES_MAX {
-            return self.close_all(stream, open).await;
-        }
 
-        // Outcomes are published in batches. Once the last is there, one round finds the others.
-        self.close_all(stream, open.last().into_iter().copied().collect())
-            .await?;
-        self.round().await?;
-        let open = self.replay_state().open_transactions(stream, as_of);
-        self.close_all(stream, open).await
+        let mut silence = WriterSilence::default();
+        if open.len() > SEARCHES_MAX {
+            // Outcomes are published in batches. Once the last is there, a round finds the others.
+            let last = open.last().into_iter().copied().collect();
+            self.close_all(stream, last, &mut silence).await?;
+            self.round().await?;
+            open = self.replay_state().open_transactions(stream, as_of);
+        }
+        self.close_all(stream, open, &mut silence).await
     }
 
-    fn close_all(
-        &self,
+    fn close_all<'a>(
+        &'a self,
         stream: StreamId,
         open: BTreeSet<Position>,
-    ) -> BoxFuture<'_, Result<(), SnapshotError>> {
+        silence: &'a mut WriterSilence,
+    ) -> BoxFuture<'a, Result<(), SnapshotError>> {
         Box::pin(async move {
-            let mut silence = WriterSilence::default();
             for of in open {
-                match self.close(stream, of, &mut silence).await {
+                match self.close(stream, of, silence).await {
                     // Another snapshot has allowed a trim, so its writer has closed this
                     // transaction.
                     Ok(()) | Err(SnapshotError::Play(PlayError::Trimmed(_))) => {}
