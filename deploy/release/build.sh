@@ -22,7 +22,7 @@ strip -o "$files/milonga" "$program"
 for shell in bash zsh fish; do
     "$files/milonga" completions "$shell" >"$files/completions/milonga.$shell"
 done
-cp -r LICENSE-* README.md CHANGELOG.md docs deploy/systemd "$files"
+cp -R LICENSE-* README.md CHANGELOG.md docs deploy/systemd "$files"
 
 # Reproducible: the same files make the same archive.
 date=$(git log -1 --format=%ct 2>/dev/null || echo 0)
