@@ -43,7 +43,6 @@ impl StoreOutcome {
     }
 
     /// The answer for a client of etcd.
-    #[doc(hidden)]
     pub fn into_response(self) -> TxnResponse {
         self.response
     }

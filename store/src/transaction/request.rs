@@ -206,7 +206,6 @@ impl StoreTransaction {
     }
 
     /// The bytes of the records in all branches, for quotas.
-    #[doc(hidden)]
     pub fn record_bytes(&self) -> usize {
         self.steps()
             .map(|step| match step {
@@ -218,7 +217,9 @@ impl StoreTransaction {
     }
 
     /// Checks the grants for all branches: etcd's for keys, and Kafka's for records and offsets.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// [`StoreError::Denied`], which names the first one that is missing.
     pub fn check_rights(&self, allows: AccessCheck<'_>) -> Result<(), StoreError> {
         let offset = |action, name: &GroupPartition| {
             require(
