@@ -25,7 +25,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use milonga_client::{End, Log, Subscription, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
-use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
+use milonga_host::{BoxFuture, Moment, run_unpaused};
 use milonga_wire::{Backpointers, Position, SpaceClass, Span, StreamId, StreamLink};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -37,10 +37,10 @@ use crate::full_disk::TableLimit;
 use crate::metrics::TransactionMetrics;
 use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
 use crate::replay::followers::Followers;
-use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, append_decisions};
-use crate::replay::state::{DecisionList, DirectoryLookup, ReplayState};
+use crate::replay::player::{ObjectRegistry, OwnRecords, Player};
+use crate::replay::state::{DirectoryLookup, ReplayState};
 use crate::replay::view_table::ViewTable;
-use crate::transaction::shared_outcomes;
+use crate::transaction::shared_outcomes::PublishProgress;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
 /// trimmed so soon; this process could not replay trimmed records that it has missed.
@@ -51,9 +51,6 @@ const SYNCED_AFTER_CONFLICT: u32 = 20;
 /// long as the timeout.
 const REMOVAL_CHECK_PAUSE: Duration = Duration::from_secs(5);
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Shortest pause between two appends of outcomes in the background.
-const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
 /// An object that was loaded to decide transactions is unloaded after one period without any.
 const CHECKED_PERIOD: Duration = Duration::from_secs(30);
@@ -92,6 +89,7 @@ struct LoadedObjects {
     subscription: Arc<Subscription>,
     followers: Arc<Followers>,
     rounds: Mutex<ReplayRounds>,
+    publishing: Mutex<PublishProgress>,
     /// Starts background work for the objects of the streams that have changed.
     on_change: fn(&Objects, &BTreeSet<StreamId>),
     /// Locked while new objects catch up.
@@ -121,10 +119,6 @@ pub(crate) struct KnownLosses {
 /// Progress of the rounds.
 #[derive(Default)]
 struct ReplayRounds {
-    /// A task that publishes missing decisions is running.
-    is_publishing: bool,
-    /// Own commits that wait to be published, with their streams; `None` if no task does that.
-    own_commits: Option<Vec<(Position, Vec<StreamId>)>>,
     /// The task that runs rounds. Their waiters keep it alive.
     task: Weak<DropGuard>,
     /// Highest number of a round that a caller has waited for.
@@ -218,6 +212,7 @@ impl Objects {
             followers: Arc::default(),
             player: tokio::sync::Mutex::new(player),
             rounds: Mutex::default(),
+            publishing: Mutex::default(),
             on_change,
             loading: Arc::default(),
             views: Mutex::default(),
@@ -255,6 +250,10 @@ impl Objects {
 
     pub(crate) fn losses(&self) -> MutexGuard<'_, KnownLosses> {
         self.shared.losses.lock()
+    }
+
+    pub(crate) fn publishing(&self) -> MutexGuard<'_, PublishProgress> {
+        self.shared.publishing.lock()
     }
 
     pub(crate) fn table_limit(&self) -> &TableLimit {
@@ -572,82 +571,6 @@ impl Objects {
         self.shared.views.lock().mark_named(object)
     }
 
-    /// Publishes transaction outcomes that their writers failed to publish. Replicas that cannot
-    /// decide them would wait forever (X4).
-    fn publish_missing_decisions(&self) {
-        if !self.log().caller().may_write_all() {
-            return self.replay_state().forget_unloaded_outcomes();
-        }
-
-        if self.shared.rounds.lock().is_publishing {
-            return;
-        }
-
-        let missing = self.replay_state().unpublished(None, Position(u64::MAX));
-        if missing.is_empty() {
-            return;
-        }
-        if std::mem::replace(&mut self.shared.rounds.lock().is_publishing, true) {
-            return;
-        }
-
-        let open = missing.into_iter().map(|(_, decision)| decision.of);
-        let publishing = publish_later(self.downgrade(), self.log().host().clone(), open.collect());
-        self.log().host().tasks.spawn(publishing);
-    }
-
-    /// Publishes the outcomes of transactions, once: their streams may no longer be replayed here.
-    /// After a failure, other replicas decide them again.
-    pub(crate) async fn publish(&self, decisions: DecisionList) {
-        let positions: Vec<_> = decisions.iter().map(|(_, decision)| decision.of).collect();
-        if let Err(error) = append_decisions(self.log(), decisions).await {
-            return tracing::debug!(%error, "could not publish decisions");
-        }
-
-        let mut state = self.replay_state();
-        for of in positions {
-            state.note_published(of);
-        }
-    }
-
-    /// Publishes a commit in the background: at once after a quiet time, and otherwise in one
-    /// record with those of the next [`PUBLISH_PAUSE`].
-    pub(crate) fn publish_soon(&self, of: Position, streams: Vec<StreamId>) {
-        match &mut self.shared.rounds.lock().own_commits {
-            Some(waiting) => return waiting.push((of, streams)),
-            idle @ None => *idle = Some(vec![]),
-        }
-
-        let objects = self.clone();
-        let mut commits = vec![(of, streams)];
-        self.log().host().tasks.spawn(async move {
-            while !commits.is_empty() {
-                objects.publish_commits(&commits).await;
-                objects.log().host().clock.sleep(PUBLISH_PAUSE).await;
-
-                let waiting = &mut objects.shared.rounds.lock().own_commits;
-                commits = waiting.take().unwrap_or_default();
-                *waiting = (!commits.is_empty()).then(Vec::new);
-            }
-        });
-    }
-
-    /// Like [`Objects::publish`], in shared records.
-    async fn publish_commits(&self, commits: &[(Position, Vec<StreamId>)]) {
-        let log = &self.shared.reserve;
-        let appends = shared_outcomes::pack(commits)
-            .into_iter()
-            .map(|(record, streams)| async move { log.append_to(record, &streams).await });
-        if let Some(error) = join_all(appends).await.into_iter().find_map(Result::err) {
-            return tracing::debug!(%error, "could not publish commits");
-        }
-
-        let mut state = self.replay_state();
-        for (of, _) in commits {
-            state.note_published(*of);
-        }
-    }
-
     /// Queries the end and replays up to it. Meanwhile own updates may be applied.
     async fn play_round(&self) -> Result<End, PlayError> {
         let end = self.shared.subscription.end().await?;
@@ -945,27 +868,4 @@ impl Objects {
 
 fn interrupted() -> PlayError {
     Unavailable::Protocol("the replay of objects has panicked, or was shut down".to_owned()).into()
-}
-
-/// Publishes the outcomes of transactions in `positions` that are still missing after a while.
-fn publish_later(
-    objects: WeakObjects,
-    host: Host,
-    positions: BTreeSet<Position>,
-) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        // The delay is random, so that usually only one process publishes.
-        host.clock
-            .sleep(host.random.jittered(WRITER_TIMEOUT * 4))
-            .await;
-        let Some(objects) = objects.upgrade() else {
-            return;
-        };
-        if objects.sync().await.is_ok() {
-            let mut missing = objects.replay_state().unpublished(None, Position(u64::MAX));
-            missing.retain(|(_, decision)| positions.contains(&decision.of));
-            objects.publish(missing).await;
-        }
-        objects.shared.rounds.lock().is_publishing = false;
-    })
 }

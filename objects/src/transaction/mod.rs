@@ -11,6 +11,7 @@ pub(crate) mod extension;
 pub(crate) mod part;
 pub(crate) mod past_outcome;
 mod publish;
+mod publisher;
 pub(crate) mod read_write_set;
 pub(crate) mod shared_outcomes;
 

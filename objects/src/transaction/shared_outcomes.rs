@@ -11,6 +11,15 @@ use milonga_wire::{Position, StreamId};
 
 use crate::codec::{self, LISTED_COMMITS_MAX, ListedCommit};
 
+/// The background work of a process on outcomes.
+#[derive(Default)]
+pub(crate) struct PublishProgress {
+    /// A task that publishes missing decisions is running.
+    pub(super) is_publishing: bool,
+    /// Own commits that wait to be published, with their streams; `None` if no task does that.
+    pub(super) own_commits: Option<Vec<(Position, Vec<StreamId>)>>,
+}
+
 /// Encodes that the transactions at these positions, in these streams, have committed. Returns each
 /// record with its streams.
 pub(crate) fn pack(mut commits: &[(Position, Vec<StreamId>)]) -> Vec<(Bytes, Vec<StreamId>)> {
