@@ -127,6 +127,19 @@ impl Log {
     pub async fn read_each(&self, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
         read_first(self, positions, usize::MAX, ReadMode::Spread).await
     }
+
+    /// Like [`Log::read_each`], but returns only the entries of the first positions, at least one.
+    /// It sends no further request once it has `bytes_enough` of payload.
+    ///
+    /// # Errors
+    /// [`Unavailable`]. The call can be repeated.
+    pub async fn read_first_of(
+        &self,
+        positions: &[Position],
+        bytes_enough: usize,
+    ) -> Result<Vec<Entry>, Unavailable> {
+        read_first(self, positions, bytes_enough, ReadMode::Spread).await
+    }
 }
 
 /// Reads the first of `positions`, at least one. Stops after the call that reaches

@@ -57,8 +57,8 @@ impl Store {
         Box::pin(self.transactor.offset_of(name)).await
     }
 
-    /// Reads about 1 MiB of records with their offsets, from the offset `from` on, or from the
-    /// oldest that the partition keeps. Returns none at its end, and does not wait for more.
+    /// Reads up to about 1 MiB of records with their offsets, from the offset `from` on, or from
+    /// the oldest that the partition keeps. Returns none at its end, and does not wait for more.
     ///
     /// It reads as a `read_committed` consumer does: it skips aborted records, and stops before an
     /// open transaction. It joins no group, and a header without a value gets an empty one.

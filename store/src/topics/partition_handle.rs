@@ -2,7 +2,7 @@
 
 pub mod search;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
@@ -24,6 +24,10 @@ use crate::topics::partition::{BATCH_BYTES_MAX, Partition, PartitionUpdate};
 pub const BATCHES_MAX: usize = 128;
 /// Bytes that may wait for a partition.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The record of a transaction may be far larger than its batch. A read holds about this much
+/// beyond its batches at a time, and ends early once it has passed over the second amount.
+const EXCESS_HELD_BYTES: usize = 1 << 20;
+const EXCESS_READ_BYTES: usize = 8 << 20;
 /// Bounds of the time that a client waits for a write.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
@@ -212,7 +216,8 @@ impl PartitionHandle {
         Ok(rest.await?.map(PartitionUpdate::Narrow))
     }
 
-    /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now.
+    /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now,
+    /// or if their records have much other content.
     ///
     /// # Errors
     /// [`KafkaError::NotReadable`] if the read fails, or yields no first batch.
@@ -225,8 +230,9 @@ impl PartitionHandle {
             .map(|it| (it, self.cache.get(it.place)))
             .collect();
         let missing = found.iter().filter(|(_, cached)| cached.is_none());
+        let bytes = missing.clone().map(|(batch, _)| batch.bytes as usize).sum();
         let positions = missing.map(|(batch, _)| batch.place.position).collect();
-        let updates = self.read_updates(positions).await?;
+        let updates = self.read_updates(positions, bytes).await?;
 
         let stored: Vec<_> = found
             .into_iter()
@@ -246,7 +252,7 @@ impl PartitionHandle {
         let page = if let Some(cached) = self.cache.get(place) {
             cached
         } else {
-            let mut updates = self.read_updates([place.position].into()).await?;
+            let mut updates = self.read_updates(vec![place.position], 0).await?;
             let Some(PartitionUpdate::Page { page, .. }) =
                 updates.remove(&(place.position, place.part))
             else {
@@ -258,28 +264,42 @@ impl PartitionHandle {
         IndexPage::decode(&page).ok_or(KafkaError::NotReadable)
     }
 
-    /// The updates of the readable records at these positions, with their numbers there.
+    /// The updates of the readable records at these positions, with their numbers there. If the
+    /// records have far more than `bytes_wanted`, any but the first may be left out.
     async fn read_updates(
         &self,
-        positions: BTreeSet<Position>,
+        mut positions: Vec<Position>,
+        bytes_wanted: usize,
     ) -> Result<BTreeMap<(Position, u16), PartitionUpdate>, KafkaError> {
         let mut all = BTreeMap::new();
-        if positions.is_empty() {
+        let Some(&first) = positions.first() else {
             return Ok(all);
-        }
+        };
+        positions.sort_unstable();
+        positions.dedup();
 
-        let read = self.view.log().read_each(&Vec::from_iter(positions)).await;
-        for entry in read.map_err(|_| KafkaError::NotReadable)? {
-            let updates = match self.view.updates_at(&entry).await {
-                Ok(Some(updates)) => updates,
-                Ok(None) | Err(PlayError::Lost(_)) => continue,
-                Err(error) => return Err(error.into()),
-            };
-            all.extend(
-                (0..=u16::MAX)
-                    .map(|part| (entry.position, part))
-                    .zip(updates),
-            );
+        let mut rest = &positions[..];
+        let mut bytes = 0;
+        while let Some(&next) = rest.first()
+            && (next <= first || bytes < bytes_wanted + EXCESS_READ_BYTES)
+        {
+            let read = self
+                .view
+                .log()
+                .read_first_of(rest, bytes_wanted + EXCESS_HELD_BYTES);
+            let entries = read.await.map_err(|_| KafkaError::NotReadable)?;
+            rest = &rest[entries.len()..];
+
+            for entry in entries {
+                bytes += entry.payload().map_or(0, Bytes::len);
+                let updates = match self.view.updates_at(&entry).await {
+                    Ok(Some(updates)) => updates,
+                    Ok(None) | Err(PlayError::Lost(_)) => continue,
+                    Err(error) => return Err(error.into()),
+                };
+                let places = (0..=u16::MAX).map(|part| (entry.position, part));
+                all.extend(places.zip(updates));
+            }
         }
         Ok(all)
     }

@@ -213,6 +213,31 @@ async fn writes_that_leave_the_conditions_true_cause_no_second_attempt() {
     assert_eq!(shop.count_records("transaction").await, 31);
 }
 
+/// A consumer's limit counts only the events. The keys beside a page of them can take gigabytes.
+#[tokio::test(start_paused = true)]
+async fn small_events_of_large_transactions_are_read_in_portions() {
+    let shop = Shop::new().await;
+    for _ in 0..24 {
+        shop.run(sale("a").put("large", vec![0; 500_000])).await;
+    }
+    let reader = connect(&shop.cluster);
+
+    let first = reader.read("t", 0, 0).await.unwrap();
+    let rest = reader
+        .read("t", 0, first.last().unwrap().0 + 1)
+        .await
+        .unwrap();
+
+    assert!(!rest.is_empty());
+    assert!(
+        first
+            .iter()
+            .chain(&rest)
+            .map(|(offset, _)| *offset)
+            .eq(0..24)
+    );
+}
+
 /// A reader that missed an outcome would decide that transaction, and publish it again.
 #[tokio::test(start_paused = true)]
 async fn a_server_publishes_its_commits_in_few_records_which_serve_all_readers() {

@@ -526,11 +526,12 @@ async fn read_all(
     partition: &PartitionHandle,
     found: Vec<BatchEntry>,
 ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
-    let count = found.len();
-    let stored = partition.stored_batches(found).await?;
-    (stored.len() == count)
-        .then_some(stored)
-        .ok_or(KafkaError::NotReadable)
+    let mut stored = vec![];
+    while stored.len() < found.len() {
+        let rest = found[stored.len()..].to_vec();
+        stored.extend(partition.stored_batches(rest).await?);
+    }
+    Ok(stored)
 }
 
 fn overlaps(spans: &[Span], lowest: Position, highest: Position) -> bool {

@@ -257,14 +257,25 @@ pub async fn read_batches(
     log: &Log,
     batches: &[&BatchRef],
 ) -> Result<Vec<Option<Bytes>>, PlayError> {
+    /// Bytes that are read at a time. The record of a transaction may be far larger than its batch.
+    const HELD_BYTES: usize = 8 << 20;
+
     let positions: BTreeSet<_> = batches.iter().map(|it| it.place().0).collect();
     let mut found = vec![None; batches.len()];
-    for entry in log.read_each(&Vec::from_iter(positions)).await? {
-        for (batch, found) in batches.iter().zip(&mut found) {
-            if batch.place().0 == entry.position {
-                let updates = read_updates(log, batch.stream, &entry).await?;
-                *found =
-                    update_at(&updates, batch.entry.place).and_then(|it| it.batch(batch.time_ms()));
+
+    let positions = Vec::from_iter(positions);
+    let mut rest = &positions[..];
+    while !rest.is_empty() {
+        let entries = log.read_first_of(rest, HELD_BYTES).await?;
+        rest = &rest[entries.len()..];
+
+        for entry in entries {
+            for (batch, found) in batches.iter().zip(&mut found) {
+                if batch.place().0 == entry.position {
+                    let updates = read_updates(log, batch.stream, &entry).await?;
+                    *found = update_at(&updates, batch.entry.place)
+                        .and_then(|it| it.batch(batch.time_ms()));
+                }
             }
         }
     }
