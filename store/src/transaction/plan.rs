@@ -122,7 +122,10 @@ impl TransactionPlan {
                 BranchCondition::Key(compare) => self
                     .key_conditions
                     .push(KeyCondition::Compare(compare.clone(), succeeded)),
-                BranchCondition::Offset(name, ..) => drop(self.read_offset(name, inputs)),
+                BranchCondition::Offset(name, target, _, number) => {
+                    self.topic_conditions
+                        .insert(inputs.keep_order(name, *target, *number));
+                }
             }
         }
         self.branches.push(succeeded);
@@ -291,6 +294,23 @@ impl PlanInputs<'_> {
             CompareTarget::Lease => Some(key.lease),
         };
         found.is_some_and(|found| is_met(*result, found.cmp(number)))
+    }
+
+    /// The condition that an offset compares with `number` as it does now. A busy group's further
+    /// commits do not break it (TXN-2).
+    fn keep_order(
+        &self,
+        name: &GroupPartition,
+        target: CompareTarget,
+        number: i64,
+    ) -> CatalogCondition {
+        // The version and the revision of an offset are one above it.
+        let bound = number.saturating_sub((target != CompareTarget::Value).into());
+        match self.catalog.offset_of(name) {
+            Some(offset) if offset < bound => CatalogCondition::OffsetBelow(name.clone(), bound),
+            Some(offset) if offset > bound => CatalogCondition::OffsetAbove(name.clone(), bound),
+            offset => CatalogCondition::Offset(name.clone(), offset),
+        }
     }
 
     /// Applies the settings of a topic, as for a producer with `acks=all`.

@@ -213,6 +213,27 @@ async fn writes_that_leave_the_conditions_true_cause_no_second_attempt() {
     assert_eq!(shop.count_records("transaction").await, 31);
 }
 
+/// TXN-2. The plan is made on a copy that has the offset 5.
+#[tokio::test(start_paused = true)]
+async fn a_moving_offset_causes_a_second_attempt_only_if_it_may_change_the_branch() {
+    let progress = GroupPartition::new("g", "t", 0);
+    for (compared, moved_to, attempts) in [(3, 4, 1), (3, 3, 2), (7, 6, 1), (7, 7, 2), (5, 6, 2)] {
+        let shop = Shop::new().await;
+        let consumer = connect(&shop.cluster);
+        shop.run(sale("a").commit_offset(&progress, 5)).await;
+        consumer
+            .transact(&sale("b").commit_offset(&progress, moved_to))
+            .await
+            .unwrap();
+
+        let guarded = sale("c").if_offset(&progress, Some(compared));
+        let done = shop.run(guarded.otherwise(sale("d"))).await;
+
+        assert_eq!(done.succeeded, compared == moved_to);
+        assert_eq!(shop.count_records("transaction").await, 2 + attempts);
+    }
+}
+
 /// A consumer's limit counts only the events. The keys beside a page of them can take gigabytes.
 #[tokio::test(start_paused = true)]
 async fn small_events_of_large_transactions_are_read_in_portions() {

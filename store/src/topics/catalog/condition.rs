@@ -37,6 +37,9 @@ pub(crate) enum CatalogCondition {
     Offset(GroupPartition, Option<i64>),
     /// No share group has this name (KAFKA-54).
     TakesOffsets(String),
+    /// There is a committed offset, and it is below or above this value.
+    OffsetBelow(GroupPartition, i64),
+    OffsetAbove(GroupPartition, i64),
 }
 
 impl CatalogCondition {
@@ -60,6 +63,12 @@ impl Catalog {
                 topic.is_some_and(|it| it.created == *created && checksum(it) == *sum)
             }
             CatalogCondition::Offset(name, offset) => self.offset_of(name) == *offset,
+            CatalogCondition::OffsetBelow(name, bound) => {
+                self.offset_of(name).is_some_and(|it| it < *bound)
+            }
+            CatalogCondition::OffsetAbove(name, bound) => {
+                self.offset_of(name).is_some_and(|it| it > *bound)
+            }
             CatalogCondition::TakesOffsets(group) => self.shares.check_absent(group).is_ok(),
         }
     }
