@@ -21,6 +21,7 @@ use milonga_objects::users::{
     ScramMechanism, Users, UsersState, UsersUpdate,
 };
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Map, Object};
+use milonga_store::{Store, StoreTransaction};
 use milonga_wire::{Position, Role, StreamId};
 use miniature::Cluster;
 use serde_json::Value;
@@ -511,4 +512,21 @@ async fn each_user_has_idempotency_keys_of_its_own() {
     assert_eq!(revisions, [2, 3, 2]);
     assert_eq!(put("writer", "2").await.status(), 409);
     assert_eq!(put("reader", "1").await.status(), 403);
+}
+
+/// After an unknown outcome, its holder may repeat the transaction with `milonga txn`.
+#[tokio::test(start_paused = true)]
+async fn a_certificate_of_the_cluster_has_the_same_idempotency_keys_without_a_front_end() {
+    let fixture = Fixture::new().await;
+    let peer = Peer {
+        certificate: Some(CertifiedName::Member(fixture.log.caller().clone().into())),
+        ..Peer::LOCAL
+    };
+    let line = r#"POST /v1/txn {"then":[{"put":{"key":"a","value":"1"}}],"idempotency_key":"k"}"#;
+    json_of(fixture.send(peer, None, line).await).await;
+
+    let same = StoreTransaction::new().put("a", "1").idempotency_key("k");
+    let again = Store::new(&fixture.log).transact(&same).await.unwrap();
+
+    assert!(again.is_repeated);
 }

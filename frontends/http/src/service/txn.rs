@@ -23,8 +23,9 @@ pub(super) async fn transact(
     check_no_parameters(query.as_deref())?;
     let (body, _share) = api.memory.read(body, json::TEXT_BYTES_MAX).await?;
     let key = headers.get("idempotency-key").map(HeaderValue::as_bytes);
-    let transaction =
-        json::decode(&body, &owner_of_keys(access.rights()), key).map_err(Box::new)?;
+    // A client that is no user shares its keys with `milonga txn` and Rust, and may retry there.
+    let user = access.rights().user().unwrap_or_default();
+    let transaction = json::decode(&body, user, key).map_err(Box::new)?;
 
     // The client decides how long its body takes, so its rights are read again.
     let keyspace = api.transactor.keyspace().await.map_err(Box::new)?;
@@ -59,11 +60,4 @@ pub(super) async fn transact(
         }
     }
     Ok(Json(json::encode(&outcome)))
-}
-
-/// The name under which the idempotency keys of a client are remembered.
-fn owner_of_keys(rights: &Rights) -> String {
-    let kind = rights.user().map_or("certificate", |_| "user");
-    let name = rights.client().principal.name();
-    name.map_or_else(String::new, |name| format!("{kind} {name}"))
 }
