@@ -285,6 +285,7 @@ impl Objects {
             return Ok((position, waiter.take(position)));
         }
 
+        self.publish_with_next_append();
         let records = std::slice::from_ref(&encoded.record);
         let appended = log.append_shared(records, streams);
         let (appended, shared) = appended.await.map_err(UpdateError::from)?;
@@ -332,8 +333,8 @@ impl TransactionBuilder {
         self
     }
 
-    /// Like [`TransactionBuilder::publish_in_background`], but all such commits of a twentieth of a
-    /// second share one record. Replicas that wait for an outcome wait that much longer.
+    /// Like [`TransactionBuilder::publish_in_background`], but all such commits of up to a tenth of
+    /// a second share one record. Replicas that wait for an outcome wait that much longer.
     ///
     /// That record is in the streams of all those transactions, so a reader of one must be allowed
     /// to read all. Like [`Transaction::require`], this needs feature level 2.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use milonga_host::{BoxFuture, Host};
 use milonga_wire::{Position, SpaceClass, StreamId};
+use tokio::sync::oneshot;
 
 use crate::objects::{Objects, WeakObjects};
 use crate::replay::player::{WRITER_TIMEOUT, append_decisions};
@@ -56,7 +57,7 @@ impl Objects {
     }
 
     /// Publishes a commit in the background: at once after a quiet time, and otherwise in one
-    /// record with those of the next [`PUBLISH_PAUSE`].
+    /// record with those of the next one or two [`PUBLISH_PAUSE`]s.
     pub(crate) fn publish_soon(&self, of: Position, streams: Vec<StreamId>) {
         match &mut self.publishing().own_commits {
             Some(waiting) => return waiting.push((of, streams)),
@@ -68,13 +69,37 @@ impl Objects {
         self.log().host().tasks.spawn(async move {
             while !commits.is_empty() {
                 objects.publish_commits(&commits).await;
-                objects.log().host().clock.sleep(PUBLISH_PAUSE).await;
+                objects.pause_publishing().await;
 
                 let waiting = &mut objects.publishing().own_commits;
                 commits = waiting.take().unwrap_or_default();
                 *waiting = (!commits.is_empty()).then(Vec::new);
             }
         });
+    }
+
+    /// Pauses, and then waits as long again for the next transaction. In the round of its append,
+    /// the outcomes cost no sync and no datagram.
+    async fn pause_publishing(&self) {
+        let clock = &self.log().host().clock;
+        clock.sleep(PUBLISH_PAUSE).await;
+
+        let (next_append, begun) = oneshot::channel();
+        {
+            let mut progress = self.publishing();
+            if progress.own_commits.as_ref().is_none_or(Vec::is_empty) {
+                return;
+            }
+            progress.next_append = Some(next_append);
+        }
+        let _ = clock.within(PUBLISH_PAUSE, begun).await;
+    }
+
+    /// Lets the outcomes that are due leave with a transaction that is about to be appended.
+    pub(super) fn publish_with_next_append(&self) {
+        if let Some(waiting) = self.publishing().next_append.take() {
+            let _ = waiting.send(());
+        }
     }
 
     /// Like [`Objects::publish`], in shared records.

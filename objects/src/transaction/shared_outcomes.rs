@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use milonga_wire::{Position, StreamId};
+use tokio::sync::oneshot;
 
 use crate::codec::{self, LISTED_COMMITS_MAX, ListedCommit};
 
@@ -18,6 +19,8 @@ pub(crate) struct PublishProgress {
     pub(super) is_publishing: bool,
     /// Own commits that wait to be published, with their streams; `None` if no task does that.
     pub(super) own_commits: Option<Vec<(Position, Vec<StreamId>)>>,
+    /// Set while those are due, and wait for the append of another transaction.
+    pub(super) next_append: Option<oneshot::Sender<()>>,
 }
 
 /// Encodes that the transactions at these positions, in these streams, have committed. Returns each

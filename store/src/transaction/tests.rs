@@ -1,5 +1,6 @@
 //! Transactions on a cluster in memory. Each `Store` is a process of its own.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -295,6 +296,42 @@ async fn a_server_publishes_its_commits_in_few_records_which_serve_all_readers()
         (count, shop.count_records("decision").await),
         (20, published)
     );
+}
+
+/// At a few dozen transactions a second, their outcomes would add half as many syncs again.
+#[tokio::test(start_paused = true)]
+async fn the_outcomes_of_a_steady_server_reach_the_units_with_its_transactions() {
+    let shop = Shop::new().await;
+    let server = Transactor::new(
+        shop.store.objects(),
+        DEFAULT_KEYSPACE,
+        TransactorLifetime::Server,
+    );
+    let sell_ten = async || {
+        for _ in 0..10 {
+            server.commit(&sale("a"), &|_, _| true).await.unwrap();
+            shop.log()
+                .host()
+                .clock
+                .sleep(Duration::from_millis(30))
+                .await;
+        }
+    };
+    sell_ten().await;
+    shop.cluster.forget();
+    let (note, times) = std::sync::mpsc::channel();
+    let clock = shop.log().host().clock.clone();
+    shop.cluster.rule(move |server, request| {
+        if server == "u-00" && request.verb() == "write" {
+            let _ = note.send(clock.now());
+        }
+        None
+    });
+
+    sell_ten().await;
+
+    assert!(shop.cluster.seen("q", "take tokens") > 12);
+    assert_eq!(times.try_iter().collect::<BTreeSet<_>>().len(), 10);
 }
 
 /// TXN-1: the keyspace would refuse the put only when it applies it.
