@@ -21,7 +21,9 @@ use crate::replay::record_feed::Playback;
 use crate::replay::state::{DecisionList, MissingInput, ReplayState};
 use crate::snapshot;
 use crate::wide::groups::GroupHold;
-use crate::wide::lookahead::{StreamRecord, WriterSilence, find_decision, streams_of};
+use crate::wide::lookahead::{
+    StreamRecord, WriterSilence, await_published, find_decision, streams_of,
+};
 use crate::wide::parts;
 
 /// Records applied before the replay state is unlocked for readers.
@@ -544,31 +546,9 @@ impl Player {
             };
 
             if now >= until {
-                let (decided, mut found) = self.replay_decisions(of, commit, &end).await?;
-                return match decided {
-                    ReplayedDecision::Decided(verdict) => {
-                        found.push((streams.to_vec(), TransactionDecision { of, verdict }));
-                        if let Err(error) = append_decisions(&self.log, found.clone()).await {
-                            tracing::debug!(%error, "could not publish decisions");
-                        }
-
-                        let mut state = self.replay_state.lock();
-                        for (streams, decision) in found {
-                            state.add_replayed_decision(&streams, decision);
-                        }
-                        Ok(())
-                    }
-                    ReplayedDecision::Trimmed(_) => {
-                        let found = self
-                            .search_again(of, streams, until.plus(ORPHAN_TIMEOUT))
-                            .await;
-                        found.or_else(|why| self.stop_or_fail(&[stream], of, why))
-                    }
-                    ReplayedDecision::Impossible(why) => {
-                        let why = PlayError::Undecided { position: of, why };
-                        self.stop_or_fail(&commit.written_streams(), of, why)
-                    }
-                };
+                return self
+                    .decide_for_writer(of, streams, commit, &end, until)
+                    .await;
             }
 
             if now.since(begun) >= deadline {
@@ -576,6 +556,52 @@ impl Player {
             }
             host.clock.sleep(host.random.jittered(pause)).await;
             pause = (pause * 2).min(BACKOFF.1);
+        }
+    }
+
+    /// Decides a transaction whose writer had time `until` now, unless its outcome is published
+    /// first: the checked objects may take long to load.
+    async fn decide_for_writer(
+        &self,
+        of: Position,
+        streams: &[StreamId],
+        commit: &CommitRecord,
+        end: &End,
+        until: Moment,
+    ) -> Result<(), PlayError> {
+        let (decided, mut found) = tokio::select! {
+            biased;
+            replayed = self.replay_decisions(of, commit, end) => replayed?,
+            Ok(verdict) = Box::pin(await_published(&self.log, of, streams)) => {
+                let decision = TransactionDecision { of, verdict };
+                self.replay_state.lock().add_decision(streams.to_vec(), decision);
+                return Ok(());
+            }
+        };
+
+        match decided {
+            ReplayedDecision::Decided(verdict) => {
+                found.push((streams.to_vec(), TransactionDecision { of, verdict }));
+                if let Err(error) = append_decisions(&self.log, found.clone()).await {
+                    tracing::debug!(%error, "could not publish decisions");
+                }
+
+                let mut state = self.replay_state.lock();
+                for (streams, decision) in found {
+                    state.add_replayed_decision(&streams, decision);
+                }
+                Ok(())
+            }
+            ReplayedDecision::Trimmed(_) => {
+                let found = self
+                    .search_again(of, streams, until.plus(ORPHAN_TIMEOUT))
+                    .await;
+                found.or_else(|why| self.stop_or_fail(&streams[..1], of, why))
+            }
+            ReplayedDecision::Impossible(why) => {
+                let why = PlayError::Undecided { position: of, why };
+                self.stop_or_fail(&commit.written_streams(), of, why)
+            }
         }
     }
 
@@ -651,7 +677,10 @@ impl Player {
                         entry.payload().map(|bytes| ObjectRecord::parse(bytes))
                 {
                     for (published, decision) in record.decisions(streams_of(streams)) {
-                        state.add_decision(published, decision);
+                        // A shared record also has the outcomes of unrelated streams.
+                        if state.has_any(&published) {
+                            state.add_decision(published, decision);
+                        }
                     }
                 }
             }

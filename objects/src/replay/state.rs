@@ -168,6 +168,11 @@ impl ReplayState {
             .map(move |(stream, objects)| (*stream, from(objects).unwrap_or(Position::FIRST)))
     }
 
+    /// True if an object of any of `streams` is loaded.
+    pub(crate) fn has_any(&self, streams: &[StreamId]) -> bool {
+        streams.iter().any(|it| self.objects.contains_key(it))
+    }
+
     /// Everything below this position is in `object`, and nothing at or above it.
     pub(crate) fn next_position(&self, object: &dyn AnyObject) -> Position {
         let applied = self.applied.map_or(Position::FIRST, Position::next);

@@ -176,7 +176,6 @@ impl Objects {
             return Ok(());
         };
 
-        let mut silence = WriterSilence::default();
         while find_decision(log, stream, of, &record.streams)
             .await?
             .is_none()

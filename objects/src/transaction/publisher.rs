@@ -126,10 +126,9 @@ fn publish_later(
     positions: BTreeSet<Position>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // The delay is random, so that usually only one process publishes.
-        host.clock
-            .sleep(host.random.jittered(WRITER_TIMEOUT * 4))
-            .await;
+        // The delay is random, so that usually only one process publishes. It ends before the
+        // replicas that wait begin to load the checked objects.
+        host.clock.sleep(host.random.jittered(WRITER_TIMEOUT)).await;
         let Some(objects) = objects.upgrade() else {
             return;
         };

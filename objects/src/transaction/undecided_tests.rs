@@ -4,7 +4,7 @@ use futures_util::future::join;
 use milonga_wire::{Position, Role, StreamId, StreamTrim};
 
 use crate::codec::{AbortReason, ObjectId, TransactionDecision, TransactionOutcome, VersionCheck};
-use crate::replay::player::append_decisions;
+use crate::replay::player::{WRITER_TIMEOUT, append_decisions};
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::transaction::commit::tests::{append_untold, number, process, text, value};
 use crate::{Map, ObjectPart, Objects, PartVersion, PlayError, Transaction, Writes};
@@ -243,6 +243,48 @@ async fn a_replica_that_finds_a_history_trimmed_looks_for_the_outcome_again() {
     let (state, ()) = join(written.at(Position(2)), overtakes).await;
 
     assert_eq!(state.unwrap().len(), 1);
+}
+
+/// X4: all objects of the replica would wait for as long as a large one takes to load.
+#[tokio::test(start_paused = true)]
+async fn a_replica_stops_loading_the_checked_objects_once_the_outcome_is_published() {
+    let cluster = Cluster::new(1, 2, 3);
+    let of = read_two_and_die(&cluster).await;
+    let (_, [written]) = process(&cluster, ["c"]);
+    let (other, [read]) = process(&cluster, ["a"]);
+    let manifests = format!("{:?}", crate::snapshot::stream_of(read.named()));
+    let gate = Gate::new();
+    let held = gate.clone();
+    cluster.rule(move |_, request| {
+        format!("{request:?}")
+            .contains(&manifests)
+            .then(|| Fault::Hold(held.clone()))
+    });
+    let publishes = async {
+        gate.arrived().await;
+        let streams = ["a", "b", "c"].map(StreamId::of_name);
+        let verdict = TransactionOutcome::Committed;
+        publish_decision(other.log(), &streams, TransactionDecision { of, verdict }).await;
+    };
+
+    let clock = &other.log().host().clock;
+    let both = join(value(&written, "k"), publishes);
+
+    assert_eq!(clock.within(4 * WRITER_TIMEOUT, both).await.unwrap().0, 2);
+}
+
+/// X4: the writer has died, or its caller has given up.
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_can_decide_publishes_before_the_others_load_anything() {
+    let cluster = Cluster::new(1, 2, 3);
+    let of = read_two_and_die(&cluster).await;
+    let (objects, [_a, _b]) = process(&cluster, ["a", "b"]);
+    objects.sync().await.unwrap();
+
+    let log = objects.log();
+    log.host().clock.sleep(WRITER_TIMEOUT * 5 / 4).await;
+
+    assert_eq!(log.end().await.unwrap().counter, of.plus(2));
 }
 
 /// X4: otherwise the written map could never be read again.

@@ -255,7 +255,29 @@ pub(crate) async fn find_decision(
     of: Position,
     streams: &[StreamId],
 ) -> Result<Option<TransactionOutcome>, PlayError> {
-    let mut ahead = Lookahead::new(log, stream, of.next());
+    next_decision(&mut Lookahead::new(log, stream, of.next()), of, streams).await
+}
+
+/// Like [`find_decision`] in the first of `streams`, but searches again until there is an outcome.
+pub(crate) async fn await_published(
+    log: &Log,
+    of: Position,
+    streams: &[StreamId],
+) -> Result<TransactionOutcome, PlayError> {
+    let mut ahead = Lookahead::new(log, streams[0], of.next());
+    loop {
+        log.host().clock.sleep(PAUSES.1).await;
+        if let Some(verdict) = next_decision(&mut ahead, of, streams).await? {
+            return Ok(verdict);
+        }
+    }
+}
+
+async fn next_decision(
+    ahead: &mut Lookahead,
+    of: Position,
+    streams: &[StreamId],
+) -> Result<Option<TransactionOutcome>, PlayError> {
     while let Some(record) = ahead.next().await? {
         let Ok(parsed) = ObjectRecord::parse(&record.payload) else {
             continue;
