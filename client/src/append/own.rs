@@ -1,5 +1,8 @@
 //! Records that this client appends to streams which it also reads. Its readers take them from
 //! here, so that they do not cross the network twice.
+//!
+//! The records of other clients just below them are kept here, too. They are read while the own
+//! ones are written (SUB-7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -8,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::Clock;
 use milonga_host::sync::Mutex;
+use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{Backpointers, Position, Span, Stamp, StreamId, StreamLink, Term, Token};
 use tokio_util::sync::CancellationToken;
 
@@ -27,30 +31,42 @@ pub(crate) struct OwnAppends(Mutex<KeptAppends>);
 #[derive(Default)]
 struct KeptAppends {
     streams: BTreeSet<StreamId>,
-    /// Writes in progress by their first position, each with the signal of its end.
-    in_flight: BTreeMap<(Term, Position), CancellationToken>,
-    written: BTreeMap<(Term, Position), Arc<OwnBatch>>,
+    /// Writes and reads in progress by their first position, each with the end of its positions,
+    /// and the signal of its own end.
+    in_flight: BTreeMap<(Term, Position), (Position, CancellationToken)>,
+    /// The records below this position have been requested, if the reader needs them.
+    requested_below: (Term, Position),
+    written: BTreeMap<(Term, Position), Arc<KeptBatch>>,
     bytes: usize,
     /// Runs before the next request for a token of one of the streams.
     before_token: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// Records at consecutive positions.
-pub(crate) struct OwnBatch {
+pub(crate) struct KeptBatch {
     pub(crate) term: Term,
     pub(crate) span: Span,
     /// Stamp of the first record.
     pub(crate) stamp: Stamp,
     pub(crate) time_ms: u64,
-    /// The streams, without backpointers.
+    /// The streams. Those of own records have no backpointers.
     pub(crate) streams: Vec<StreamLink>,
     pub(crate) records: Vec<Bytes>,
 }
 
 /// A write that readers wait for, until it is dropped.
 pub(crate) struct OwnWrite {
-    batch: Arc<OwnBatch>,
+    batch: Arc<KeptBatch>,
     readers: Vec<Arc<OwnAppends>>,
+    ended: CancellationToken,
+}
+
+/// A read of other clients' records that the reader waits for, until it is dropped.
+pub(crate) struct AheadRead {
+    /// Ascending, and not empty.
+    pub(crate) positions: Vec<Position>,
+    term: Term,
+    reader: Arc<OwnAppends>,
     ended: CancellationToken,
 }
 
@@ -99,7 +115,7 @@ impl OwnReaders {
             stream,
             backpointers: Backpointers::Unknown,
         };
-        let batch = Arc::new(OwnBatch {
+        let batch = Arc::new(KeptBatch {
             term: token.term,
             span: Span::new(token.first, token.first.plus(records.len() as u64)),
             stamp,
@@ -110,7 +126,8 @@ impl OwnReaders {
 
         let ended = CancellationToken::new();
         for reader in &readers {
-            reader.0.lock().in_flight.insert(batch.key(), ended.clone());
+            let write = (batch.span.end, ended.clone());
+            reader.0.lock().in_flight.insert(batch.key(), write);
         }
         Some(OwnWrite {
             batch,
@@ -127,13 +144,8 @@ impl OwnWrite {
         if !issued.eq(positions.iter().copied()) {
             return;
         }
-        let bytes = self.batch.bytes();
         for reader in &self.readers {
-            let mut kept = reader.0.lock();
-            kept.bytes += bytes;
-            kept.written
-                .insert(self.batch.key(), Arc::clone(&self.batch));
-            kept.forget_while(|bytes, _| bytes > BYTES_MAX);
+            reader.0.lock().keep(Arc::clone(&self.batch));
         }
     }
 }
@@ -147,7 +159,54 @@ impl Drop for OwnWrite {
     }
 }
 
+impl AheadRead {
+    /// Hands over records that are on all units of their chains.
+    pub(crate) fn finish(self, found: impl Iterator<Item = KeptBatch>) {
+        let mut kept = self.reader.0.lock();
+        found.for_each(|batch| kept.keep(Arc::new(batch)));
+    }
+}
+
+impl Drop for AheadRead {
+    fn drop(&mut self) {
+        let key = (self.term, self.positions[0]);
+        self.reader.0.lock().in_flight.remove(&key);
+        self.ended.cancel();
+    }
+}
+
 impl OwnAppends {
+    /// Begins a read of the positions that lie below a write in progress, and that are neither this
+    /// client's nor requested already. `listed` must ascend.
+    pub(crate) fn begin_read(self: &Arc<Self>, term: Term, listed: &[Span]) -> Option<AheadRead> {
+        let mut kept = self.0.lock();
+        let (&newest, _) = kept.in_flight.last_key_value()?;
+        let wanted = kept.requested_below..newest;
+
+        let positions = listed.iter().flat_map(|span| span.positions());
+        let positions: Vec<_> = positions
+            .take(SPANS_MAX)
+            .filter(|it| wanted.contains(&(term, *it)) && !kept.expects(term, *it))
+            .collect();
+        let (first, end) = (*positions.first()?, positions.last()?.next());
+
+        let ended = CancellationToken::new();
+        kept.in_flight.insert((term, first), (end, ended.clone()));
+        kept.requested_below = (term, end);
+        Some(AheadRead {
+            positions,
+            term,
+            reader: Arc::clone(self),
+            ended,
+        })
+    }
+
+    /// Notes that the reader itself requests the records below `end`.
+    pub(crate) fn note_requested(&self, term: Term, end: Position) {
+        let mut kept = self.0.lock();
+        kept.requested_below = kept.requested_below.max((term, end));
+    }
+
     pub(crate) fn before_next_token(&self, hook: impl FnOnce() + Send + 'static) {
         self.0.lock().before_token = Some(Box::new(hook));
     }
@@ -160,8 +219,8 @@ impl OwnAppends {
         self.0.lock().streams.remove(&stream);
     }
 
-    /// Waits for the writes of `term` below `end`. Those that take longer than `limit` count as
-    /// writes of other clients from then on: their callers may have paused.
+    /// Waits for the writes and reads of `term` below `end`. Those that take longer than `limit`
+    /// are left to the reader from then on: their callers may have paused.
     pub(crate) async fn wait_below(
         &self,
         term: Term,
@@ -172,7 +231,8 @@ impl OwnAppends {
         let keys = (term, Position::FIRST)..(term, end);
         let newest = || {
             let kept = self.0.lock();
-            Some(kept.in_flight.range(keys.clone()).next_back()?.1.clone())
+            let (_, (_, ended)) = kept.in_flight.range(keys.clone()).next_back()?;
+            Some(ended.clone())
         };
         let all = async {
             while let Some(write) = newest() {
@@ -185,13 +245,8 @@ impl OwnAppends {
     }
 
     /// The batch that holds `position`.
-    pub(crate) fn find(&self, term: Term, position: Position) -> Option<Arc<OwnBatch>> {
-        let kept = self.0.lock();
-        let mut below = kept
-            .written
-            .range((term, Position::FIRST)..=(term, position));
-        let (_, batch) = below.next_back()?;
-        batch.span.contains(position).then(|| Arc::clone(batch))
+    pub(crate) fn find(&self, term: Term, position: Position) -> Option<Arc<KeptBatch>> {
+        self.0.lock().find(term, position).cloned()
     }
 
     pub(crate) fn forget_below(&self, term: Term, position: Position) {
@@ -201,8 +256,36 @@ impl OwnAppends {
 }
 
 impl KeptAppends {
+    fn keep(&mut self, batch: Arc<KeptBatch>) {
+        self.bytes += batch.bytes();
+        // A read may have overtaken the token of an own write.
+        if let Some(same) = self.written.insert(batch.key(), batch) {
+            self.bytes -= same.bytes();
+        }
+        self.forget_while(|bytes, _| bytes > BYTES_MAX);
+    }
+
+    fn find(&self, term: Term, position: Position) -> Option<&Arc<KeptBatch>> {
+        let mut below = self
+            .written
+            .range((term, Position::FIRST)..=(term, position));
+        let (_, batch) = below.next_back()?;
+        batch.span.contains(position).then_some(batch)
+    }
+
+    /// True if the record at `position` is here, or on its way.
+    fn expects(&self, term: Term, position: Position) -> bool {
+        let mut below = self
+            .in_flight
+            .range((term, Position::FIRST)..=(term, position));
+        below
+            .next_back()
+            .is_some_and(|(_, (end, _))| position < *end)
+            || self.find(term, position).is_some()
+    }
+
     /// Drops batches, oldest first. The condition gets the bytes of all, and the oldest.
-    fn forget_while(&mut self, is_unwanted: impl Fn(usize, &OwnBatch) -> bool) {
+    fn forget_while(&mut self, is_unwanted: impl Fn(usize, &KeptBatch) -> bool) {
         while let Some(oldest) = self.written.first_entry()
             && is_unwanted(self.bytes, oldest.get())
         {
@@ -211,7 +294,7 @@ impl KeptAppends {
     }
 }
 
-impl OwnBatch {
+impl KeptBatch {
     fn key(&self) -> (Term, Position) {
         (self.term, self.span.start)
     }

@@ -14,13 +14,19 @@ use milonga_wire::{
 use tokio::sync::Notify;
 
 use self::registration::Registration;
-use crate::append::own::OwnAppends;
+use crate::append::own::{KeptBatch, OwnAppends};
+use crate::chain::{UnitContent, spans};
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
 use crate::read::end::{End, ask_confirmed, record_end};
 use crate::read::streams::{MergedReader, StreamPart};
 use crate::read::wait::wait_once;
+use crate::read::{ReadMode, read_units};
+
+/// Rounds of appends that read ahead after a reader has needed the moves below its own record. The
+/// next one may have begun before that reader comes back.
+const PREPARED_ROUNDS: u32 = 3;
 
 /// A set of streams, whose moves the sequencer reports. The cost of a call depends on the streams
 /// that have moved, not on the size of the set.
@@ -167,7 +173,8 @@ impl Subscription {
     }
 
     /// Learns all moves below `position`, which was issued in `term`. Sends nothing if they are
-    /// known.
+    /// known. For a subscription of a writer, the next appends then fetch the moves and the records
+    /// below them while they are written.
     ///
     /// # Errors
     /// [`Unavailable`].
@@ -176,7 +183,7 @@ impl Subscription {
         term: Term,
         position: Position,
     ) -> Result<(), Unavailable> {
-        self.learn_with_next_token();
+        self.prepare_next_rounds(PREPARED_ROUNDS);
         let is_known = {
             let registration = self.registration.lock();
             registration.covers(term, position) && !registration.has_pending()
@@ -238,22 +245,48 @@ impl Subscription {
 
     /// A writer that has needed the moves below its record will need them for the next one, too.
     /// Asked for right behind the tokens of a round, they share their datagrams.
-    fn learn_with_next_token(self: &Arc<Self>) {
-        let Some(own) = &self.own else { return };
+    fn prepare_next_rounds(self: &Arc<Self>, rounds: u32) {
+        let Some(own) = self.own.as_ref().filter(|_| rounds > 0) else {
+            return;
+        };
         let subscription = Arc::downgrade(self);
         own.before_next_token(move || {
             let Some(subscription) = subscription.upgrade() else {
                 return;
             };
             subscription.log.host().tasks.clone().spawn(async move {
-                if let Some(decided) = subscription.log.shared.layouts.known() {
-                    // After a failure, `learn_below` asks.
-                    let _ = subscription
-                        .ask(&decided.layout, AnswerTiming::Immediate)
-                        .await;
-                }
+                subscription.prepare_next_rounds(rounds - 1);
+                subscription.read_ahead().await;
             });
         });
+    }
+
+    /// Learns the moves, and reads the records of others below this client's writes in progress
+    /// (SUB-7). The reads share the datagrams and the waiting time of those writes.
+    ///
+    /// It makes one attempt. The reader deals with failures, and with all entries but records.
+    async fn read_ahead(&self) -> Option<()> {
+        let decided = self.log.shared.layouts.known()?;
+        let layout = &decided.layout;
+        self.ask(layout, AnswerTiming::Immediate).await.ok()??;
+
+        let listed = self.registration.lock().unread();
+        let read = self.own.as_ref()?.begin_read(layout.term, &listed)?;
+        let wanted = spans::of_positions(&read.positions);
+        let reading = read_units(&self.log, layout, &wanted, ReadMode::Recent);
+
+        // The reader waits for all of these, but may need only those of the healthy chains.
+        let limit = self.log.shared.latency.hole_wait(&self.log.options);
+        let (found, _) = self
+            .log
+            .host()
+            .clock
+            .within(limit, reading)
+            .await
+            .ok()?
+            .ok()?;
+        read.finish(found.into_iter().filter_map(kept_record));
+        Some(())
     }
 
     /// Sends all changes, and returns an end below which all moves are known.
@@ -337,6 +370,20 @@ impl Subscription {
             streams: registration.take_untold(),
         }
     }
+}
+
+fn kept_record(found: UnitContent) -> Option<KeptBatch> {
+    let UnitContent::Data(head, payload) = found else {
+        return None;
+    };
+    Some(KeptBatch {
+        term: head.term,
+        span: Span::one(head.position),
+        stamp: head.stamp,
+        time_ms: head.time_ms,
+        streams: head.streams,
+        records: vec![payload.into_bytes()],
+    })
 }
 
 fn new_id(log: &Log) -> SubscriptionId {

@@ -107,6 +107,7 @@ impl ListedReader {
             let limit = log.options.hole_wait_max;
             own.wait_below(*term, last.next(), &log.host().clock, limit)
                 .await;
+            own.note_requested(*term, last.next());
             positions.retain(|position| {
                 let found = own_entry(own, *term, *position);
                 let is_foreign = found.is_none();

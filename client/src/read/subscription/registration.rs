@@ -9,6 +9,8 @@ use milonga_wire::{
     SubscriptionChange, SubscriptionId, Term,
 };
 
+use crate::chain::spans;
+
 /// Changes in one request.
 const PAGE_CHANGES: usize = if cfg!(test) {
     50
@@ -164,6 +166,16 @@ impl Registration {
             .map(|(_, stream)| stream)
             .chain(self.pending.keys())
             .copied()
+    }
+
+    /// The listed positions that the user still needs, in order.
+    pub(super) fn unread(&self) -> Vec<Span> {
+        let needed = Span::new(self.needed_from.min(self.end), self.end);
+        let moves = self
+            .moved_since(needed.start)
+            .filter_map(|it| self.moves_of(it));
+        let listed: Vec<Span> = moves.flat_map(|it| it.recent.within(needed)).collect();
+        spans::union([&listed])
     }
 
     pub(super) fn moves_of(&self, stream: StreamId) -> Option<&StreamMoves> {

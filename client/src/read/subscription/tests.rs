@@ -373,3 +373,54 @@ async fn a_follower_of_the_log_skips_a_run_of_tombstones() {
     assert_eq!(follower.skip_collected().await.unwrap(), to);
     assert_eq!(follower.next().await.unwrap().position, to);
 }
+
+/// A writer's subscription to `A`, whose next appends read ahead.
+async fn reading_ahead(cluster: &Cluster) -> Arc<Subscription> {
+    let subscription = Arc::new(cluster.client(Role::Trusted).subscribe_as_writer());
+    subscription.add(A);
+    let end = subscription.end().await.unwrap();
+    subscription
+        .learn_below(end.term, end.counter)
+        .await
+        .unwrap();
+    subscription
+}
+
+/// SUB-7. Each record is read once, and no own one.
+#[tokio::test(start_paused = true)]
+async fn the_records_of_others_are_read_while_the_own_one_is_written() {
+    for cluster in [Cluster::new(1, 3, 1), Cluster::parallel(3)] {
+        let subscription = reading_ahead(&cluster).await;
+        let (own, other) = (&subscription.log, &cluster.client(Role::Trusted));
+
+        for writer in [other, own, own, other, other, own] {
+            writer.append_to("a", &[A]).await.unwrap();
+        }
+        assert_eq!(cluster.seen("u", "read"), 2);
+
+        assert_eq!(
+            read_all(&subscription).await,
+            [0, 1, 2, 3, 4, 5].map(Position)
+        );
+        assert_eq!(cluster.seen("u", "read"), 2);
+    }
+}
+
+/// SUB-7: one unit's copy proves nothing.
+#[tokio::test(start_paused = true)]
+async fn a_hole_and_a_partial_write_below_the_own_record_are_left_to_the_reader() {
+    for cluster in [Cluster::new(1, 3, 1), Cluster::parallel(3)] {
+        let subscription = reading_ahead(&cluster).await;
+        let other = cluster.client(Role::Trusted);
+        let gate = Gate::new();
+        cluster.burn(1, &[A]);
+        cluster.rule(once("u-02", "write", Fault::Hold(gate.clone())));
+        tokio::spawn(async move { other.append_to("a", &[A]).await });
+        gate.arrived().await;
+
+        subscription.log.append_to("b", &[A]).await.unwrap();
+
+        assert_eq!(read_all(&subscription).await, [1, 2].map(Position));
+        assert!(cluster.slot("u-02", 0).is_some() && cluster.slot("u-02", 1).is_some());
+    }
+}
