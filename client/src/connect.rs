@@ -66,6 +66,18 @@ impl ClusterConfig {
     /// # Errors
     /// [`ConnectError`].
     pub fn connect_with_transport(&self) -> Result<(Log, Transport), ConnectError> {
+        self.connect_on(|host| host)
+    }
+
+    /// [`ClusterConfig::connect_with_transport`] on the host that `adapt` makes of the real one,
+    /// for example with another way to some servers.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub fn connect_on(
+        &self,
+        adapt: impl FnOnce(Host) -> Host,
+    ) -> Result<(Log, Transport), ConnectError> {
         let clock = Clock::real();
         let random = Random::real();
         let tasks = Tasks::new();
@@ -80,7 +92,7 @@ impl ClusterConfig {
             random,
             tasks,
         };
-        let log = Log::new(host, caller, self.layout.clone(), self.options());
+        let log = Log::new(adapt(host), caller, self.layout.clone(), self.options());
         Ok((log, transport))
     }
 

@@ -23,6 +23,7 @@ use milonga_wire::{Chain, ConfirmedEnd, Layout, Position, ServerEntry, Span};
 
 use crate::chain::holes::resolve_holes;
 use crate::chain::key::{ChainKey, by_chain};
+use crate::chain::nearest::{UnitRoundTrips, is_local};
 use crate::chain::spans;
 use crate::chain::{ChainClient, UnitContent};
 use crate::cluster::metrics::observe;
@@ -416,10 +417,14 @@ fn read_units<'a>(
                 .collect();
 
             let found = if chain.is_parallel() && is_final {
-                read_undamaged(log, &chain_of, &asked).await?
+                read_undamaged(log, &chain_of, &asked, times).await?
             } else {
+                let began = is_local(unit, times).then(|| clock.now());
                 let found = chain_of.read(unit, asked, log.options.read_bytes).await;
-                if !found.as_ref().is_ok_and(|found| found.iter().all(is_known)) {
+
+                // A local unit would otherwise keep all reads, however slow its disk is.
+                let is_slow = began.is_some_and(|it| clock.now().since(it) > log.options.call / 4);
+                if is_slow || !found.as_ref().is_ok_and(|found| found.iter().all(is_known)) {
                     round_trips.avoid(unit, clock.now());
                 }
                 let found = found?;
@@ -454,14 +459,19 @@ fn read_units<'a>(
     })
 }
 
-/// Reads what all units hold, from the first one that is not damaged there.
+/// Reads what all units hold, from the first one that is not damaged there. A unit in this process
+/// comes first.
 async fn read_undamaged(
     log: &Log,
     chain: &ChainClient<'_>,
     asked: &[Span],
+    times: Option<&UnitRoundTrips>,
 ) -> Result<Vec<UnitContent>, Interruption> {
+    let mut units: Vec<_> = chain.units().collect();
+    units.sort_by_key(|unit| !is_local(unit, times));
+
     let mut found = vec![];
-    for unit in chain.units() {
+    for unit in units {
         let bytes_max = log.options.read_bytes;
         found = chain.read_whole(unit, asked, bytes_max).await?;
         note_damage(log, unit, &found);

@@ -167,7 +167,8 @@ pub trait Network: Send + Sync + 'static {
         within: Duration,
     ) -> BoxFuture<'a, Result<NetworkResponse, CallError>>;
 
-    /// Round trip time to `peer`, if a connection or an attempt at one has measured it.
+    /// Round trip time to `peer`, if a connection or an attempt at one has measured it. It is zero
+    /// for a server that is called within this process.
     fn round_trip(&self, _peer: &Peer) -> Option<Duration> {
         None
     }

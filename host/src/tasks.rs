@@ -154,7 +154,7 @@ impl WeakTasks {
     }
 
     /// See [`Tasks::panic_guard`].
-    pub(crate) fn panic_guard(&self, name: &'static str) -> impl Send + use<> {
+    pub fn panic_guard(&self, name: &'static str) -> impl Send + use<> {
         PanicGuard {
             name,
             set: self.0.clone(),

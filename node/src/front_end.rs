@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use milonga_client::Unavailable;
 use milonga_host::sync::watch;
-use milonga_host::{BoxFuture, Clock, Tasks, run_blocking};
+use milonga_host::{BoxFuture, Clock, Host, Tasks, run_blocking};
 
 use crate::budget::FrontendBudget;
 use crate::error::NodeError;
+use crate::local_calls::LocalServers;
 
 /// Pause before a front end tries again to read its state from the log.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -64,6 +65,7 @@ pub enum FrontendFault {
 pub struct FrontendRun {
     /// Its share of the process (NODE-1).
     pub budget: FrontendBudget,
+    local: Option<LocalServers>,
     state: watch::Sender<FrontendState>,
     order: watch::Receiver<FrontendOrder>,
 }
@@ -92,6 +94,15 @@ impl FrontendOrder {
 }
 
 impl FrontendRun {
+    /// Lets the front end's `host` call the servers of its machine without the network. It must
+    /// have that machine's certificate. Outside a machine, this changes nothing.
+    pub fn with_local_servers(&self, host: Host) -> Host {
+        match &self.local {
+            Some(local) => local.attach(host),
+            None => host,
+        }
+    }
+
     /// Reports that the front end has its port and its state. `check` now decides its readiness.
     pub fn report_serving(&self, check: ServingCheck) {
         self.state.send_replace(FrontendState::Serving(check));
@@ -162,13 +173,24 @@ impl SupervisedFrontend {
         clock: &Clock,
         tasks: &Tasks,
     ) -> Self {
+        Self::start_beside(None, front_end, budget, clock, tasks)
+    }
+
+    /// Like [`SupervisedFrontend::start`], in the process of the `local` servers.
+    pub(crate) fn start_beside(
+        local: Option<LocalServers>,
+        front_end: Arc<dyn Frontend>,
+        budget: FrontendBudget,
+        clock: &Clock,
+        tasks: &Tasks,
+    ) -> Self {
         let name = front_end.name();
         let (reported, state) = watch::channel(FrontendState::Starting);
         let (order, ordered) = watch::channel(FrontendOrder::Serve);
 
         tasks.spawn_essential(
             "supervision",
-            keep_serving(front_end, budget, clock.clone(), reported, ordered),
+            keep_serving(front_end, budget, local, clock.clone(), reported, ordered),
         );
         Self { name, state, order }
     }
@@ -244,6 +266,7 @@ impl SupervisedFrontend {
 async fn keep_serving(
     front_end: Arc<dyn Frontend>,
     budget: FrontendBudget,
+    local: Option<LocalServers>,
     clock: Clock,
     state: watch::Sender<FrontendState>,
     mut order: watch::Receiver<FrontendOrder>,
@@ -254,6 +277,7 @@ async fn keep_serving(
     loop {
         let run = FrontendRun {
             budget,
+            local: local.clone(),
             state: state.clone(),
             order: order.clone(),
         };

@@ -16,6 +16,7 @@ mod config;
 mod described;
 mod error;
 mod front_end;
+mod local_calls;
 mod machine;
 mod node;
 mod platform;

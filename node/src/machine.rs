@@ -9,9 +9,7 @@
 //!
 //! - `servers.rs` runs the servers, and `service.rs` answers for the machine.
 //! - `token.rs` encodes the tokens with which others join.
-//! - `local_calls.rs` spares the servers the way through QUIC to their own layout server.
 
-mod local_calls;
 mod servers;
 mod service;
 pub(crate) mod token;
@@ -122,9 +120,18 @@ impl Machine {
 
         let Host { clock, tasks, .. } = self.log.host();
         self.front_ends.get_or_init(|| {
+            let local = self.servers.for_front_ends(&self.config.address);
             let planned = self.config.front_ends.iter().cloned();
             planned
-                .map(|front_end| SupervisedFrontend::start(front_end, self.budget, clock, tasks))
+                .map(|front_end| {
+                    SupervisedFrontend::start_beside(
+                        Some(local.clone()),
+                        front_end,
+                        self.budget,
+                        clock,
+                        tasks,
+                    )
+                })
                 .collect()
         });
 

@@ -2,7 +2,7 @@
 //! answer a read alone.
 //!
 //! Within a region they share the reads. A client that has a replica in its own region does not
-//! read from other regions.
+//! read from other regions, and one that has a replica in its own process reads only that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,7 +97,17 @@ impl RoundTrips {
 /// The longest round trip time of a near unit.
 fn limit(times: impl Iterator<Item = Duration>) -> Duration {
     let nearest = times.filter(|time| *time < FAILED).min();
+    if nearest.is_some_and(|time| time.is_zero()) {
+        return Duration::ZERO;
+    }
     nearest.unwrap_or_default() * 2 + SAME_REGION
+}
+
+/// True if `unit` runs in this process, and has not failed lately.
+pub(crate) fn is_local(unit: &ServerEntry, times: Option<&UnitRoundTrips>) -> bool {
+    times
+        .and_then(|it| it.get(&unit.identity))
+        .is_some_and(Duration::is_zero)
 }
 
 /// Selects the replica that answers read number `turn`: the near ones take turns. One without a

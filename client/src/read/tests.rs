@@ -197,6 +197,36 @@ async fn reads_below_the_watermark_spread_over_the_chain() {
     assert_eq!(reads, [10, 10, 10]);
 }
 
+/// 5.1, above and below the watermark.
+#[tokio::test(start_paused = true)]
+async fn a_replica_in_the_same_process_answers_all_reads_until_it_is_slow() {
+    let cluster = Cluster::parallel(3);
+    let log = cluster.client(Role::Trusted);
+    let units = ["u-00", "u-01", "u-02"];
+    for (unit, micros) in units.into_iter().zip([50, 0, 50]) {
+        cluster.set_round_trip(unit, Duration::from_micros(micros));
+    }
+    let position = log.append("a").await.unwrap();
+
+    for _ in 0..6 {
+        log.read(position).await.unwrap();
+    }
+    assert_eq!(units.map(|unit| cluster.seen(unit, "read")), [0, 6, 0]);
+
+    let gate = Gate::new();
+    cluster.rule(once("u-01", "read", Fault::Hold(gate.clone())));
+    let answer_late = async {
+        log.host().clock.sleep(log.options.call / 2).await;
+        gate.open();
+    };
+    tokio::join!(log.read(position), answer_late).0.unwrap();
+
+    for _ in 0..2 {
+        log.read(position).await.unwrap();
+    }
+    assert_eq!(units.map(|unit| cluster.seen(unit, "read")), [1, 7, 1]);
+}
+
 /// 5.1: a client reads in its own region, unless the replicas there do not answer.
 #[tokio::test(start_paused = true)]
 async fn reads_go_to_the_nearest_replicas_that_answer() {

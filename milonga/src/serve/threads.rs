@@ -10,7 +10,8 @@
 //! metrics             folds samples into buckets
 //! ```
 //! Keys and partitions have separate threads, replays and connections, so that a small write does
-//! not wait behind bulk.
+//! not wait behind bulk. A machine's front ends take their tokens and queue their writes at its
+//! servers on their own threads.
 
 use std::thread::{Builder, JoinHandle};
 

@@ -11,13 +11,15 @@ use milonga_logunit::UnitConfig;
 use milonga_logunit::store::UnitStore;
 use milonga_sequencer::SequencerConfig;
 use milonga_wire::limits::MACHINE_UNITS_MAX;
-use milonga_wire::{DecidedLayout, FeatureLevel, Layout, MachineServer, MachineSpace, ServerState};
+use milonga_wire::{
+    Address, DecidedLayout, FeatureLevel, Layout, MachineServer, MachineSpace, ServerState,
+};
 use tokio::sync::oneshot;
 
-use super::local_calls::LocalCalls;
 use crate::assembly::{Assembly, LayoutServer, SequencerServer, UnitServer};
 use crate::config::MachineConfig;
 use crate::error::NodeError;
+use crate::local_calls::LocalServers;
 
 /// A disk has little room if its data is this many times as large. One that was full must free that
 /// much before it gets new units.
@@ -52,10 +54,16 @@ impl MachineServers {
 
         // The other servers find the layout through the machine, and through its layout server.
         let own_address = MachineServer::Layout.address_on(&config.address);
-        let seeds = vec![config.address.clone(), own_address.clone()];
+        let seeds = vec![config.address.clone(), own_address];
         let own_server = Arc::downgrade(&layout_server.service);
+        let local = LocalServers::new(&assembly.host, caller, &config.address, move |server| {
+            let found = own_server
+                .upgrade()
+                .filter(|_| server == MachineServer::Layout)?;
+            Some(found)
+        });
         let assembly = Assembly {
-            host: LocalCalls::host(&assembly.host, caller, own_address, own_server),
+            host: local.attach(assembly.host.clone()),
             ..assembly.clone()
         };
         let sequencer = assembly.start_sequencer(&SequencerConfig {
@@ -157,6 +165,16 @@ impl MachineServers {
                 (unit.was_blank || self.layout().is_some()).then(|| Arc::clone(&unit.port))
             }
         }
+    }
+
+    /// The sequencer and the log units, for the front ends of the machine at `address`.
+    pub(super) fn for_front_ends(self: &Arc<Self>, address: &Address) -> LocalServers {
+        let Assembly { host, caller, .. } = &self.assembly;
+        let servers = Arc::downgrade(self);
+        LocalServers::new(host, caller, address, move |server| match server {
+            MachineServer::Layout => None,
+            MachineServer::Sequencer | MachineServer::Unit(_) => servers.upgrade()?.route(server),
+        })
     }
 
     /// True if `layout` gives the machine's layout server a vote.

@@ -52,7 +52,7 @@ impl FrontendThread {
     async fn connect_and_serve(&self, run: &FrontendRun) -> Result<(), FrontendFailure> {
         let (log, transport) = self
             .config
-            .connect_with_transport()
+            .connect_on(|host| run.with_local_servers(host))
             .map_err(|error| classify(error.into()))?;
         let log = log.with_options(
             log.options()

@@ -1,0 +1,210 @@
+//! Calls within the process of a machine, without QUIC.
+//!
+//! Its sequencer and log units call its layout server so, and its front ends call its sequencer and
+//! log units. Except for a read, the server gets the request on the caller's thread. It checks it
+//! like any other. That saves two datagrams, their encryption, and two wake-ups of a thread.
+//!
+//! Descriptions and metrics still take the network, and so do the probes of layout servers and
+//! caretakers. So a machine's health is judged by the way that others must take.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_host::net::{NetworkRequest, NetworkResponse};
+use milonga_host::{
+    BoxFuture, CallError, Clock, Host, Moment, Network, Peer, Responder, Service, WeakTasks,
+};
+use milonga_wire::{
+    Address, Caller, FeatureLevel, MachineServer, Payload, Request, ServerName, UnitRequest,
+};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+
+/// Bytes of payload in the unanswered requests of one host, as for one connection (FLOW-1).
+const UNANSWERED_BYTES_MAX: usize = 64 << 20;
+/// Records of at least this size reach the caller without a copy.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+
+type ServerLookup = dyn Fn(MachineServer) -> Option<Arc<dyn Service>> + Send + Sync;
+
+/// Servers of this machine that can be called directly, with the rights of its certificate.
+#[derive(Clone)]
+pub(crate) struct LocalServers {
+    caller: Caller,
+    address: Address,
+    find: Arc<ServerLookup>,
+    /// The runtime and the tasks of the servers.
+    runtime: Handle,
+    tasks: WeakTasks,
+}
+
+/// A network with a shortcut to some servers.
+struct LocalCalls {
+    net: Arc<dyn Network>,
+    clock: Clock,
+    servers: LocalServers,
+    room: Arc<Semaphore>,
+}
+
+impl LocalServers {
+    /// Offers the servers that `find` returns, of the machine at `address`. Call it on their
+    /// runtime. `find` must not keep them alive, since they lock their directories.
+    pub(crate) fn new(
+        host: &Host,
+        caller: &Caller,
+        address: &Address,
+        find: impl Fn(MachineServer) -> Option<Arc<dyn Service>> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            caller: caller.clone(),
+            address: address.clone(),
+            find: Arc::new(find),
+            runtime: Handle::current(),
+            tasks: host.tasks.downgrade(),
+        }
+    }
+
+    /// Returns a host whose requests for these servers go straight to them.
+    pub(crate) fn attach(&self, host: Host) -> Host {
+        let net = Arc::new(LocalCalls {
+            net: host.net,
+            clock: host.clock.clone(),
+            servers: self.clone(),
+            room: Arc::new(Semaphore::new(UNANSWERED_BYTES_MAX)),
+        });
+        Host { net, ..host }
+    }
+
+    fn server_at(&self, peer: &Peer) -> Option<Arc<dyn Service>> {
+        // An earlier machine may have had this address.
+        let is_own_name = |name: &ServerName| name.is_on(&self.caller.name);
+        if peer.address.socket() != self.address.socket()
+            || !peer.name.as_ref().is_none_or(is_own_name)
+        {
+            return None;
+        }
+        (self.find)(peer.address.server()?)
+    }
+
+    fn serve(&self, server: Arc<dyn Service>, request: NetworkRequest, respond: Responder) {
+        // The tasks that a server starts must outlive the caller's runtime.
+        let _inside = self.runtime.enter();
+
+        // A unit makes a small read at once, and a stuck disk must not hold up the caller's thread.
+        if let Request::Unit(UnitRequest::Read { .. }) = request.head.request {
+            let caller = self.caller.clone();
+            let read = async move { server.serve(&caller, request, respond) };
+            return self.tasks.spawn_essential("requests", read);
+        }
+
+        // A panic may leave the server's state half changed (NODE-2).
+        let _guard = self.tasks.panic_guard("requests");
+        server.serve(&self.caller, request, respond);
+    }
+}
+
+impl LocalCalls {
+    async fn call_directly(
+        &self,
+        server: Arc<dyn Service>,
+        peer: &Peer,
+        request: NetworkRequest,
+        within: Duration,
+    ) -> Result<NetworkResponse, CallError> {
+        let mut is_sent = false;
+        let call = async {
+            let bytes = request.payload.len().min(UNANSWERED_BYTES_MAX) as u32;
+            let room = Arc::clone(&self.room).acquire_many_owned(bytes).await;
+
+            let (answer, answered) = oneshot::channel();
+            let respond = Responder::new(request.head.id, |head, payload| {
+                drop(room);
+                let reply = head.reply;
+                let _ = answer.send(NetworkResponse { reply, payload });
+            });
+            is_sent = true;
+            self.servers.serve(server, request, respond);
+            answered.await
+        };
+
+        match self.clock.within(within, call).await {
+            Ok(Ok(NetworkResponse { reply, payload })) => Ok(NetworkResponse {
+                reply,
+                payload: copy_small_chunks(&payload),
+            }),
+            Ok(Err(_)) => Err(CallError::Lost {
+                peer: peer.to_string(),
+                why: "it dropped the request".to_owned(),
+            }),
+            Err(_) if is_sent => Err(CallError::Deadline {
+                peer: peer.to_string(),
+                waited: within,
+            }),
+            Err(_) => Err(CallError::NotSent {
+                peer: peer.to_string(),
+                why: "too many bytes are in flight; wait for replies".to_owned(),
+            }),
+        }
+    }
+}
+
+impl Network for LocalCalls {
+    fn call<'a>(
+        &'a self,
+        peer: &'a Peer,
+        request: NetworkRequest,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<NetworkResponse, CallError>> {
+        if let Request::Layout(_) | Request::Sequencer(_) | Request::Unit(_) = request.head.request
+            && let Some(server) = self.servers.server_at(peer)
+        {
+            return Box::pin(self.call_directly(server, peer, request, within));
+        }
+        self.net.call(peer, request, within)
+    }
+
+    fn await_quiet<'a>(&'a self, peers: &'a [Peer]) -> BoxFuture<'a, usize> {
+        self.net.await_quiet(peers)
+    }
+
+    fn stop_waiting_for(&self, peer: &Peer) {
+        self.net.stop_waiting_for(peer);
+    }
+
+    fn heard_at(&self, peer: &Peer) -> Option<Moment> {
+        self.net.heard_at(peer)
+    }
+
+    fn level_of(&self, peer: &Peer) -> Option<FeatureLevel> {
+        self.net.level_of(peer)
+    }
+
+    fn require_level(&self, level: FeatureLevel) {
+        self.net.require_level(level);
+    }
+
+    fn round_trip(&self, peer: &Peer) -> Option<Duration> {
+        match self.servers.server_at(peer) {
+            Some(_) => Some(Duration::ZERO),
+            None => self.net.round_trip(peer),
+        }
+    }
+}
+
+/// A small record is a slice of all that its unit has read around it. The caller would keep that
+/// alive, and count only the record.
+fn copy_small_chunks(payload: &Payload) -> Payload {
+    let mut copy = Payload::new();
+    for chunk in payload.chunks() {
+        let is_small = chunk.len() < SHARED_BYTES_MIN;
+        copy.push(if is_small {
+            chunk.to_vec().into()
+        } else {
+            chunk.clone()
+        });
+    }
+    copy
+}
+
+#[cfg(test)]
+mod tests;
