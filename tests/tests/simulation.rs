@@ -187,6 +187,7 @@ fn keys_records_and_offsets_agree_after_crashes_trims_restores_and_promotions() 
             "transfer through a feed",
             "transfer repeated",
             "consumer fenced",
+            "producer fenced",
             "past state read",
             "stream trimmed by retention",
             "restored bank audited",

@@ -4,6 +4,7 @@
 //! usually without the outcomes of its last transactions, and must hold a consistent bank, too.
 
 mod books;
+mod producer;
 mod teller;
 
 use std::sync::Arc;

@@ -10,10 +10,7 @@ use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError, PlayError};
 use milonga_store::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
-use milonga_store::topics::batch::of_records;
-use milonga_store::topics::key_writes::{KeyWrites, REVISION_HEADER};
-use milonga_store::topics::partition::PartitionUpdate;
-use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::key_writes::REVISION_HEADER;
 use milonga_store::transaction::{Transactor, TransactorLifetime, json, steps};
 use milonga_store::{
     DEFAULT_KEYSPACE, Store, StoreError, StoreOutcome, StoreTransaction, TopicRecord,
@@ -24,6 +21,7 @@ use serde_json::json;
 use super::books::{
     BankBooks, TOPIC, account_key, number_in, padded, progress, read_key, total_key,
 };
+use super::producer::FeedProducer;
 use crate::invariants::bank::{ACCOUNTS, BankState, Transfer};
 use crate::scenarios::workload::{NoService, Workload};
 use crate::sim::faults::pick;
@@ -226,7 +224,7 @@ impl Teller {
         Ok(())
     }
 
-    /// Writes the keys with a record of a partition, as the decision of Kafka's transaction does.
+    /// Stages the keys one by one, and commits them with the record.
     async fn through_feed(
         &self,
         postings: [Posting; 2],
@@ -236,23 +234,16 @@ impl Teller {
             headers: vec![(REVISION_HEADER.into(), it.revision.to_string().into())],
             ..TopicRecord::new(it.key, it.value)
         });
-        let writes = KeyWrites::decode(&of_records(&sent), "/").expect("the batch is valid");
-        let append = PartitionUpdate::Append {
-            batch: of_records(&[record]),
-            order: SendOrder::Unknown,
-        };
-
-        let books = BankBooks::open(&self.store).await?;
-        let transaction = self.store.objects().transaction().publish_in_background();
-        transaction
-            .run(|write| {
-                write.update(&books.partitions[0], &append);
-                self.server.write_keys(write, &books.keyspace, &writes[0])
-            })
-            .await?;
+        let producer = FeedProducer::begin(BankBooks::open(&self.store).await?).await?;
+        for (sequence, posting) in (0..).zip(sent) {
+            producer.send(sequence, posting).await?;
+        }
 
         let mut outcome = StoreOutcome::default();
-        outcome.succeeded = true;
+        outcome.succeeded = producer.commit(&self.server, record).await?;
+        if !outcome.succeeded {
+            self.machine.workload.world.count("producer fenced");
+        }
         Ok(outcome)
     }
 
