@@ -1,5 +1,6 @@
 """A producer fills the disks, and is refused with an error that clients retry. Puts and renewals of etcd and commits
-of offsets go on without a failure. Deleting the topic is enough to get the space back, and costs no other data.
+of offsets go on without a failure. A key with a record is refused as a whole. Deleting the topic is enough to get the
+space back, and costs no other data.
 
 The disks are filled twice. The second time, the log units and front ends are killed while the disks are full.
 
@@ -14,7 +15,7 @@ from confluent_kafka import KafkaError, TopicPartition
 from harness import MB, MIB, payload, wait_until
 from harness.cluster import Cluster
 from harness.disk import require_disks
-from harness.etcd import Etcd
+from harness.etcd import Etcd, grpc
 from harness.kafka import Kafka, NumberedTopic, flush
 
 DISK_BYTES = 512 * MIB
@@ -29,7 +30,8 @@ class Neighbours:
     def __init__(self, kafka, etcd_front_end):
         self.kafka, self.etcd_front_end = kafka, etcd_front_end
         self.topic, self.producer = NumberedTopic(kafka, "orders", 2, 1000), kafka.producer()
-        self.keys = {}
+        self.keys, self.sales = {}, []
+        kafka.create("sales", 1)
         self.connect()
 
     def connect(self):
@@ -45,6 +47,18 @@ class Neighbours:
         [done] = self.consumer.commit(offsets=[TopicPartition("orders", 0, len(self.keys))], asynchronous=False)
         assert done.error is None, done.error
 
+    def sell(self):
+        """Puts a key and sends a record in one transaction. Returns false if that is refused."""
+        key = b"sale/%020d" % time.monotonic_ns()
+        try:
+            self.etcd.put({key: b"sold", b"milonga:send/sales/" + key: b"x" * MB})
+        except grpc.RpcError as error:
+            assert error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED, error
+            return False
+
+        self.sales.append(key)
+        return True
+
     def work_until(self, condition, seconds, what):
         wait_until(lambda: self.work() or condition(), seconds, what)
         assert self.etcd.range(key=b"leader").count == 1, "the key of a renewed lease is missing"
@@ -52,6 +66,8 @@ class Neighbours:
     def check(self):
         self.topic.check(self.kafka)
         assert dict(Etcd(self.etcd_front_end).scan(b"key/")) == self.keys
+        assert [key for key, _ in Etcd(self.etcd_front_end).scan(b"sale/")] == self.sales
+        assert [it.key() for it in self.kafka.read("sales", 1)] == self.sales
         assert self.consumer.committed([TopicPartition("orders", 0)], 60)[0].offset == len(self.keys)
 
 
@@ -102,6 +118,7 @@ def free(cluster, kafka, neighbours, topic, size):
     print(f"producers went on {time.monotonic() - since:.0f} s after the deletion", flush=True)
     neighbours.work_until(lambda: all(cluster.stored_bytes(it) < full[it] - size / 2 for it in full), 120, "space")
     neighbours.work_until(lambda: cluster.status().get("health") == "ok", 120, "`health ok`")
+    wait_until(neighbours.sell, 60, "a key with a record")
 
 
 def main(cluster):
@@ -111,6 +128,7 @@ def main(cluster):
 
     first = fill(kafka, neighbours, "flood-1")
     assert first > DISK_BYTES / 3, "most of the disk is of no use to producers"
+    assert not all(neighbours.sell() for _ in range(APPENDS_MAX))
     check_append_refused(cluster)
     assert "disk-full" in str(cluster.status()["issues"])
     free(cluster, kafka, neighbours, "flood-1", first)
