@@ -40,7 +40,6 @@ use crate::replay::followers::Followers;
 use crate::replay::player::{ObjectRegistry, OwnRecords, Player};
 use crate::replay::state::{DirectoryLookup, ReplayState};
 use crate::replay::view_table::ViewTable;
-use crate::transaction::shared_outcomes::PublishProgress;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
 /// trimmed so soon; this process could not replay trimmed records that it has missed.
@@ -114,6 +113,17 @@ pub(crate) struct KnownLosses {
     /// Parts of snapshots that a trim has found to be junk. Restored and mirrored logs have those
     /// without a declared loss.
     pub(crate) snapshot_parts: Vec<Position>,
+}
+
+/// The background work of a process on outcomes.
+#[derive(Default)]
+pub(crate) struct PublishProgress {
+    /// A task that publishes missing decisions is running.
+    pub(crate) is_publishing: bool,
+    /// Own commits that wait to be published, with their streams; `None` if no task does that.
+    pub(crate) own_commits: Option<Vec<(Position, Vec<StreamId>)>>,
+    /// Set while those are due, and wait for the append of another transaction.
+    pub(crate) next_append: Option<oneshot::Sender<()>>,
 }
 
 /// Progress of the rounds.

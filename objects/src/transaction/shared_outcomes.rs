@@ -8,20 +8,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use milonga_wire::{Position, StreamId};
-use tokio::sync::oneshot;
 
 use crate::codec::{self, LISTED_COMMITS_MAX, ListedCommit};
-
-/// The background work of a process on outcomes.
-#[derive(Default)]
-pub(crate) struct PublishProgress {
-    /// A task that publishes missing decisions is running.
-    pub(super) is_publishing: bool,
-    /// Own commits that wait to be published, with their streams; `None` if no task does that.
-    pub(super) own_commits: Option<Vec<(Position, Vec<StreamId>)>>,
-    /// Set while those are due, and wait for the append of another transaction.
-    pub(super) next_append: Option<oneshot::Sender<()>>,
-}
 
 /// Encodes that the transactions at these positions, in these streams, have committed. Returns each
 /// record with its streams.
