@@ -87,7 +87,7 @@ impl BatchHeader {
     }
 
     /// A header with only the fields that the check of sequence numbers reads.
-    pub(crate) fn of_sequence(producer: i64, epoch: i16, sequence: i32, records: u32) -> Self {
+    pub fn of_sequence(producer: i64, epoch: i16, sequence: i32, records: u32) -> Self {
         Self {
             records,
             count: records,

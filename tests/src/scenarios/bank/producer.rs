@@ -72,9 +72,7 @@ impl FeedProducer {
     /// Stages the write of a key. A fenced producer hears of that only at its commit.
     pub(super) async fn send(&self, sequence: i32, record: TopicRecord) -> Result<(), StoreError> {
         let sent = of_records(&[record]);
-        let mut header = BatchHeader::parse(&sent).expect("the batch is valid");
-        (header.producer, header.epoch, header.sequence) =
-            (self.name.id, self.name.epoch, sequence);
+        let header = BatchHeader::of_sequence(self.name.id, 0, sequence, 1);
 
         let batch = StagedBatch {
             producer: self.name,
