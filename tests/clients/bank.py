@@ -204,8 +204,9 @@ def check_trims(bank, load, ledger, positions):
             wait_until(lambda: trim_point(name) > statistics.median(positions.values()), 180, f"a trim of {name}")
             print(f"{name} is trimmed to position {trim_point(name)}")
 
-        cluster.kill(cluster.servers())
-        cluster.restart(cluster.servers())
+        victims = dict.fromkeys(cluster.servers() + [it.name for it in cluster.front_ends])
+        cluster.kill(victims)
+        cluster.restart(victims)
         cluster.wait_until_healthy()
         load.wait_for_progress()
         finish_and_check(bank, load)
