@@ -45,6 +45,7 @@ def parse_options():
     add("milonga", type=absolute, help="the program")
     add("--before", type=absolute, metavar="PROGRAM", help="another build, which takes the same turns")
     add("--writes", choices=["chain", "parallel"], default="parallel", help="default: %(default)s")
+    add("--nodes", type=int, choices=[3, 6], default=3, help="of Milonga and Kafka; default: %(default)s")
     add("--workloads", choices=workloads, default=workloads, **choice)
     add("--systems", choices=names, **choice)
     add("--seconds", type=float, default=3, help="of a turn, halved for curves and appends; default: %(default)s")
@@ -98,7 +99,7 @@ def describe(options):
         "date": time.strftime("%F %R %Z"),
         "machine": f"{len(os.sched_getaffinity(0))} cores of {model[1] if model else platform.machine()}, {memory:.0f} GB, "
         f"Linux {platform.release()}, {disk}, load average {os.getloadavg()[0]:.1f} at the start",
-        "method": f"{options.turns} turns of {options.seconds:g} s, {options.writes} writes; "
+        "method": f"{options.turns} turns of {options.seconds:g} s, {options.nodes} nodes, {options.writes} writes; "
         f"curves have {options.curve_turns}; curves and appends take half the time",
         "clients": ", ".join(map(" ".join, modules)),
     }
@@ -119,7 +120,7 @@ def describe(options):
 def start_group(options, group, bed):
     names, running = participants(options, group), {}
     if set(names).intersection(PEERS["kafka"]):
-        running["kafka"] = systems.start_kafka(bed, systems.kafka_jars(options.cache))
+        running["kafka"] = systems.start_kafka(bed, systems.kafka_jars(options.cache), options.nodes)
         running["kafka-sync"] = dataclasses.replace(running["kafka"], settings=("flush.messages=1",))
     if "etcd" in names:
         running["etcd"] = systems.start_etcd(bed, systems.etcd_program(options.cache))
@@ -127,7 +128,8 @@ def start_group(options, group, bed):
         running["postgres"] = systems.start_postgres(bed, options.postgres)
     writes = "chain" if group == "chain" else options.writes
     for name in filter(names.__contains__, BUILDS):
-        running[name] = systems.start_milonga(bed, getattr(options, name), writes, FRONT_ENDS.get(group, []))
+        protocols = FRONT_ENDS.get(group, [])
+        running[name] = systems.start_milonga(bed, getattr(options, name), writes, protocols, options.nodes)
     time.sleep(10 if group in PEERS else 2)  # Servers that have just started still prepare their files.
     if "kafka" in running and options.warm_up:  # Three JVMs on few cores compile for minutes.
         for workload, share in ("produce-100", 0.25), ("transaction", 0.25), ("produce-one", 0.5):
@@ -154,7 +156,7 @@ def summarise(label, turns):
         own = [turn[name] for turn in turns]
         row = {key: statistics.median(it[key] for it in own) for key in first if first[key] is not None}
         cells = [format(row[key], form) if key in row else "" for key, (_, form) in COLUMNS.items()]
-        beside = f", {row['bulk_rate']:,.0f} records a second" if "bulk_rate" in row else ""
+        beside = f", {row['other_rate']:,.0f} records a second" if "other_rate" in row else ""
         print(f"| {label}{beside} | {name} | {' | '.join(cells)} |", flush=True)
         rows[name] = row | {"turns": own}
     return rows
@@ -187,7 +189,7 @@ def run_group(options, group, bed):
         if workload in CURVES:
             yield workload, trace_curves(options, bed, running, workload)
             continue
-        if group in PEERS:
+        if group in FRONT_ENDS:
             take_turn(options, bed, running, workload, 2 * options.seconds)
         seconds = options.seconds if group in FRONT_ENDS else options.seconds / 2
         turns = [take_turn(options, bed, running, workload, seconds) for _ in range(options.turns)]

@@ -53,34 +53,43 @@ func main() {
 		topic += "-" + name
 	}
 	map[string]func(){
-		"produce-one":   func() { produce(1) },
-		"produce-100":   func() { produce(100) },
-		"bulk-16":       func() { bulk(16, 1024) },
-		"bulk-1000":     func() { bulk(1000, 100) },
-		"transaction":   transaction,
-		"end-to-end":    endToEnd,
-		"put-one":       func() { keys(1, 1, true) },
-		"put-256":       func() { keys(3, 256, true) },
-		"put-100-conns": func() { keys(100, 100, true) },
-		"get-256":       func() { keys(3, 256, false) },
-		"watch":         watch,
-		"produce-n":     func() { produce(clientCount()) },
-		"put-n":         func() { keys(clientCount(), clientCount(), true) },
-		"insert-n":      func() { insert(clientCount()) },
-		"put-paced":     pacedPuts,
-		"put-retried":   retriedPuts,
-		"produce-paced": pacedProduces,
-		"list-json":     listJSON,
-		"flood-kafka":   func() { flood(guessAtKafka) },
-		"flood-etcd":    func() { flood(guessAtEtcd()) },
-		"create-orders": createOrders,
-		"count-orders":  countOrders,
-		"put-if-n":      func() { conditionalPuts("") },
-		"put-send-n":    func() { conditionalPuts(string(random(128))) },
-		"send-n":        sends,
-		"order-keys-n":  func() { pacedOrders(keyOrders()) },
-		"order-rows-n":  func() { pacedOrders(rowOrders()) },
-		"deliveries":    deliveries,
+		"produce-one":    func() { produce(1) },
+		"produce-100":    func() { produce(100) },
+		"bulk-16":        func() { bulk(16, 1024) },
+		"bulk-1000":      func() { bulk(1000, 100) },
+		"transaction":    transaction,
+		"end-to-end":     endToEnd,
+		"put-one":        func() { keys(1, 1, true) },
+		"put-256":        func() { keys(3, 256, true) },
+		"put-100-conns":  func() { keys(100, 100, true) },
+		"get-256":        func() { keys(3, 256, false) },
+		"watch":          watch,
+		"update-64":      func() { updates(64) },
+		"list":           listPages,
+		"replay-small":   backlog{partitions: 16, recordsEach: 2000, recordBytes: 128, isUnbatched: true}.replay,
+		"replay-bulk":    backlog{partitions: 16, recordsEach: 20_000, recordBytes: 1024}.replay,
+		"replay-quiet":   backlog{partitions: 1, recordsEach: 200, recordBytes: 128, isUnbatched: true}.replay,
+		"tail-10-groups": func() { tailGroups(10) },
+		"share-50":       func() { shareGroup(50) },
+		"commit-100":     func() { commits(100, 0) },
+		"commit-paced":   func() { commits(1, 5*time.Millisecond) },
+		"produce-n":      func() { produce(clientCount()) },
+		"put-n":          func() { keys(clientCount(), clientCount(), true) },
+		"insert-n":       func() { insert(clientCount()) },
+		"put-paced":      pacedPuts,
+		"put-retried":    retriedPuts,
+		"produce-paced":  pacedProduces,
+		"list-json":      listJSON,
+		"flood-kafka":    func() { flood(guessAtKafka) },
+		"flood-etcd":     func() { flood(guessAtEtcd()) },
+		"create-orders":  createOrders,
+		"count-orders":   countOrders,
+		"put-if-n":       func() { conditionalPuts("") },
+		"put-send-n":     func() { conditionalPuts(string(random(128))) },
+		"send-n":         sends,
+		"order-keys-n":   func() { pacedOrders(keyOrders()) },
+		"order-rows-n":   func() { pacedOrders(rowOrders()) },
+		"deliveries":     deliveries,
 	}[os.Args[1]]()
 }
 
@@ -102,25 +111,34 @@ func random(size int) []byte {
 	return value
 }
 
-// loop runs the operation once in each worker, prints "go", and then repeats it for the duration.
-// A duration of 0 lasts until the standard input ends.
-func loop(workers int, pause time.Duration, operation func(worker, n int)) {
+func mustSucceed(_ *kgo.Record, err error) { check(err) }
+
+// begin prints "go", and starts the measured time. A duration of 0 lasts until the standard input ends.
+func begin() (start time.Time, isRunning func() bool) {
 	var held atomic.Bool
 	if duration == 0 {
 		held.Store(true)
 		go func() { io.Copy(io.Discard, os.Stdin); held.Store(false) }()
 	}
 
+	fmt.Println("go")
+	start = time.Now()
+	return start, func() bool { return held.Load() || time.Since(start) < duration }
+}
+
+// loop runs the operation once in each worker, and then repeats it for the measured time.
+func loop(workers int, pause time.Duration, operation func(worker, n int)) {
 	var group sync.WaitGroup
 	for worker := range workers {
 		group.Go(func() { operation(worker, 0) })
 	}
 	group.Wait()
-	fmt.Println("go")
-	start, times := time.Now(), make([][]time.Duration, workers)
+
+	times := make([][]time.Duration, workers)
+	start, isRunning := begin()
 	for worker := range workers {
 		group.Go(func() {
-			for n := 1; held.Load() || time.Since(start) < duration; n++ {
+			for n := 1; isRunning(); n++ {
 				time.Sleep(pause * time.Duration(n%7) / 3)
 				before := time.Now()
 				operation(worker, n)
@@ -191,11 +209,11 @@ func bulk(partitions, size int) {
 	create(partitions)
 	value, producer := random(size), client(kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(20000))
 	check(producer.ProduceSync(ctx, oneEach(partitions, value)...).FirstErr())
-	fmt.Println("go")
+
 	var done atomic.Int64
 	var times []time.Duration
-	start := time.Now()
-	for n := 0; n%100 != 0 || time.Since(start) < duration; n++ {
+	start, isRunning := begin()
+	for n := 0; n%100 != 0 || isRunning(); n++ {
 		producer.Produce(ctx, &kgo.Record{Partition: int32(n % partitions), Value: value}, func(record *kgo.Record, err error) {
 			check(err)
 			if done.Add(1)%97 == 0 { // Promises run one at a time.
@@ -224,7 +242,7 @@ func endToEnd() {
 	producer, consumer := client(), client(kgo.ConsumeTopics(topic))
 	loop(1, 30*time.Millisecond, func(_, n int) {
 		value := random(128)
-		producer.Produce(ctx, &kgo.Record{Partition: int32(n % 3), Value: value}, func(_ *kgo.Record, err error) { check(err) })
+		producer.Produce(ctx, &kgo.Record{Partition: int32(n % 3), Value: value}, mustSucceed)
 		for !slices.ContainsFunc(consumer.PollFetches(ctx).Records(), func(r *kgo.Record) bool { return slices.Equal(r.Value, value) }) {
 		}
 	})

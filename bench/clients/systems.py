@@ -1,4 +1,4 @@
-"""Installs and starts the compared systems, with three nodes each on the loopback address."""
+"""Installs and starts the compared systems, by default with three nodes each, on the loopback address."""
 
 import contextlib
 import dataclasses
@@ -27,6 +27,7 @@ class System:
     pids: frozenset
     settings: tuple = ()  # Of Kafka's topics.
     command: tuple = ()  # Milonga's program with its cluster file.
+    folder: Path = None  # Has the data of Kafka or Milonga.
 
     def addresses(self, protocol):
         return ",".join(f"127.0.0.1:{port}" for port in self.ports[protocol])
@@ -93,20 +94,22 @@ class Testbed(contextlib.ExitStack):
     def wait_for(self, condition):
         wait_until(lambda: self.check_alive() or condition(), 180, "a server")
 
-    def choose_ports(self):
-        return [free_port() for _ in NODES]
+    def choose_ports(self, count=3):
+        return [free_port() for _ in range(count)]
 
     def wait_for_ports(self, ports):
         self.wait_for(lambda: all(map(is_open, ports)))
 
 
-def start_milonga(bed, program, writes, protocols):
-    """Three machines, each with a front end for each protocol."""
-    cluster = bed.enter_context(Cluster(program, founding=["--writes", writes], **dict.fromkeys(protocols, 3)))
+def start_milonga(bed, program, writes, protocols, nodes=3):
+    """Machines, each with a front end for each protocol."""
+    front_ends = dict.fromkeys(protocols, nodes)
+    cluster = bed.enter_context(Cluster(program, nodes, founding=["--writes", writes], **front_ends))
     bed.clusters.append(cluster)
 
     ports = {protocol: [it.port for it in cluster.serving(protocol)] for protocol in protocols}
-    return System(ports, frozenset(it.pid for it in cluster.processes().values()), command=cluster.command())
+    pids = frozenset(it.pid for it in cluster.processes().values())
+    return System(ports, pids, command=cluster.command(), folder=cluster.home)
 
 
 def java(jars):
@@ -114,14 +117,15 @@ def java(jars):
     return ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-cp", f"{jars}/*"]
 
 
-def start_kafka(bed, jars):
-    ports, pids = bed.choose_ports(), []
+def start_kafka(bed, jars, nodes=3):
+    """Brokers, of which the first three are also controllers."""
+    ports, pids = bed.choose_ports(nodes), []
     controllers = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, bed.choose_ports())}
-    for node, port in zip(NODES, ports):
+    for node, port in enumerate(ports, 1):
         *_, config = format_broker(jars, bed.folder, node, f"127.0.0.1:{port}", controllers, {"min.insync.replicas": 2})
         pids.append(bed.start(*java(jars), "kafka.Kafka", config).pid)
     bed.wait_for_ports(ports)
-    return System({"kafka": ports}, frozenset(pids))
+    return System({"kafka": ports}, frozenset(pids), folder=bed.folder)
 
 
 def start_etcd(bed, program):

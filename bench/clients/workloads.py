@@ -1,7 +1,9 @@
 """Single measurements. Each returns `rate` per second, `p50` and `p99` in ms, and what else it knows."""
 
+import contextlib
 import json
 import os
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,15 +13,33 @@ from systems import NODES, output
 
 # Each group has fresh clusters. The bulk workloads come last, since their partitions keep idle brokers busy.
 GROUPS = {
-    "kafka": ["produce-one", "produce-100", "end-to-end", "transaction", "produce-curve", "bulk-16", "bulk-1000"],
+    "kafka": [
+        *["produce-one", "produce-100", "end-to-end", "transaction", "commit-100", "produce-curve"],
+        *["replay-small", "replay-small-cold", "replay-bulk", "replay-bulk-cold", "tail-10-groups", "share-50"],
+        *["bulk-16", "bulk-1000", "quiet-replay", "quiet-tail"],
+    ],
     "disk": ["disk"],
-    "etcd": ["put-one", "put-256", "put-100-conns", "get-256", "watch", "put-curve"],
-    "mixed": ["put-paced", "put-beside-bulk"],
+    "etcd": ["put-one", "put-256", "put-100-conns", "get-256", "watch", "update-64", "list", "put-curve"],
+    "mixed": [
+        *["put-paced", "put-beside-cold-replay", "put-beside-bulk"],
+        *["commit-paced", "commit-beside-cold-replay", "commit-beside-bulk", "bulk-alone"],
+    ],
     "log": ["append-100-clients", "append-256"],
     "chain": ["chain-append-100-clients", "chain-append-256"],
 }
 CURVES, CURVE_CLIENTS = {"produce-curve": "produce-n", "put-curve": "put-n"}, [1, 4, 16, 64, 256]
+# The measured workload, and the one that runs beside it.
+PAIRS = {
+    "quiet-replay": ("replay-quiet", "bulk-1000"),
+    "quiet-tail": ("end-to-end", "bulk-1000"),
+    "put-beside-bulk": ("put-paced", "bulk-16"),
+    "put-beside-cold-replay": ("put-paced", "replay-bulk-cold"),
+    "commit-beside-bulk": ("commit-paced", "bulk-16"),
+    "commit-beside-cold-replay": ("commit-paced", "replay-bulk-cold"),
+}
+GENERATOR_NAMES = CURVES | {"bulk-alone": "bulk-16"}
 POSTGRES_CONNECTIONS = {"put-one": 1, "put-256": 256, "put-100-conns": 100}
+ONE_PASS_SECONDS = 0.001
 APPENDS = {"append-100-clients": ["-c", 100, "--clients", 100], "append-256": ["-c", 256, "--clients", 1]}
 
 
@@ -34,8 +54,11 @@ def measure(program, workload, system, seconds, others=(), clients=1):
     before, start = sum(it.cpu_seconds() for it in idle), time.monotonic()
     if flags := APPENDS.get(workload.removeprefix("chain-")):
         result = append(system, flags, seconds)
-    elif workload == "put-beside-bulk":
-        result = put_beside_bulk(program, system, seconds)
+    elif workload in PAIRS:
+        result = run_pair(program, *PAIRS[workload], system, seconds)
+    elif workload.endswith("-cold"):
+        evict(system.folder.rglob("*"))
+        result = run_clients(program, workload.removesuffix("-cold"), system, ONE_PASS_SECONDS)
     else:
         result = run_clients(program, workload, system, seconds, clients)
     share = (sum(it.cpu_seconds() for it in idle) - before) / (time.monotonic() - start)
@@ -43,20 +66,51 @@ def measure(program, workload, system, seconds, others=(), clients=1):
 
 
 def run_clients(program, workload, system, seconds, clients=1):
-    protocol = "kafka" if workload in GROUPS["kafka"] else "etcd"
+    protocol = "etcd" if workload in [*GROUPS["etcd"], "put-paced"] else "kafka"
     if "postgres" in system.ports:
         protocol, workload, clients = "postgres", "insert-n", POSTGRES_CONNECTIONS.get(workload, clients)
-    workload, addresses = CURVES.get(workload, workload), system.addresses(protocol)
+    workload, addresses = GENERATOR_NAMES.get(workload, workload), system.addresses(protocol)
     with load(program, workload, addresses, seconds, settings=system.settings, clients=clients) as result:
         before = system.cpu_seconds()
     return result | {"cpu": (system.cpu_seconds() - before) * 1e6 / result["count"] if system.pids else None}
 
 
-def put_beside_bulk(program, system, seconds):
-    # The producer has one more second, in which the other client connects.
-    with load(program, "bulk-16", system.addresses("kafka"), seconds + 1) as bulk:
-        result = run_clients(program, "put-paced", system, seconds)
-    return result | {"cpu": None, "bulk_rate": bulk["rate"]}
+def run_pair(program, workload, other, system, seconds):
+    """Adds `other_rate`: the records a second of the workload that runs meanwhile."""
+    with (
+        load(program, other.removesuffix("-cold"), system.addresses("kafka"), 0, settings=system.settings) as beside,
+        keep_cold(system.folder) if other.endswith("-cold") else contextlib.nullcontext(),
+    ):
+        result = run_clients(program, workload, system, seconds)
+    return result | {"cpu": None, "other_rate": beside["rate"]}
+
+
+def evict(paths, age_min_seconds=0):
+    """Drops files from the page cache, unless they were just written. The host of a virtual disk keeps its own cache."""
+    for path in paths:
+        with contextlib.suppress(FileNotFoundError):
+            if path.is_file() and time.time() - path.stat().st_mtime >= age_min_seconds:
+                with open(path, "rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+@contextlib.contextmanager
+def keep_cold(folder):
+    """Evicts the closed files more often than a consumer gets through them."""
+    paths, ended = list(folder.rglob("*")), threading.Event()
+
+    def repeat():
+        while not ended.wait(0.4):
+            evict(paths, age_min_seconds=1)
+
+    evict(paths)
+    with ThreadPoolExecutor(1) as pool:
+        evictions = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+        evictions.result()
 
 
 def append(system, flags, seconds):

@@ -24,13 +24,14 @@ def java(jars, *arguments):
 
 
 def format_broker(jars, folder, node, address, controllers, settings, listeners=()):
-    """Prepares the files of a broker, and returns its command. `controllers` has an address for each node."""
+    """Prepares the files of a broker, and returns its command. `controllers` has the addresses of those nodes."""
+    controller = [f"CONTROLLER://{controllers[node]}"] if node in controllers else []
     usual = {
-        "process.roles": "broker,controller",
+        "process.roles": "broker,controller" if controller else "broker",
         "node.id": node,
         "controller.quorum.voters": ",".join(f"{number}@{voter}" for number, voter in controllers.items()),
         "controller.listener.names": "CONTROLLER",
-        "listeners": ",".join([f"PLAINTEXT://{address}", f"CONTROLLER://{controllers[node]}", *listeners]),
+        "listeners": ",".join([f"PLAINTEXT://{address}", *controller, *listeners]),
         "log.dirs": folder / f"broker-{node}",
     }
     config = folder / f"broker-{node}.properties"
