@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use milonga_client::Log;
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, Role};
+use milonga_wire::Role;
 
 use self::books::{found_bank, read_bank};
 use self::teller::{BankHistory, SharedHistory, add_tellers};
@@ -125,10 +125,8 @@ async fn run(world: &World, profile: &Profile) -> Result<(), String> {
         )
         .await?;
     }
-
-    // An empty cluster is a new one. A copier's unfinished first term may still make it a mirror.
     if let Some(mut mirror) = mirror
-        && mirror.promote(false, QUIET).await > Some(Position::FIRST)
+        && mirror.promote(false, QUIET).await.is_some()
     {
         audit(
             world,

@@ -798,6 +798,8 @@ pub(crate) async fn change_mode(
 /// everything in that is copied, and it takes no more appends: nothing is lost, and it can follow
 /// the promoted cluster from then on. Without, records that were not copied yet are missing.
 ///
+/// A cluster that is no mirror stays as it is, except that an unfinished change is decided first.
+///
 /// If the call fails after the source stopped taking appends, neither cluster takes any: repeat it,
 /// or promote the source without naming a source.
 ///
@@ -808,7 +810,11 @@ pub fn promote<'a>(
     source: Option<&'a Log>,
 ) -> BoxFuture<'a, Result<Arc<DecidedLayout>, MirrorError>> {
     Box::pin(async move {
-        let before = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
+        let mut before = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
+        if !before.layout.settings.is_mirror() {
+            before = finish_pending_change(mirror).await?;
+        }
+
         if let Some(source) = source {
             match take_over(source, mirror).await {
                 // An earlier call may have come this far, and another client completed its last
@@ -837,6 +843,19 @@ pub fn promote<'a>(
         }
         Ok(promoted)
     })
+}
+
+/// Returns the newest layout, after deciding the next term if a proposer has begun that. A copier
+/// may have stopped in its first change, and the next client would finish it after the promotion.
+async fn finish_pending_change(log: &Log) -> Result<Arc<DecidedLayout>, ChangeError> {
+    // A majority has promised before any server accepts, so one of the answers shows it.
+    let known = log.shared.layouts.read().await?;
+    if known.progress.iter().all(|next| next.promised.is_none()) {
+        return Ok(Arc::new(known.decided));
+    }
+
+    let term = known.decided.layout.term;
+    make_layout(log, term, &LayoutEdit::default(), "a change was unfinished").await
 }
 
 /// Fails if a source that has handed over takes appends again.

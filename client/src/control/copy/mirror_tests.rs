@@ -595,3 +595,23 @@ async fn a_last_record_that_is_unreadable_is_waited_for() {
         assert!(error.to_string().contains(&expected), "{error}");
     }
 }
+
+/// Regression: the promotion saw no mirror and succeeded, and the next change made one.
+#[tokio::test(start_paused = true)]
+async fn a_promotion_outlasts_the_unfinished_first_change_of_a_copier() {
+    let pair = Pair::new().await;
+    pair.mirrored
+        .rule(|_, request| (request.verb() == "propose a layout").then_some(Fault::LoseReply));
+    let copier = pair.mirrored.client(Role::Control);
+    assert!(
+        MirrorCopier::begin(&pair.source, &copier, false)
+            .await
+            .is_err()
+    );
+    copier.host().tasks.abort_all();
+    pair.mirrored.heal();
+
+    promote(&pair.mirror, None).await.unwrap();
+
+    pair.mirror.append("after").await.unwrap();
+}
