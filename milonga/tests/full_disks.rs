@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD as BASE64;
 use futures_util::future::join_all;
 use milonga_client::{Log, SpaceClass};
 use milonga_objects::cursors::CursorCondition;
+use milonga_objects::retention::FullDisk;
 use milonga_objects::users::{PolicyChange, Users};
 use milonga_objects::{Cursors, Map, Objects, Queue, Register, Set};
 use milonga_store::{Topic, TopicRecord};
@@ -609,8 +610,14 @@ async fn a_deletion_frees_disks_on_which_another_program_takes_all_free_space() 
         }
         volumes
     });
+
+    // As retention does, this leaves room for the deletion. A record that only some units have room
+    // for could not be completed, and nothing behind it trimmed.
     let reserve = log.with_space(SpaceClass::Reserve);
-    fill(async |number| write(&reserve, number).await).await;
+    let room = async || FullDisk::find(&log).await.unwrap().unwrap().free_bytes;
+    while room().await > 3 * value(1).len() as u64 {
+        write(&reserve, 1).await.unwrap();
+    }
 
     cluster.fleet.run(1, &["stream", "delete", "flood"]).done();
 
