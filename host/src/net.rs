@@ -3,6 +3,7 @@
 //! - N1 A reply reaches only the call it answers.
 //! - N2 [`CallError::NotSent`] only if the request cannot have reached the server.
 //! - N3 A [`Service`] gets the requests of one stream in the order in which they were sent.
+//!   Requests with a large payload have their own stream, so small ones may overtake them.
 //! - N4 A [`Service`] gets a request once: a refused request is not carried out later.
 
 use std::fmt;

@@ -1,12 +1,12 @@
 //! Calls over QUIC. Only this module uses quinn.
 //!
 //! ```text
-//! call ─▶ PendingCalls ─▶ writer ═════ one stream ═════▶ reader ─▶ Service, in order (N3)
+//! call ─▶ PendingCalls ─▶ writer ═══════ stream ═══════▶ reader ─▶ Service, in order (N3)
 //!  ▲                                                                 │ Responder, in any order
-//!  └───────────────────── reader ◀═════ one stream ═════ writer ◀────┘ (ReplyStream)
+//!  └───────────────────── reader ◀═══════ stream ═══════ writer ◀────┘ (ReplyStream)
 //! ```
-//! A connection has one stream, which carries any number of calls. Frames go out at once; all that
-//! are ready when the writer wakes go in one write.
+//! A stream carries any number of calls. Frames go out at once; all that are ready when the writer
+//! wakes go in one write. Large frames take a second stream (`lanes.rs`).
 //!
 //! - `transport.rs`, `options.rs` bind, call, serve and close; all limits.
 //! - `client/` pools connections and matches replies to calls (N1, FLOW-1).
@@ -33,6 +33,7 @@ mod byte_streams;
 mod client;
 mod close;
 mod frames;
+mod lanes;
 mod levels;
 mod options;
 mod queue;

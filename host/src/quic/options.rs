@@ -17,7 +17,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Time for which an acknowledgement waits for a request or reply to travel with. Alone, it costs
 /// as much as either. A lost packet that no other follows is sent again this much later.
 const ACK_DELAY: Duration = Duration::from_millis(20);
-/// Flow control window: unread bytes in transit per connection.
+/// Flow control window: unread bytes in transit per stream.
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// Limits and timeouts of a transport.
@@ -103,11 +103,12 @@ impl TransportOptions {
         let mut config = quinn::TransportConfig::default();
         config
             .congestion_controller_factory(Arc::new(congestion))
-            .max_concurrent_bidi_streams(VarInt::from_u32(1))
+            .max_concurrent_bidi_streams(VarInt::from_u32(2))
             .max_concurrent_uni_streams(VarInt::from_u32(1))
             .stream_receive_window(VarInt::from_u32(WINDOW_BYTES))
             .receive_window(VarInt::from_u32(2 * WINDOW_BYTES))
-            .send_window(u64::from(WINDOW_BYTES))
+            // A full bulk stream must leave room for the other one.
+            .send_window(u64::from(2 * WINDOW_BYTES))
             // Datagrams are sent only to be acknowledged (QUIC-4), and never read: the oldest are
             // dropped above this size.
             .datagram_receive_buffer_size(Some(1_024))

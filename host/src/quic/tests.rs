@@ -334,6 +334,51 @@ async fn replies_may_overtake_each_other_and_requests_do_not() {
     }
 }
 
+fn bulk() -> Payload {
+    vec![7; 4 * lanes::BULK_BYTES_MIN].into()
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_requests_and_replies_overtake_large_ones_and_a_drain_delivers_both() {
+    let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());
+    let held = Arc::new(Held::default());
+    let handle = server.serve(held.clone()).await;
+    let to = peer(&handle, None, None);
+    let answered = Mutex::new(vec![]);
+    let call = async |payload| {
+        let response = client.probe(&to, payload).await.unwrap();
+        answered.lock().unwrap().push(response.payload.len());
+    };
+
+    tokio::join!(biased; call(bulk()), call(number(1)), async {
+        let asked = [held.next().await, held.next().await];
+        assert_eq!(asked[0].1.payload.len(), number(1).len());
+        for (_, request, respond) in asked.into_iter().rev() {
+            answer(request, respond);
+        }
+        handle.drain(LONG).await;
+    });
+
+    assert_eq!(*answered.lock().unwrap(), [number(1).len(), bulk().len()]);
+}
+
+/// As those of 0.3.0 do.
+#[tokio::test(start_paused = true)]
+async fn a_client_with_one_stream_gets_large_replies_on_that() {
+    let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());
+    let handle = server.serve(Arc::new(Echo)).await;
+    let to = peer(&handle, None, None);
+    let mut frame = bytes::BytesMut::new();
+    milonga_wire::encode_frame(&mut frame, &probe(bulk()).head, bulk().len()).unwrap();
+    frame.extend_from_slice(&bulk().into_bytes());
+
+    let reply = Clock::real()
+        .within(LONG, send_raw(&client, &to, &frame))
+        .await;
+
+    assert!(reply.unwrap().unwrap().payload == bulk());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
     let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());

@@ -5,14 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
-use milonga_wire::{FeatureLevel, Payload, ReplyHead, next_frame};
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, try_join_all};
+use milonga_wire::{FORMAT_VERSION, FeatureLevel, Payload, ReplyHead, next_frame};
 
 use super::pending::{CallOutcome, PendingCalls};
 use super::port_check::{PORT_CLOSED, PortCheck};
 use crate::net::NetworkResponse;
 use crate::quic::close::{CloseReason, explain_close};
 use crate::quic::frames::{CHUNKS_PER_READ, UnreadableHead, read_reply};
+use crate::quic::lanes::Lane;
 use crate::quic::levels::negotiated_level;
 use crate::quic::options::TransportOptions;
 use crate::sync::Mutex;
@@ -34,7 +36,7 @@ const PING: &[u8] = b"?";
 
 pub(crate) type QuicStream = (quinn::SendStream, quinn::RecvStream);
 
-/// A connection to a server, with the pending calls of its only stream.
+/// A connection to a server, with its pending calls.
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
     pub(crate) calls: Arc<PendingCalls>,
@@ -92,8 +94,16 @@ impl ClientConnection {
         });
         // The first call may come before the first check.
         started.calls.set_round_trip(started.round_trip());
-        tasks.spawn(write_requests(started.calls.clone(), send));
-        tasks.spawn(read_replies(started.clone(), receive));
+
+        let mut streams = vec![receive];
+        if let Some((send, receive)) = open_bulk_stream(&started.quic) {
+            started.calls.open_bulk_lane();
+            tasks.spawn(write_requests(started.calls.clone(), Lane::Bulk, send));
+            streams.push(receive);
+        }
+        tasks.spawn(write_requests(started.calls.clone(), Lane::Main, send));
+        tasks.spawn(read_replies(started.clone(), streams));
+
         let limits = (options.pending_silence_max, options.close_idle_after);
         tasks.spawn(watch_deadlines(
             started.clone(),
@@ -125,21 +135,35 @@ impl ClientConnection {
     }
 }
 
-async fn write_requests(calls: Arc<PendingCalls>, mut send: quinn::SendStream) {
+/// `None` if the server allows only one stream.
+fn open_bulk_stream(connection: &quinn::Connection) -> Option<QuicStream> {
+    let (mut send, receive) = connection.open_bi().now_or_never()?.ok()?;
+    // The server learns of a stream only from its first byte.
+    send.write_all(&[FORMAT_VERSION]).now_or_never()?.ok()?;
+    Some((send, receive))
+}
+
+async fn write_requests(calls: Arc<PendingCalls>, lane: Lane, mut send: quinn::SendStream) {
     let mut parts = vec![];
-    while let Some(bytes) = calls.take(&mut parts).await {
+    while let Some(bytes) = calls.take(lane, &mut parts).await {
         if send.write_all_chunks(&mut parts).await.is_err() {
             // The reader learns the reason, and fails the calls.
             return;
         }
         parts.clear();
-        calls.written(bytes);
+        calls.written(lane, bytes);
     }
 }
 
-async fn read_replies(connection: Arc<ClientConnection>, mut receive: quinn::RecvStream) {
-    let why = read_until_closed(&connection, &mut receive).await;
-    // The end of the stream ends the connection: new calls go over a new one.
+async fn read_replies(connection: Arc<ClientConnection>, streams: Vec<quinn::RecvStream>) {
+    // After the end of one stream, the other may still have replies.
+    let reads = streams
+        .into_iter()
+        .map(|it| read_until_closed(&connection, it));
+    let why = try_join_all(reads).await.err();
+    let why = why.unwrap_or_else(|| "the server is shutting down".to_owned());
+
+    // New calls go over a new connection.
     connection.retired.store(true, Ordering::Relaxed);
     connection.calls.fail(&why.into());
     CloseReason::Done.close(&connection.quic, "done");
@@ -147,8 +171,8 @@ async fn read_replies(connection: Arc<ClientConnection>, mut receive: quinn::Rec
 
 async fn read_until_closed(
     connection: &ClientConnection,
-    receive: &mut quinn::RecvStream,
-) -> String {
+    mut receive: quinn::RecvStream,
+) -> Result<(), String> {
     let calls = &connection.calls;
     let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
     let mut arrived = Payload::new();
@@ -161,9 +185,12 @@ async fn read_until_closed(
                     arrived.push(std::mem::take(chunk));
                 }
             }
-            Ok(None) => return "the server is shutting down".to_owned(),
-            Err(quinn::ReadError::ConnectionLost(error)) => return explain_close(&error),
-            Err(error) => return error.to_string(),
+            Ok(None) => {
+                connection.retired.store(true, Ordering::Relaxed);
+                return Ok(());
+            }
+            Err(quinn::ReadError::ConnectionLost(error)) => return Err(explain_close(&error)),
+            Err(error) => return Err(error.to_string()),
         }
         loop {
             match next_frame(&mut arrived, read_reply) {
@@ -173,9 +200,9 @@ async fn read_until_closed(
                 Ok(Some((Some(Err(UnreadableHead { id, why })), _))) => {
                     outcomes.push((id, CallOutcome::Protocol(why)));
                 }
-                Ok(Some((None, _))) => return malformed(connection, "a reply without an id"),
+                Ok(Some((None, _))) => return Err(malformed(connection, "a reply without an id")),
                 Ok(None) => break,
-                Err(error) => return malformed(connection, &error.to_string()),
+                Err(error) => return Err(malformed(connection, &error.to_string())),
             }
             if outcomes.len() == REPLIES_PER_TURN {
                 calls.deliver(&mut outcomes, &mut wakers);

@@ -1,4 +1,4 @@
-//! Pending calls of one stream: their deadlines, their replies, and the bytes they hold.
+//! Pending calls of one connection: their deadlines, their replies, and the bytes they hold.
 //!
 //! - Ids are never reused, so a reply reaches only the call it answers (N1).
 //! - [`CallOutcome::NotSent`] is only for a frame that no writer has taken (N2).
@@ -22,6 +22,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::Moment;
 use crate::net::{NetworkRequest, NetworkResponse, timeout_min};
+use crate::quic::lanes::{ByLane, Lane};
 use crate::quic::queue::FrameQueue;
 use crate::sync::Mutex;
 
@@ -40,12 +41,12 @@ pub(crate) enum CallOutcome {
     Protocol(String),
 }
 
-/// Calls of one stream, and the frames that wait to be written to it.
+/// Calls of one connection, and the frames that wait to be written to it.
 #[derive(Debug)]
 pub(crate) struct PendingCalls {
     state: Mutex<PendingState>,
     /// Notified when there is something to write, or the stream has failed.
-    ready: Notify,
+    ready: ByLane<Notify>,
     /// Notified when a new deadline is the soonest, or the stream has failed.
     sooner: Notify,
     /// Free bytes (FLOW-1).
@@ -53,8 +54,9 @@ pub(crate) struct PendingCalls {
     limit: u32,
 }
 
+/// The frames of one stream.
 #[derive(Debug, Default)]
-struct PendingState {
+struct RequestLane {
     queue: FrameQueue,
     /// True while the writer is idle, or has been woken and not run yet.
     writer_waits: bool,
@@ -63,6 +65,15 @@ struct PendingState {
     woken: Option<Moment>,
     /// Total bytes written.
     written: u64,
+    /// Bytes held by abandoned calls, by the end of their frames: FLOW-1 counts them until they are
+    /// written.
+    abandoned: BTreeMap<u64, u32>,
+}
+
+#[derive(Debug, Default)]
+struct PendingState {
+    lanes: ByLane<RequestLane>,
+    is_bulk_open: bool,
     slots: Vec<PendingSlot>,
     free: Vec<u32>,
     waiting: usize,
@@ -72,9 +83,6 @@ struct PendingState {
     soonest: Option<Moment>,
     /// Shortest timeout of a call.
     timeout_min: Duration,
-    /// Bytes held by abandoned calls, by the end of their frames: FLOW-1 counts them until they are
-    /// written.
-    abandoned: BTreeMap<u64, u32>,
     failed: Option<Arc<str>>,
 }
 
@@ -82,6 +90,7 @@ struct PendingState {
 struct PendingSlot {
     count: u64,
     charge: u32,
+    lane: Lane,
     end: u64,
     timeout: Duration,
     deadline: Option<Moment>,
@@ -100,7 +109,7 @@ impl PendingCalls {
     pub(crate) fn new(limit: u32) -> Self {
         Self {
             state: Mutex::default(),
-            ready: Notify::new(),
+            ready: ByLane::default(),
             sooner: Notify::new(),
             room: Semaphore::new(limit as usize),
             limit,
@@ -128,30 +137,36 @@ impl PendingCalls {
         u32::try_from(bytes).map_or(self.limit, |bytes| bytes.min(self.limit))
     }
 
+    /// Lets large frames take [`Lane::Bulk`] from now on.
+    pub(crate) fn open_bulk_lane(&self) {
+        self.state.lock().is_bulk_open = true;
+    }
+
     /// Waits for frames and moves them to `parts`; none once the stream has failed. Call
     /// [`PendingCalls::written`] next.
-    pub(crate) async fn take(&self, parts: &mut Vec<Bytes>) -> Option<u64> {
+    pub(crate) async fn take(&self, lane: Lane, parts: &mut Vec<Bytes>) -> Option<u64> {
         loop {
             {
                 let mut state = self.state.lock();
                 if state.failed.is_some() {
                     return None;
                 }
+                let state = &mut state.lanes[lane];
                 state.writer_waits = state.queue.is_empty();
                 state.woken = None;
                 if !state.writer_waits {
                     return Some(state.queue.take(parts));
                 }
             }
-            self.ready.notified().await;
+            self.ready[lane].notified().await;
         }
     }
 
     /// Records that `bytes` more have been written.
-    pub(crate) fn written(&self, bytes: u64) {
+    pub(crate) fn written(&self, lane: Lane, bytes: u64) {
         let mut released = 0;
         {
-            let mut state = self.state.lock();
+            let state = &mut self.state.lock().lanes[lane];
             state.written += bytes;
             let written = state.written;
             while let Some(entry) = state.abandoned.first_entry() {
@@ -210,7 +225,7 @@ impl PendingCalls {
                     wakers.push(waker);
                 }
                 state.waiting -= 1;
-                released += abandon_slot(slot, state.written, &mut state.abandoned);
+                released += abandon_slot(slot, &mut state.lanes);
             }
             soonest = state.soonest;
         }
@@ -236,12 +251,12 @@ impl PendingCalls {
                 return;
             }
             state.failed = Some(why.clone());
-            let taken = state.queue.taken();
+            let lanes = mem::take(&mut state.lanes);
             for slot in &mut state.slots {
                 if !matches!(slot.phase, CallPhase::Waiting(_)) {
                     continue;
                 }
-                let outcome = if slot.end > taken {
+                let outcome = if slot.end > lanes[slot.lane].queue.taken() {
                     CallOutcome::NotSent(why.clone())
                 } else {
                     CallOutcome::Lost(why.clone())
@@ -253,10 +268,11 @@ impl PendingCalls {
                 }
             }
             state.waiting = 0;
-            state.queue = FrameQueue::default();
         }
         self.room.close();
-        self.ready.notify_one();
+        for lane in Lane::ALL {
+            self.ready[lane].notify_one();
+        }
         self.sooner.notify_one();
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -361,6 +377,7 @@ impl PendingCalls {
                 state.slots.push(PendingSlot {
                     count: 0,
                     charge: 0,
+                    lane: Lane::Main,
                     end: 0,
                     timeout: Duration::ZERO,
                     deadline: None,
@@ -376,8 +393,10 @@ impl PendingCalls {
         let slot = &mut state.slots[index as usize];
         slot.count += 1;
         let id = (slot.count << SLOT_BITS) | u64::from(index);
-        let was_empty = state.queue.is_empty();
-        match state
+        slot.lane = Lane::of(&request.payload, state.is_bulk_open);
+        let lane = &mut state.lanes[slot.lane];
+        let was_empty = lane.queue.is_empty();
+        match lane
             .queue
             .push(&NumberedHead(id, &request.head), &request.payload)
         {
@@ -392,19 +411,19 @@ impl PendingCalls {
                 return Err(CallOutcome::Protocol(error.to_string()));
             }
         }
-        let now = match state.woken {
-            Some(woken) if state.writer_waits => woken,
-            _ => *state.woken.insert(now()),
+        let now = match lane.woken {
+            Some(woken) if lane.writer_waits => woken,
+            _ => *lane.woken.insert(now()),
         };
         slot.timeout = within.max(state.timeout_min);
         let deadline = now.plus(slot.timeout);
-        slot.end = state.queue.queued();
+        slot.end = lane.queue.queued();
         slot.deadline = Some(deadline);
         slot.phase = CallPhase::Waiting(Waker::noop().clone());
         state.waiting += 1;
         state.calls += 1;
         if was_empty {
-            self.ready.notify_one();
+            self.ready[slot.lane].notify_one();
         }
         if state.soonest.is_none_or(|soonest| deadline < soonest) {
             state.soonest = Some(deadline);
@@ -435,7 +454,7 @@ impl PendingCalls {
             if matches!(slot.phase, CallPhase::Waiting(_)) {
                 state.waiting -= 1;
                 let slot = &mut state.slots[index_of(id)];
-                released = abandon_slot(slot, state.written, &mut state.abandoned);
+                released = abandon_slot(slot, &mut state.lanes);
             }
             state.free_slot(id);
         }
@@ -481,12 +500,13 @@ impl Serialize for NumberedHead<'_> {
 
 /// Ends a call without a reply. Returns the bytes that are free at once; the others follow when its
 /// frame is written.
-fn abandon_slot(slot: &mut PendingSlot, written: u64, abandoned: &mut BTreeMap<u64, u32>) -> usize {
+fn abandon_slot(slot: &mut PendingSlot, lanes: &mut ByLane<RequestLane>) -> usize {
+    let lane = &mut lanes[slot.lane];
     let charge = mem::take(&mut slot.charge);
-    if slot.end <= written {
+    if slot.end <= lane.written {
         return charge as usize;
     }
-    abandoned.insert(slot.end, charge);
+    lane.abandoned.insert(slot.end, charge);
     0
 }
 
@@ -526,7 +546,7 @@ mod tests {
 
     async fn ids(calls: &PendingCalls) -> Vec<u64> {
         let mut parts = vec![];
-        calls.take(&mut parts).await.unwrap();
+        calls.take(Lane::Main, &mut parts).await.unwrap();
         let mut arrived = Payload::new();
         for part in parts {
             arrived.push(part);
@@ -575,7 +595,7 @@ mod tests {
         assert!(matches!(taken.await.unwrap(), CallOutcome::Lost(_)));
         assert!(matches!(queued.await.unwrap(), CallOutcome::NotSent(_)));
         assert!(calls.try_reserve(1).is_none() && calls.reserve(1).await.is_none());
-        assert_eq!(calls.take(&mut vec![]).await, None);
+        assert_eq!(calls.take(Lane::Main, &mut vec![]).await, None);
     }
 
     /// FLOW-1: an abandoned request still holds memory until it is written, or callers with short
@@ -586,13 +606,13 @@ mod tests {
         let call = start(&calls, 900, 10);
         tokio::task::yield_now().await;
         let mut parts = vec![];
-        let bytes = calls.take(&mut parts).await.unwrap();
+        let bytes = calls.take(Lane::Main, &mut parts).await.unwrap();
 
         let later = Clock::real().now().plus(Duration::from_millis(10));
         assert_eq!(calls.expire(later), (1, None));
         assert!(matches!(call.await.unwrap(), CallOutcome::Deadline(_)));
         assert!(calls.try_reserve(900).is_none());
-        calls.written(bytes);
+        calls.written(Lane::Main, bytes);
         assert!(calls.try_reserve(900).is_some());
     }
 

@@ -1,4 +1,4 @@
-//! Connection from one client: handshake, certificates, and the requests on its stream.
+//! Connection from one client: handshake, certificates, and the requests on its streams.
 
 use std::io;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use crate::net::NetworkRequest;
 use crate::quic::byte_streams;
 use crate::quic::close::{CLOSE_WITHIN, CloseReason};
 use crate::quic::frames::{CHUNKS_PER_READ, UnreadableHead, read_request};
+use crate::quic::lanes::Lane;
 use crate::quic::options::is_loopback;
 use crate::sync::watch;
 use crate::{Moment, Service, tls};
@@ -127,7 +128,7 @@ struct ServerConnection {
     service: StreamHandler,
     caller: Caller,
     connection: quinn::Connection,
-    /// Replies on its stream, once that was accepted.
+    /// Replies on its streams, once the first was accepted.
     replies: Option<Arc<ReplyStream>>,
     running: JoinSet<()>,
     /// Set by the first request.
@@ -135,15 +136,15 @@ struct ServerConnection {
 }
 
 impl ServerConnection {
-    /// Serves the client's stream until the connection ends.
+    /// Serves the client's streams until the connection ends.
     async fn run(&mut self) {
         let state = self.state.clone();
         let connection = self.connection.clone();
         let within = state.options.handshake_within;
         let is_silent = match state.clock.within(within, connection.accept_bi()).await {
             Ok(Ok(stream)) => {
-                self.start(stream);
-                let ended = state.clock.within(within, connection.closed()).await;
+                self.start(Lane::Main, stream);
+                let ended = state.clock.within(within, self.accept_bulk_stream()).await;
                 ended.is_err() && !self.has_request.load(Ordering::Relaxed)
             }
             Ok(Err(_)) => false,
@@ -152,10 +153,19 @@ impl ServerConnection {
         if is_silent {
             CloseReason::Silent.close(&connection, "connected, but sent no request");
         }
-        connection.closed().await;
+        self.accept_bulk_stream().await;
     }
 
-    fn start(&mut self, (send, receive): (quinn::SendStream, quinn::RecvStream)) {
+    /// Serves the client's second stream, if it opens one. Returns when the connection ends.
+    async fn accept_bulk_stream(&mut self) {
+        while let Ok(stream) = self.connection.accept_bi().await {
+            if stream.0.id().index() == Lane::Bulk as u64 {
+                self.start(Lane::Bulk, stream);
+            }
+        }
+    }
+
+    fn start(&mut self, lane: Lane, (send, mut receive): (quinn::SendStream, quinn::RecvStream)) {
         let service = match &self.service {
             StreamHandler::Calls(service) => service.clone(),
             StreamHandler::Bytes(service) => {
@@ -165,9 +175,18 @@ impl ServerConnection {
                 return;
             }
         };
-        let replies = Arc::new(ReplyStream::new(self.state.options.serve_bytes_max));
-        self.replies = Some(replies.clone());
-        self.running.spawn(write_replies(replies.clone(), send));
+
+        let limit = self.state.options.serve_bytes_max;
+        let replies = self
+            .replies
+            .get_or_insert_with(|| Arc::new(ReplyStream::new(limit)))
+            .clone();
+        if lane == Lane::Bulk {
+            replies.open_bulk_lane();
+        }
+        self.running
+            .spawn(write_replies(replies.clone(), lane, send));
+
         let reader = RequestReader {
             state: self.state.clone(),
             service,
@@ -179,6 +198,10 @@ impl ServerConnection {
         self.running.spawn(async move {
             // A panic may leave the server's state half changed (NODE-2).
             let _guard = reader.state.tasks.panic_guard("requests");
+            if lane == Lane::Bulk {
+                // This byte has only opened the stream. The next read reports any failure.
+                let _ = receive.read_exact(&mut [0]).await;
+            }
             if let Err(why) = reader.run(receive).await {
                 CloseReason::Malformed.close(&connection, &why);
             }
@@ -215,9 +238,9 @@ impl ServerConnection {
     }
 }
 
-async fn write_replies(replies: Arc<ReplyStream>, mut send: quinn::SendStream) {
+async fn write_replies(replies: Arc<ReplyStream>, lane: Lane, mut send: quinn::SendStream) {
     let mut parts = vec![];
-    while let Some(bytes) = replies.take(&mut parts).await {
+    while let Some(bytes) = replies.take(lane, &mut parts).await {
         let written = send.write_all_chunks(&mut parts).await;
         parts.clear();
         replies.written(bytes);
@@ -229,7 +252,7 @@ async fn write_replies(replies: Arc<ReplyStream>, mut send: quinn::SendStream) {
         // Waits until the client has received everything.
         let _ = send.stopped().await;
     }
-    replies.set_delivered();
+    replies.set_delivered(lane);
 }
 
 struct RequestReader {

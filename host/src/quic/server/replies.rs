@@ -14,6 +14,7 @@ use milonga_wire::{Payload, Refusal, ReplyHead};
 
 use crate::Responder;
 use crate::net::ReplySender;
+use crate::quic::lanes::{ByLane, Lane};
 use crate::quic::queue::FrameQueue;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::sync::{Mutex, Notify};
@@ -28,15 +29,16 @@ pub(crate) struct ReplyStream {
     /// Notified when there is room again, or no bytes are held.
     released: Notify,
     /// Notified when there is something to write, or nothing more will come.
-    ready: Notify,
+    ready: ByLane<Notify>,
     /// Notified when the client has received everything.
-    delivered: Notify,
+    delivered: ByLane<Notify>,
 }
 
 /// State shared by the services that answer and the task that writes.
 #[derive(Debug, Default)]
 struct ReplyState {
-    queue: FrameQueue,
+    queues: ByLane<FrameQueue>,
+    is_bulk_open: bool,
     /// Requests in progress.
     open: usize,
     /// Set when no more requests come: the stream ends after the last reply.
@@ -52,8 +54,8 @@ impl ReplyStream {
             bytes: AtomicUsize::new(0),
             limit,
             released: Notify::new(),
-            ready: Notify::new(),
-            delivered: Notify::new(),
+            ready: ByLane::default(),
+            delivered: ByLane::default(),
         }
     }
 
@@ -108,7 +110,8 @@ impl ReplyStream {
         if state.is_abandoned {
             return;
         }
-        let queue = &mut state.queue;
+        let lane = Lane::of(payload, state.is_bulk_open);
+        let queue = &mut state.queues[lane];
         let was_empty = queue.is_empty();
         let pushed = queue.push(head, payload).unwrap_or_else(|error| {
             let reply = Err(Refusal::malformed(format!(
@@ -121,28 +124,39 @@ impl ReplyStream {
         });
         self.hold(pushed);
         if was_empty {
-            self.ready.notify_one();
+            self.ready[lane].notify_one();
+        }
+    }
+
+    /// Lets large replies take [`Lane::Bulk`] from now on.
+    pub(crate) fn open_bulk_lane(&self) {
+        self.state.lock().is_bulk_open = true;
+    }
+
+    fn wake_writers(&self) {
+        for lane in Lane::ALL {
+            self.ready[lane].notify_one();
         }
     }
 
     /// Waits for replies and moves them to `parts`; none when no more will come. Call
     /// [`ReplyStream::written`] next.
-    pub(crate) async fn take(&self, parts: &mut Vec<Bytes>) -> Option<u64> {
+    pub(crate) async fn take(&self, lane: Lane, parts: &mut Vec<Bytes>) -> Option<u64> {
         loop {
             {
                 let mut state = self.state.lock();
                 if state.is_abandoned {
                     return None;
                 }
-                if !state.queue.is_empty() {
-                    return Some(state.queue.take(parts));
+                if !state.queues[lane].is_empty() {
+                    return Some(state.queues[lane].take(parts));
                 }
                 // A reply is queued before its request counts as finished.
                 if state.is_closing && state.open == 0 {
                     return None;
                 }
             }
-            self.ready.notified().await;
+            self.ready[lane].notified().await;
         }
     }
 
@@ -154,17 +168,20 @@ impl ReplyStream {
     /// Ends the stream after the last reply.
     pub(crate) fn close(&self) {
         self.state.lock().is_closing = true;
-        self.ready.notify_one();
+        self.wake_writers();
     }
 
     /// Records that the client has received everything, or has disconnected.
-    pub(crate) fn set_delivered(&self) {
-        self.delivered.notify_one();
+    pub(crate) fn set_delivered(&self, lane: Lane) {
+        self.delivered[lane].notify_one();
     }
 
-    /// Waits for [`ReplyStream::set_delivered`].
+    /// Waits for [`ReplyStream::set_delivered`] of all open lanes.
     pub(crate) async fn delivered(&self) {
-        self.delivered.notified().await;
+        self.delivered[Lane::Main].notified().await;
+        if self.state.lock().is_bulk_open {
+            self.delivered[Lane::Bulk].notified().await;
+        }
     }
 
     /// Drops all replies: the client reads no more.
@@ -172,10 +189,10 @@ impl ReplyStream {
         let dropped = {
             let mut state = self.state.lock();
             state.is_abandoned = true;
-            state.queue.take(&mut vec![])
+            Lane::ALL.map(|lane| state.queues[lane].take(&mut vec![]))
         };
-        self.release(dropped as usize);
-        self.ready.notify_one();
+        self.release(dropped.iter().sum::<u64>() as usize);
+        self.wake_writers();
     }
 }
 
@@ -192,14 +209,15 @@ impl ReplySender for ReplyStream {
             state.is_closing && state.open == 0
         };
         if is_last {
-            self.ready.notify_one();
+            self.wake_writers();
         }
         self.release(bytes);
     }
 
     fn is_congested(&self) -> bool {
-        let queue = &self.state.lock().queue;
-        queue.queued() - queue.taken() > self.limit as u64
+        let queues = &self.state.lock().queues;
+        let waiting = Lane::ALL.map(|lane| queues[lane].queued() - queues[lane].taken());
+        waiting.iter().sum::<u64>() > self.limit as u64
     }
 }
 
@@ -240,7 +258,7 @@ mod tests {
         replies.wait_for_room().await;
         answered.send(no());
         assert!(poll_once(replies.wait_until_empty()).await.is_none());
-        let bytes = replies.take(&mut vec![]).await.unwrap();
+        let bytes = replies.take(Lane::Main, &mut vec![]).await.unwrap();
         replies.written(bytes);
         replies.wait_until_empty().await;
 
@@ -250,7 +268,7 @@ mod tests {
         replies.kill();
         unread.send(no());
         replies.wait_until_empty().await;
-        assert_eq!(replies.take(&mut vec![]).await, None);
+        assert_eq!(replies.take(Lane::Main, &mut vec![]).await, None);
     }
 
     /// A client that has finished its requests still gets every reply.
@@ -259,10 +277,14 @@ mod tests {
         let replies = Arc::new(ReplyStream::new(100));
         let late = replies.responder(1, 10);
         replies.close();
-        assert!(poll_once(replies.take(&mut vec![])).await.is_none());
+        assert!(
+            poll_once(replies.take(Lane::Main, &mut vec![]))
+                .await
+                .is_none()
+        );
         late.send(no());
-        assert!(replies.take(&mut vec![]).await.is_some());
-        assert_eq!(replies.take(&mut vec![]).await, None);
+        assert!(replies.take(Lane::Main, &mut vec![]).await.is_some());
+        assert_eq!(replies.take(Lane::Main, &mut vec![]).await, None);
     }
 
     /// FLOW-2, FLOW-3: every waiting task is woken, in any interleaving of the services that
@@ -290,7 +312,7 @@ mod tests {
             });
             let mut parts = vec![];
             let mut written = Payload::new();
-            while let Some(bytes) = replies.take(&mut parts).await {
+            while let Some(bytes) = replies.take(Lane::Main, &mut parts).await {
                 replies.written(bytes);
                 parts.drain(..).for_each(|part| written.push(part));
             }
