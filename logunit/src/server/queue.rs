@@ -12,7 +12,7 @@ use milonga_wire::UnitRequest;
 use super::pending::QueuedCommand;
 
 /// Bytes of commands in one commit; the others wait for the next.
-const COMMIT_BYTES_MAX: usize = 2 << 20;
+const COMMIT_BYTES_MAX: usize = 3 << 20;
 /// A write of up to this size joins the next commit, however many large ones wait.
 const SMALL_WRITE_BYTES: usize = 32 << 10;
 /// A commit of up to this size takes little longer than its sync.
@@ -20,7 +20,7 @@ const SMALL_COMMIT_BYTES: usize = 128 << 10;
 /// Beside small writes, a large commit should take as long as this many small ones.
 const LARGE_COMMIT_TIMES: u128 = 3;
 /// Commits after a small write during which another is expected.
-const SHORTENED_COMMITS: u32 = 8;
+const SHORTENED_COMMITS: u32 = 32;
 /// A small commit is expected to be quick after so many in a row took less than this time.
 const QUICK_COMMITS: (u32, Duration) = (4, Duration::from_millis(2));
 
@@ -59,9 +59,18 @@ impl CommandQueue {
         let bytes_max = self.plan_front();
         let mut taken = Vec::with_capacity(self.waiting.len());
         let mut bytes = 0;
+        let mut is_front = true;
+        let mut has_large = false;
         for _ in 0..self.waiting.len() {
             let next = self.waiting.pop_front().expect("they were counted");
-            if bytes < bytes_max || is_small_write(&next) && bytes < 2 * COMMIT_BYTES_MAX {
+            // Only the first large command may exceed the limit.
+            is_front &= if has_large {
+                bytes + next.bytes <= bytes_max
+            } else {
+                bytes < bytes_max
+            };
+            if is_front || is_small_write(&next) && bytes < 2 * COMMIT_BYTES_MAX {
+                has_large |= next.bytes > SMALL_WRITE_BYTES;
                 bytes += next.bytes;
                 taken.push(next);
             } else {
@@ -85,7 +94,8 @@ impl CommandQueue {
             0
         };
         if is_small {
-            self.small_time = Some(self.small_time.map_or(took, |it| took.min(it + it / 16)));
+            // It rises slowly: on a disk that is shared, large commits make small ones slower.
+            self.small_time = Some(self.small_time.map_or(took, |it| took.min(it + it / 256)));
         } else {
             self.last_large = Some((bytes, took));
         }
@@ -183,14 +193,22 @@ mod tests {
     fn small_writes_take_turns_with_parts_of_the_bulk_while_there_are_any() {
         let queue = &mut CommandQueue::default();
         commit(queue, &[100], MS);
-        commit(queue, &[MIB; 20], MS);
+        commit(queue, &[MIB; 50], MS);
 
         assert_eq!(commit(queue, &[101], MS), [101]);
         assert_eq!(commit(queue, &[102], MS), [MIB, 102]);
         for _ in 1..SHORTENED_COMMITS {
             assert_eq!(commit(queue, &[], MS), [MIB]);
         }
-        assert_eq!(commit(queue, &[], MS), [MIB, MIB]);
+        assert_eq!(commit(queue, &[], MS), [MIB; 3]);
+    }
+
+    #[test]
+    fn a_large_write_joins_another_only_if_both_fit() {
+        let queue = &mut CommandQueue::default();
+
+        assert_eq!(commit(queue, &[MIB, 8 * MIB, MIB], MS), [MIB]);
+        assert_eq!(commit(queue, &[], MS), [8 * MIB]);
     }
 
     #[test]
@@ -199,7 +217,7 @@ mod tests {
         commit(queue, &[100], 20 * MS);
         commit(queue, &[MIB; 20], 20 * MS);
 
-        assert_eq!(commit(queue, &[101], 20 * MS), [MIB, MIB, 101]);
+        assert_eq!(commit(queue, &[101], 20 * MS), [MIB, MIB, MIB, 101]);
     }
 
     #[test]
