@@ -123,6 +123,28 @@ pub trait File: Send + Sync + 'static {
     /// [`io::ErrorKind::UnexpectedEof`] if the file ends first.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
+    /// Like [`File::read_at`], into a new buffer of `len` bytes.
+    ///
+    /// # Errors
+    /// As [`File::read_at`].
+    fn read_new(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut out = vec![0; len];
+        self.read_at(offset, &mut out)?;
+        Ok(out)
+    }
+
+    /// Like [`File::read_at`], without waiting for the disk.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] if some of the bytes are not in the page cache, or the file
+    /// system cannot tell.
+    fn read_cached(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.read_at(offset, out)
+    }
+
+    /// Starts reading these bytes into the page cache, and guarantees nothing.
+    fn prefetch(&self, _offset: u64, _len: u64) {}
+
     /// Starts writing these bytes to the disk, to shorten a later sync. Returns at once, and
     /// guarantees nothing.
     fn write_back(&self, _offset: u64, _len: u64) {}

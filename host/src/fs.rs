@@ -5,15 +5,16 @@
 //! process. Offline commands, which can simply be run again, have [`map_closed_file`].
 
 use std::fs::{self, DirBuilder};
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::{Disk, File};
 
@@ -256,6 +257,33 @@ impl File for FsFile {
         Ok(())
     }
 
+    fn read_new(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        // Filling the buffer with zeros would take almost as long as a read from the page cache.
+        let mut out = Vec::with_capacity(len);
+        let read = rustix::io::retry_on_intr(|| {
+            rustix::io::pread(&self.fd, spare_capacity(&mut out), offset)
+        })?
+        .min(len);
+
+        out.resize(len, 0);
+        self.read_at(offset + read as u64, &mut out[read..])?;
+        Ok(out)
+    }
+
+    fn read_cached(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let len = out.len();
+        let parts = &mut [IoSliceMut::new(out)];
+        match rustix::io::preadv2(&self.fd, parts, offset, ReadWriteFlags::NOWAIT) {
+            Ok(read) if read == len => Ok(()),
+            Ok(_) | Err(_) => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        let len = std::num::NonZeroU64::new(len);
+        let _ = rustix::fs::fadvise(&self.fd, offset, len, rustix::fs::Advice::WillNeed);
+    }
+
     fn write_back(&self, offset: u64, len: u64) {
         // On Linux, declaring the pages unneeded starts their write-back.
         self.evict(offset, len);
@@ -337,6 +365,17 @@ mod tests {
         assert_eq!(file.size(), 16_384);
         let beyond = file.read_at(16_380, &mut [0; 8]).unwrap_err();
         assert_eq!(beyond.kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn no_kind_of_read_returns_fewer_bytes_than_asked() {
+        let (_temporary, disk) = directory();
+        let file = disk.create("a", 4).unwrap();
+        file.write_at(0, &[IoSlice::new(b"abcd")]).unwrap();
+
+        assert_eq!(file.read_new(1, 2).unwrap(), b"bc");
+        file.read_new(1, 4).unwrap_err();
+        file.read_cached(1, &mut [0; 4]).unwrap_err();
     }
 
     #[test]

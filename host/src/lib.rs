@@ -36,7 +36,7 @@ pub use net::{BoxFuture, CallError, Network, Peer, Responder, Service, join_all}
 pub use polling::{PollInterval, pause_while_quiet};
 pub use quic::{BindError, DatagramSocket, ServerHandle, Transport, TransportOptions};
 pub use random::Random;
-pub use runtime::{DiskThread, InlineJobs, Runtime};
+pub use runtime::{DiskThread, DiskThreads, InlineJobs, Runtime};
 pub use sched::ask_for_short_slice;
 pub use server_metrics::ServerMetrics;
 pub use settings::{InRange, InvalidSettings, SettingPath, SettingsReader};

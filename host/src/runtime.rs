@@ -1,5 +1,5 @@
 //! Threads of a process: one runs all tasks; in a log unit, a second runs the tasks that write to
-//! disk.
+//! disk, and a third those that read from it.
 //!
 //! A thread in `fdatasync` answers no requests, so with a single one, a server with a slow disk
 //! would look dead. Threads that share all tasks would wake each other for every request.
@@ -62,38 +62,51 @@ impl Runtime {
     }
 }
 
-/// Thread for tasks that wait for the disk. Dropping it ends them, and waits for the disk operation
-/// in progress.
-pub struct DiskThread {
-    runtime: Option<tokio::runtime::Runtime>,
-    /// Takes work that is too brief for this thread, if the network's thread may do that.
+/// Threads for tasks that wait for the disk. Dropping them ends those, and waits for the disk
+/// operations in progress.
+pub struct DiskThreads {
+    /// The thread for writes and syncs.
+    pub writer: DiskThread,
+    /// The thread for reads, which must neither wait for a sync nor delay one.
+    pub reader: DiskThread,
+    /// Takes work that is too brief for the writer, if the network's thread may do that.
     pub inline: Option<InlineJobs>,
 }
 
-impl DiskThread {
-    /// Starts the thread.
+impl DiskThreads {
+    /// Starts the threads.
     ///
     /// # Errors
     /// Errors of the operating system.
-    pub fn start() -> io::Result<Self> {
-        let mut runtime = Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).thread_name("disk").enable_time();
+    pub fn start(inline: Option<InlineJobs>) -> io::Result<Self> {
         Ok(Self {
-            runtime: Some(runtime.build()?),
-            inline: None,
+            writer: DiskThread::start("disk")?,
+            reader: DiskThread::start("disk-reads")?,
+            inline,
         })
+    }
+}
+
+/// One of the [`DiskThreads`].
+pub struct DiskThread(Option<tokio::runtime::Runtime>);
+
+impl DiskThread {
+    fn start(name: &str) -> io::Result<Self> {
+        let mut runtime = Builder::new_multi_thread();
+        let runtime = runtime.worker_threads(1).thread_name(name).enable_time();
+        Ok(Self(Some(runtime.build()?)))
     }
 
     /// Starts `future` on this thread, as an essential one of `tasks`.
     pub fn spawn(&self, tasks: &Tasks, future: impl Future<Output = ()> + Send + 'static) {
-        let _inside = self.runtime.as_ref().map(tokio::runtime::Runtime::enter);
+        let _inside = self.0.as_ref().map(tokio::runtime::Runtime::enter);
         tasks.spawn_essential("disk", future);
     }
 }
 
 impl Drop for DiskThread {
     fn drop(&mut self) {
-        let runtime = self.runtime.take();
+        let runtime = self.0.take();
         // Tokio refuses to wait for a thread inside another runtime.
         let _ = thread::spawn(move || drop(runtime)).join();
     }
@@ -115,7 +128,7 @@ mod tests {
         let (written, was_written) = channel();
         runtime.block_on(async {
             let tasks = Tasks::new();
-            let disk = DiskThread::start().unwrap();
+            let disk = DiskThread::start("disk").unwrap();
             disk.spawn(&tasks, async move {
                 begun.send(()).unwrap();
                 may_go_on.recv().unwrap();

@@ -1,7 +1,7 @@
 //! Shell of a log unit: admits callers, answers queries at once, and commits commands in one queue.
 //!
 //! ```text
-//! connection tasks ── serve ──┬─ query ───▶ answered from durable state, when the store is free
+//! connection tasks ── serve ──┬─ query ───▶ answered from durable state
 //!                             └─ command ─▶ queue ◀── layout servers confirm ◀─┐
 //!                                             │                                │
 //!                                        commit task ── seal that skips terms ─┘
@@ -10,10 +10,15 @@
 //! There is no timer: the next commit starts when the last one ends, with the commands that arrived
 //! meanwhile. `unit.rs` decides.
 //!
-//! A sync, a long read or the deletion of files can block the store for seconds. So the tasks that
-//! do that have a thread of their own. The network's thread goes on: it receives requests,
-//! acknowledges them at the transport, and describes the unit. It serves small reads itself while
-//! the core is free. In a process of its own it also makes small commits, while those are quick.
+//! A sync, a long read or the deletion of files can take seconds. So there are three threads:
+//!
+//! - The *network's*, or that of a caller in this process, receives requests, and answers small
+//!   queries from memory. In a process of its own it also makes commits that are small and quick.
+//! - The *writer's* commits, and does the housekeeping.
+//! - The *reader's* serves reads that are large, or not in the page cache (`server/queries.rs`).
+//!
+//! All that changes the store takes the *turn*, and then locks the *core*. Queries lock only the
+//! core. A commit unlocks that while it writes and syncs, and a read while it loads its records.
 //!
 //! Background tasks hold the shared state and never [`milonga_host::Tasks`], so dropping that ends
 //! the node.
@@ -25,6 +30,7 @@ mod metrics;
 mod pending;
 mod posted;
 mod progress;
+mod queries;
 mod queue;
 mod scrub;
 mod vouched;
@@ -32,16 +38,16 @@ mod vouched;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_host::net::NetworkRequest;
-use milonga_host::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use milonga_host::sync::atomic::{AtomicU64, Ordering};
 use milonga_host::sync::{AsyncMutex, AsyncMutexGuard, Mutex, Notify, yield_now};
 use milonga_host::{
-    BoxFuture, Clock, DiskThread, GuardedServer, Host, InlineJobs, Moment, Network, Peer, Random,
-    Responder, Service, StreamGuard,
+    BoxFuture, Clock, DiskThread, DiskThreads, GuardedServer, Host, InlineJobs, Moment, Network,
+    Peer, Random, Responder, Service, StreamGuard,
 };
 use milonga_wire::{
     Address, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
@@ -51,10 +57,13 @@ use milonga_wire::{
 
 use crate::config::UnitConfig;
 use crate::storage::Storage;
-use crate::unit::{PreparedCommand, Unit, is_announcement, is_command};
+use crate::unit::{PendingCommit, PreparedCommand, Unit, is_announcement, is_command};
 use load::LoadMeter;
 use metrics::UnitMetrics;
-use pending::{DirectRequest, EarlyReads, PendingConfirmations, QueuedCommand, RequestRecipient};
+use pending::{
+    DeferredRequests, DirectRequest, EarlyReads, PendingConfirmations, QueuedCommand,
+    RequestRecipient,
+};
 use posted::{PostedBatches, PostedRecords};
 use queue::CommandQueue;
 use vouched::{UncheckedWrite, VoucherChecks};
@@ -72,26 +81,8 @@ const COLLECTION_PAUSES: (Duration, Duration) = (Duration::from_millis(1), HOUSE
 /// Times that other housekeeping may be postponed for waiting commands.
 const POSTPONED_MAX: u32 = 10;
 
-/// Direct requests that may wait for the store.
-const DEFERRED_MAX: usize = 65_536;
-const WAITING_FOR_DISK: &str = "requests that wait for the disk";
-/// Positions in a small read.
-const SMALL_READ: u64 = 8;
-/// Positions in a small read that needs only the index, or records in the page cache.
-const SMALL_RECENT_READ: u64 = 256;
-/// Small reads that are served between two commits, and the time that they may take.
-const TURN_MAX: (usize, Duration) = (64, Duration::from_millis(1));
-/// Time after which a read ends with the records that it has. Commits and probes wait for it, and
-/// each scattered record may cost a seek.
-const READ_TIME_MAX: Duration = Duration::from_millis(100);
-/// Time limit of a count of records by stream, which caretakers repeat every few seconds.
-const USAGE_TIME_MAX: Duration = Duration::from_millis(2);
-/// After a read that took this long, small ones leave the network's thread as well.
-const SLOW_READ: Duration = Duration::from_millis(10);
-/// Time after which a waiting read gives way to later ones: by default, its caller has given up.
-const READ_WAIT_MAX: Duration = Duration::from_secs(1);
-
-type CoreGuard<'a> = AsyncMutexGuard<'a, UnitCore>;
+/// The right to change the store.
+type StoreTurn<'a> = AsyncMutexGuard<'a, ()>;
 
 /// A running log unit.
 pub struct UnitService {
@@ -106,14 +97,15 @@ pub struct UnitService {
     reads: AtomicU64,
     /// A time that no stored record exceeds. Raised before a commit, so it is final after a seal.
     latest_record_ms: AtomicU64,
-    /// True if the last read took [`SLOW_READ`] or longer.
-    is_reading_slow: AtomicBool,
     disk_bytes: AtomicU64,
-    core: AsyncMutex<UnitCore>,
-    /// Direct requests that may wait for the disk, or found the core locked.
-    deferred: Mutex<VecDeque<(Moment, DirectRequest)>>,
-    /// A direct request was deferred.
-    has_deferred: Notify,
+    turn: AsyncMutex<()>,
+    core: Mutex<UnitCore>,
+    /// Direct requests that need the turn, or found the core locked.
+    deferred: DeferredRequests,
+    /// Reads for the reader's thread.
+    long_reads: DeferredRequests,
+    /// The time at which that thread began its present read.
+    reading_since: Mutex<Option<Moment>>,
     early_reads: EarlyReads,
     queue: Mutex<CommandQueue>,
     inline: Option<InlineJobs>,
@@ -133,13 +125,15 @@ pub struct UnitService {
     voters: Mutex<Vec<Address>>,
 }
 
-/// The unit and its store. Locked while the disk works.
+/// The unit and its store.
 struct UnitCore {
     unit: Unit,
     storage: Box<dyn Storage>,
+    /// True while a batch is being written.
+    is_committing: bool,
 }
 
-/// State of the unit when the core was last released. Served while the core is locked.
+/// State of the unit after its last change. Served while the core is locked.
 #[derive(Copy, Clone, Debug)]
 struct UnitStatus {
     /// Changes with a reset.
@@ -163,7 +157,7 @@ struct UnitStatus {
 
 impl UnitStatus {
     fn of(core: &UnitCore) -> Self {
-        let UnitCore { unit, storage } = core;
+        let UnitCore { unit, storage, .. } = core;
         let room = storage.room();
         Self {
             recipient: RequestRecipient::of(unit),
@@ -190,10 +184,10 @@ impl UnitStatus {
 
 impl UnitService {
     /// Starts a log unit on `storage`, with a new incarnation. Must be called inside a runtime,
-    /// which also waits for the disk if there is no thread for that.
+    /// which also waits for the disk if there are no threads for that.
     pub fn start(
         host: &Host,
-        disk: Option<&DiskThread>,
+        disk: Option<&DiskThreads>,
         storage: Box<dyn Storage>,
         cluster: ClusterId,
         config: UnitConfig,
@@ -202,7 +196,11 @@ impl UnitService {
         let metrics = UnitMetrics::new(&config.name);
         let latest_record_ms = AtomicU64::new(storage.durable().latest_ms);
         let unit = Unit::new(&*storage, incarnation, config.entry_bytes_max);
-        let core = UnitCore { unit, storage };
+        let core = UnitCore {
+            unit,
+            storage,
+            is_committing: false,
+        };
         let service = Arc::new_cyclic(|this| Self {
             status: Mutex::new(UnitStatus::of(&core)),
             load: Mutex::new(LoadMeter::new(host.clock.now())),
@@ -212,11 +210,12 @@ impl UnitService {
             metrics,
             reads: AtomicU64::new(0),
             latest_record_ms,
-            is_reading_slow: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(0),
-            core: AsyncMutex::new(core),
-            deferred: Mutex::default(),
-            has_deferred: Notify::new(),
+            turn: AsyncMutex::new(()),
+            core: Mutex::new(core),
+            deferred: DeferredRequests::default(),
+            long_reads: DeferredRequests::default(),
+            reading_since: Mutex::default(),
             early_reads: EarlyReads::default(),
             queue: Mutex::default(),
             inline: disk.and_then(|it| it.inline.clone()),
@@ -233,18 +232,16 @@ impl UnitService {
             config,
         });
 
-        let on_disk: [BoxFuture<'static, ()>; 4] = [
-            Box::pin(Arc::clone(&service).run_commits()),
-            Box::pin(Arc::clone(&service).run_deferred()),
-            Box::pin(Arc::clone(&service).run_housekeeping()),
-            Box::pin(Arc::clone(&service).run_scrubbing()),
-        ];
-        for task in on_disk {
-            match disk {
-                Some(disk) => disk.spawn(&host.tasks, task),
-                None => host.tasks.spawn_essential("disk", task),
-            }
-        }
+        let spawn = |thread: Option<&DiskThread>, task: BoxFuture<'static, ()>| match thread {
+            Some(thread) => thread.spawn(&host.tasks, task),
+            None => host.tasks.spawn_essential("disk", task),
+        };
+        let (writer, reader) = disk.map(|it| (&it.writer, &it.reader)).unzip();
+        spawn(writer, Box::pin(Arc::clone(&service).run_commits()));
+        spawn(writer, Box::pin(Arc::clone(&service).run_deferred()));
+        spawn(writer, Box::pin(Arc::clone(&service).run_housekeeping()));
+        spawn(writer, Box::pin(Arc::clone(&service).run_scrubbing()));
+        spawn(reader, Box::pin(Arc::clone(&service).run_long_reads()));
 
         host.tasks.spawn_essential(
             "unit confirmations",
@@ -288,20 +285,6 @@ impl UnitService {
     }
 }
 
-/// True if `request` reads few positions: their disk time is negligible.
-fn is_small_read(request: &UnitRequest) -> bool {
-    let (spans, positions_max) = match request {
-        UnitRequest::Read {
-            spans, waits: true, ..
-        }
-        | UnitRequest::Missing { spans, .. } => (spans, SMALL_RECENT_READ),
-        UnitRequest::Read { spans, .. } => (spans, SMALL_READ),
-        _ => return false,
-    };
-    let lengths = spans.iter().map(|span| span.len());
-    lengths.fold(0, u64::saturating_add) <= positions_max
-}
-
 impl Service for UnitService {
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
         if let Some(this) = self.this.upgrade() {
@@ -339,6 +322,8 @@ impl GuardedServer for UnitService {
         let RequestHead { term, request, .. } = head;
         match request {
             WireRequest::Describe => respond.send(Ok(Reply::Described(self.describe().into()))),
+            // H29: no answer, as if the write hung, too.
+            WireRequest::Unit(UnitRequest::Probe) if self.is_reader_stuck() => {}
             WireRequest::Unit(command) if is_command(&command) => {
                 self.enqueue(QueuedCommand::new(
                     term, command, payload, recipient, respond,
@@ -385,6 +370,7 @@ impl GuardedServer for UnitService {
                 );
                 let request = DirectRequest {
                     request,
+                    is_suspect: false,
                     trusted: RequiredRole::AtLeastOrServer(Role::Control).allows(caller.role),
                     term,
                     recipient,
@@ -408,6 +394,7 @@ impl GuardedServer for UnitService {
 impl UnitService {
     /// The unit's description of itself.
     pub fn describe(&self) -> ServerDescription {
+        self.refresh_status();
         let status = *self.status.lock();
         ServerDescription {
             former_identity: status.former_identity,
@@ -415,7 +402,7 @@ impl UnitService {
             blank: status.blank,
             end: status.end,
             trimmed: status.trimmed,
-            bytes: self.disk_bytes(),
+            bytes: self.disk_bytes.load(Ordering::Relaxed),
             reads: self.reads.load(Ordering::Relaxed),
             state: status.condition,
             refused_space: status.refused_space,
@@ -444,25 +431,26 @@ impl UnitService {
         totals
     }
 
-    /// Bytes of the store, updated if the core is free.
-    fn disk_bytes(&self) -> u64 {
-        if let Ok(core) = self.core.try_lock() {
-            let bytes = self.with_core(core, |core| core.storage.bytes());
-            self.disk_bytes.store(bytes, Ordering::Relaxed);
+    /// Brings the status and the size of the store up to date, if the core is free.
+    fn refresh_status(&self) {
+        if let Some(core) = self.core.try_lock() {
+            self.disk_bytes
+                .store(core.storage.bytes(), Ordering::Relaxed);
+            *self.status.lock() = UnitStatus::of(&core);
         }
-        self.disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Runs `work` on the core, and releases it.
-    fn with_core<T>(&self, mut core: CoreGuard<'_>, work: impl FnOnce(&mut UnitCore) -> T) -> T {
+    /// Runs `work`, which may change the core.
+    fn with_core<T>(&self, _: &StoreTurn<'_>, work: impl FnOnce(&mut UnitCore) -> T) -> T {
+        let mut core = self.core.lock();
         let done = work(&mut core);
         *self.status.lock() = UnitStatus::of(&core);
         done
     }
 
     /// [`UnitService::with_core`] for work on the disk, which counts as load.
-    fn with_busy_core<T>(&self, core: CoreGuard<'_>, work: impl FnOnce(&mut UnitCore) -> T) -> T {
-        self.with_core(core, |core| {
+    fn with_busy_core<T>(&self, turn: &StoreTurn<'_>, work: impl FnOnce(&mut UnitCore) -> T) -> T {
+        self.with_core(turn, |core| {
             let began = self.clock.now();
             let done = work(core);
             let now = self.clock.now();
@@ -471,79 +459,18 @@ impl UnitService {
         })
     }
 
-    /// Serves a small read at once if the core is free. Defers other requests to the disk's task.
-    fn serve_direct(&self, request: DirectRequest) {
-        if is_small_read(&request.request)
-            && !self.is_reading_slow.load(Ordering::Relaxed)
-            && let Ok(core) = self.core.try_lock()
-        {
-            self.with_core(core, |core| self.serve_with(core, request));
-            return;
-        }
-
-        let mut deferred = self.deferred.lock();
-        if deferred.len() >= DEFERRED_MAX {
-            drop(deferred);
-            return request.respond.send(Err(Refusal::busy(WAITING_FOR_DISK)));
-        }
-        deferred.push_back((self.clock.now(), request));
-        drop(deferred);
-        self.has_deferred.notify_one();
-    }
-
-    /// Serves deferred requests, in turns with commits.
-    async fn run_deferred(self: Arc<Self>) {
-        loop {
-            self.has_deferred.notified().await;
-            while !self.deferred.lock().is_empty() {
-                let core = self.core.lock().await;
-                let began = self.clock.now();
-                let has_time = || self.clock.now().since(began) < TURN_MAX.1;
-                self.with_core(core, |core| {
-                    for next in std::iter::from_fn(|| self.take_deferred()).take(TURN_MAX.0) {
-                        let is_small = is_small_read(&next.request);
-                        self.serve_with(core, next);
-                        if !is_small || !has_time() {
-                            break;
-                        }
-                    }
-                });
-                yield_now().await;
-            }
-        }
-    }
-
-    /// Takes the next deferred request. Refuses reads that have waited too long, unless no other
-    /// read waits: on a slow disk, all its time would go to callers that have given up.
-    fn take_deferred(&self) -> Option<DirectRequest> {
-        let now = self.clock.now();
-        loop {
-            let mut deferred = self.deferred.lock();
-            let (since, next) = deferred.pop_front()?;
-            let is_read = |it: &DirectRequest| matches!(it.request, UnitRequest::Read { .. });
-            let is_stale = is_read(&next) && now.since(since) >= READ_WAIT_MAX;
-            if !is_stale || !deferred.iter().any(|(_, later)| is_read(later)) {
-                return Some(next);
-            }
-            drop(deferred);
-            next.respond.send(Err(Refusal::busy(WAITING_FOR_DISK)));
-        }
-    }
-
-    fn serve_with(&self, core: &mut UnitCore, request: DirectRequest) {
-        let Some(request) = self.keep_if_early(core, request) else {
-            return;
-        };
+    /// Serves a request that changes the store without a commit.
+    fn serve_change(&self, core: &mut UnitCore, request: DirectRequest) {
         let DirectRequest {
             request,
-            trusted,
             term,
             recipient,
             respond,
+            ..
         } = request;
         match request {
             UnitRequest::LearnStreams { tails, last } => {
-                let UnitCore { unit, storage } = core;
+                let UnitCore { unit, storage, .. } = core;
                 let learnt = recipient
                     .check(unit)
                     .and_then(|()| unit.learn_streams(&mut **storage, term, (&tails, last)));
@@ -553,7 +480,7 @@ impl UnitService {
                 respond.send(learnt.map(Reply::Unit));
             }
             UnitRequest::CheckDirectory { sealed_in } => {
-                let UnitCore { unit, storage } = core;
+                let UnitCore { unit, storage, .. } = core;
                 let checked = recipient
                     .check(unit)
                     .and_then(|()| unit.check_directory(&mut **storage, sealed_in));
@@ -569,10 +496,7 @@ impl UnitService {
                 *self.status.lock() = UnitStatus::of(core);
                 respond.send(reset.map(Reply::Unit));
             }
-            UnitRequest::Read { .. } if respond.is_congested() => {
-                respond.send(Err(Refusal::busy("replies that the client has not read")));
-            }
-            query => self.answer(core, recipient, (term, query, trusted), respond),
+            _ => respond.send(Err(Refusal::malformed("not a change"))),
         }
     }
 
@@ -586,7 +510,7 @@ impl UnitService {
         of: Identity,
         kept_below: Option<Position>,
     ) -> Result<UnitReply, Refusal> {
-        let UnitCore { unit, storage } = core;
+        let UnitCore { unit, storage, .. } = core;
         recipient.check(unit)?;
         unit.check_reset(term, of)?;
 
@@ -607,43 +531,6 @@ impl UnitService {
             }
         }
         reset
-    }
-
-    fn answer(
-        &self,
-        core: &mut UnitCore,
-        recipient: RequestRecipient,
-        (term, query, trusted): (Term, UnitRequest, bool),
-        respond: Responder,
-    ) {
-        let is_read = matches!(query, UnitRequest::Read { .. });
-        let UnitCore { unit, storage } = core;
-        let damages = unit.damages();
-        let began = self.clock.now();
-        let time_max = if is_read {
-            READ_TIME_MAX
-        } else {
-            USAGE_TIME_MAX
-        };
-        let is_late = || self.clock.now().since(began) >= time_max;
-
-        let answer = recipient
-            .check(unit)
-            .and_then(|()| unit.answer(&mut **storage, term, query, trusted, &is_late));
-
-        self.metrics
-            .count_damaged(unit.damages().saturating_sub(damages));
-        if let (true, Ok((_, payload))) = (is_read, &answer) {
-            let is_slow = self.clock.now().since(began) >= SLOW_READ;
-            self.is_reading_slow.store(is_slow, Ordering::Relaxed);
-            self.reads.fetch_add(1, Ordering::Relaxed);
-            self.metrics.count_read(payload.len());
-        }
-
-        match answer {
-            Ok((reply, payload)) => respond.send_with(Ok(Reply::Unit(reply)), payload),
-            Err(refusal) => respond.send(Err(refusal)),
-        }
     }
 
     fn enqueue(&self, waiting: QueuedCommand) {
@@ -680,8 +567,8 @@ impl UnitService {
         let job = move || {
             let Some(this) = this.upgrade() else { return };
             let is_quick = this.queue.lock().is_quick();
-            if is_quick && let Ok(core) = this.core.try_lock() {
-                this.commit_next(core);
+            if is_quick && let Ok(turn) = this.turn.try_lock() {
+                this.commit_next(&turn);
             }
             if !this.queue.lock().waiting.is_empty() {
                 this.work.notify_one();
@@ -694,18 +581,18 @@ impl UnitService {
         loop {
             self.work.notified().await;
             while !self.queue.lock().waiting.is_empty() {
-                self.commit_next(self.core.lock().await);
+                self.commit_next(&self.turn.lock().await);
                 // Tasks on the same thread get their turn.
                 yield_now().await;
             }
         }
     }
 
-    /// Batches are taken under the lock of the core, so both threads keep their order (U1).
-    fn commit_next(&self, core: CoreGuard<'_>) {
+    /// Batches are taken with the turn, so both threads keep their order (U1).
+    fn commit_next(&self, turn: &StoreTurn<'_>) {
         let batch = self.queue.lock().take();
         let bytes = batch.iter().map(|it| it.bytes).sum();
-        let took = self.commit(core, batch);
+        let took = self.commit(turn, batch);
         let mut queue = self.queue.lock();
         queue.finish(bytes, took);
         let is_drained = queue.draining && queue.is_idle();
@@ -717,59 +604,35 @@ impl UnitService {
 
     /// Admits, commits and answers a batch (U1). Commands that need a confirmation first are set
     /// aside. Returns the time that the disk took, if it had work.
-    fn commit(&self, core: CoreGuard<'_>, waiting: Vec<QueuedCommand>) -> Option<Duration> {
-        let mut took = None;
+    fn commit(&self, turn: &StoreTurn<'_>, waiting: Vec<QueuedCommand>) -> Option<Duration> {
+        let began = self.clock.now();
         let mut answers = Vec::with_capacity(waiting.len());
-        let (replies, reads) = self.with_busy_core(core, |core| {
-            let UnitCore { unit, storage } = core;
-            let damages = unit.damages();
-            let failed = unit.failure().is_some();
-            let mut batch = unit.batch(&mut **storage);
-            for waiting in waiting {
-                let PreparedCommand { term, command, confirmed, .. } = &waiting.asked;
-                if !confirmed && let Some(least) = unit.to_confirm(*term, command) {
-                    self.confirmations.push(waiting, least);
-                    continue;
-                }
-                let QueuedCommand {
-                    asked,
-                    recipient,
-                    respond,
-                    ..
-                } = waiting;
-                if let Err(refusal) = recipient.check(unit) {
-                    respond.send(Err(refusal));
-                    continue;
-                }
-                let is_write = matches!(asked.command, UnitRequest::Write { .. });
-                if is_announcement(&asked.command) {
-                    // The layout of this term may list other layout servers.
-                    self.voters.lock().clear();
-                }
-                answers.push((respond, is_write));
-                unit.admit(&mut batch, asked);
-            }
+        let (pending, changes) = self.admit_batch(&mut self.core.lock(), waiting, &mut answers);
 
-            let changes = !batch.is_empty();
-            if changes {
-                self.metrics.count_batch(&batch);
-                self.latest_record_ms.fetch_max(batch.latest_ms(), Ordering::Relaxed);
-            }
-            let before = self.clock.now();
-            let replies = unit.commit(batch);
-            if changes {
-                self.metrics.count_commit(*took.insert(self.clock.now().since(before)));
-                self.progressed.notify_one();
-            }
+        let admitted = self.clock.now();
+        let written = pending.write();
+        let took = self.clock.now().since(admitted);
 
-            self.metrics.count_damaged(unit.damages() - damages);
+        let (replies, reads) = self.with_core(turn, |core| {
+            let UnitCore { unit, storage, .. } = core;
+core.is_committing = false;
+            let had_failed = unit.failure().is_some();
+            let replies = unit.finish_commit(&mut **storage, written);
+
             self.metrics.set_state(unit);
-            if let (Some(why), false) = (unit.failure(), failed) {
+            if let (Some(why), false) = (unit.failure(), had_failed) {
                 let server = &self.config.name;
                 tracing::error!(%server, why, "the disk failed; all commands are refused until a restart");
             }
             (replies, self.take_due_reads(core))
         });
+
+        let now = self.clock.now();
+        self.load.lock().note(now, now.since(began));
+        if changes {
+            self.metrics.count_commit(took);
+            self.progressed.notify_one();
+        }
 
         debug_assert_eq!(
             replies.len(),
@@ -785,7 +648,59 @@ impl UnitService {
         for read in reads {
             self.serve_direct(read);
         }
-        took
+        changes.then_some(took)
+    }
+
+    /// Decides commands, and adds their responders to `answers`, each with true for a write. Also
+    /// returns whether the batch changes anything.
+    fn admit_batch(
+        &self,
+        core: &mut UnitCore,
+        waiting: Vec<QueuedCommand>,
+        answers: &mut Vec<(Responder, bool)>,
+    ) -> (PendingCommit, bool) {
+        let UnitCore { unit, storage, .. } = core;
+        let damages = unit.damages();
+        let mut batch = unit.batch(&mut **storage);
+        for waiting in waiting {
+            let PreparedCommand {
+                term,
+                command,
+                confirmed,
+                ..
+            } = &waiting.asked;
+            if !confirmed && let Some(least) = unit.to_confirm(*term, command) {
+                self.confirmations.push(waiting, least);
+                continue;
+            }
+            let QueuedCommand {
+                asked,
+                recipient,
+                respond,
+                ..
+            } = waiting;
+            if let Err(refusal) = recipient.check(unit) {
+                respond.send(Err(refusal));
+                continue;
+            }
+            let is_write = matches!(asked.command, UnitRequest::Write { .. });
+            if is_announcement(&asked.command) {
+                // The layout of this term may list other layout servers.
+                self.voters.lock().clear();
+            }
+            answers.push((respond, is_write));
+            unit.admit(&mut batch, asked);
+        }
+
+        self.metrics.count_damaged(unit.damages() - damages);
+        let changes = !batch.is_empty();
+        if changes {
+            self.metrics.count_batch(&batch);
+            self.latest_record_ms
+                .fetch_max(batch.latest_ms(), Ordering::Relaxed);
+        }
+        core.is_committing = true;
+        (unit.begin_commit(batch).0, changes)
     }
 
     async fn run_housekeeping(self: Arc<Self>) {
@@ -801,9 +716,9 @@ impl UnitService {
                 continue;
             }
 
-            let core = self.core.lock().await;
+            let turn = self.turn.lock().await;
             let began = self.clock.now();
-            let (has_more, is_collecting) = self.housekeep(core);
+            let (has_more, is_collecting) = self.housekeep(&turn);
             postponed = if is_collecting { POSTPONED_MAX } else { 0 };
             pause = if is_collecting {
                 let is_full = self.status.lock().refused_space.is_some();
@@ -819,9 +734,9 @@ impl UnitService {
     }
 
     /// Performs one step. Returns whether there is more to do, and whether that is collection.
-    fn housekeep(&self, core: CoreGuard<'_>) -> (bool, bool) {
-        self.with_busy_core(core, |core| {
-            let UnitCore { unit, storage } = core;
+    fn housekeep(&self, turn: &StoreTurn<'_>) -> (bool, bool) {
+        self.with_busy_core(turn, |core| {
+            let UnitCore { unit, storage, .. } = core;
             let has_more = unit.housekeep(&mut **storage);
             let collection = storage.collection();
             self.metrics.set_storage(storage.bytes(), storage.damaged());

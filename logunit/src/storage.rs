@@ -10,7 +10,10 @@
 //!   disk lies. If that shows, the position is [`SlotContent::Damaged`] or [`SlotContent::Absent`],
 //!   never another entry.
 //!
-//! All calls block, and one thread at a time makes them.
+//! All calls block, and one thread at a time makes them. The slow parts of commits and reads need
+//! no access to the store: they are a [`BatchWrite`] and a [`RecordReader`].
+
+use std::io;
 
 pub use milonga_host::disk::CommitError;
 use milonga_wire::{
@@ -195,6 +198,65 @@ pub struct ScrubResult {
     pub done: bool,
 }
 
+/// Writes and syncs the batch that [`Storage::begin_commit`] was given. Returns its size in bytes.
+pub type BatchWrite = Box<dyn FnOnce(&[StorageChange]) -> io::Result<u64> + Send>;
+
+/// The place of a record on the disk, according to the index.
+#[derive(Copy, Clone, Debug)]
+pub struct RecordLocation {
+    pub(crate) position: Position,
+    pub(crate) file: u64,
+    pub(crate) offset: u64,
+    /// Bytes of its payload.
+    pub(crate) len: u32,
+    /// Number of its streams.
+    pub(crate) links: usize,
+}
+
+/// The first records of a read, in the order of their locations.
+#[derive(Debug, Default)]
+pub struct LoadedRecords {
+    /// `None` stands for a damaged record.
+    pub heads: Vec<Option<EntryHead>>,
+    /// The payloads, one after the other.
+    pub payload: Payload,
+}
+
+/// The places in which a read may look for its bytes.
+#[derive(Copy, Clone, Debug, Eq, PartialEq)]
+pub enum ReadSource {
+    /// Only the page cache, since the calling thread must not wait.
+    Cache,
+    /// Also the disk.
+    Disk,
+}
+
+/// The reason why a [`RecordReader`] returns nothing.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum LoadError {
+    /// Try again with [`ReadSource::Disk`].
+    #[error("a record is not in the page cache")]
+    NotCached,
+    /// A record is damaged, or was moved or freed meanwhile. [`Storage::read`] tells which.
+    #[error("a record does not verify")]
+    Unverified,
+}
+
+/// Reads records while their store goes on with any other work.
+pub trait RecordReader: Send {
+    /// Reads and verifies the records that [`Storage::reader`] was given. Ends early, with at least
+    /// one, once `is_late` returns true.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    fn load(
+        &self,
+        records: &[RecordLocation],
+        source: ReadSource,
+        is_late: &dyn Fn() -> bool,
+    ) -> Result<LoadedRecords, LoadError>;
+}
+
 /// A log unit's store.
 pub trait Storage: Send + 'static {
     /// The server's identity, written in the directory.
@@ -223,11 +285,40 @@ pub trait Storage: Send + 'static {
     /// [`ReadError`].
     fn read(&mut self, position: Position) -> Result<(EntryHead, Payload), ReadError>;
 
+    /// The place of the record at `position`, if its slot is [`SlotContent::Data`].
+    fn locate(&self, position: Position) -> Option<RecordLocation>;
+
+    /// Returns a reader for `records`, which were just located.
+    fn reader(&self, records: &[RecordLocation]) -> Box<dyn RecordReader>;
+
     /// Makes a batch durable with one write and one sync, then makes it visible (S1, S2).
     ///
     /// # Errors
     /// [`CommitError`].
-    fn commit(&mut self, batch: &[StorageChange]) -> Result<(), CommitError>;
+    fn commit(&mut self, batch: &[StorageChange]) -> Result<(), CommitError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let write = self.begin_commit(batch)?;
+        self.finish_commit(batch, write(batch))
+    }
+
+    /// Finds room for a batch, which must not be empty. Until [`Storage::finish_commit`], only
+    /// methods with `&self` may be called, and they do not see the batch.
+    ///
+    /// # Errors
+    /// [`CommitError`], which ends the commit.
+    fn begin_commit(&mut self, batch: &[StorageChange]) -> Result<BatchWrite, CommitError>;
+
+    /// Makes the batch visible if its [`BatchWrite`] has succeeded.
+    ///
+    /// # Errors
+    /// [`CommitError::Failed`] if it has not.
+    fn finish_commit(
+        &mut self,
+        batch: &[StorageChange],
+        written: io::Result<u64>,
+    ) -> Result<(), CommitError>;
 
     /// The first position of `stripes` at or above `from` (and the trim point) that holds nothing
     /// or is damaged; if there is none, the end of their span, or `from` if that is higher.

@@ -50,6 +50,7 @@
 mod batch;
 mod fences;
 mod read;
+mod read_plan;
 mod trims;
 mod work;
 mod write;
@@ -65,11 +66,12 @@ use milonga_wire::{
     StreamId, Stripes, Term, UnitProgress, UnitReply, UnitRequest, WriteMode,
 };
 
-pub use batch::CommandBatch;
+pub use batch::{CommandBatch, PendingCommit, WrittenCommit};
+pub use read_plan::ReadPlan;
 pub use work::{head_bytes, is_announcement, is_command, stores};
 
 use crate::storage::{CommitError, FreeSpace, RewindError, Storage, StorageChange};
-use batch::PendingReply;
+use batch::{DecidedBatch, PendingReply};
 use fences::Fences;
 
 /// Ranges in the answer to a seal.
@@ -165,7 +167,7 @@ pub struct Unit {
     pending_watermark: Position,
     /// Positions found damaged since the start.
     damages: u64,
-    /// The store's count of damaged positions after its last housekeeping step.
+    /// The store's count of damaged positions at the last search for a watermark.
     damaged: u64,
     /// Number of the last batch found at the start.
     start_batch: u64,
@@ -428,11 +430,6 @@ impl Unit {
         let before = storage.damaged();
         let more = self.failure.is_none() && storage.housekeep();
         self.note_scrubbed(storage.damaged().saturating_sub(before));
-        // The search for a watermark starts over only after damage: it may pass millions of ranges.
-        let damaged = storage.damaged();
-        if std::mem::replace(&mut self.damaged, damaged) != damaged {
-            self.watermarks.clear();
-        }
         more
     }
 
@@ -513,32 +510,49 @@ impl Unit {
     }
 
     /// Makes `batch` durable and returns the answers in the order of admission (U1).
-    pub fn commit(&mut self, mut batch: CommandBatch<'_>) -> Vec<Result<UnitReply, Refusal>> {
+    pub fn commit(&mut self, batch: CommandBatch<'_>) -> Vec<Result<UnitReply, Refusal>> {
+        let (pending, storage) = self.begin_commit(batch);
+        self.finish_commit(storage, pending.write())
+    }
+
+    /// The first step of [`Unit::commit`]. Until [`Unit::finish_commit`], the unit may only answer
+    /// queries. They see the state before the batch, as if that were still in the queue (U4).
+    pub fn begin_commit<'a>(
+        &self,
+        mut batch: CommandBatch<'a>,
+    ) -> (PendingCommit, &'a mut dyn Storage) {
         let pending = self.pending_watermark;
         if !batch.is_empty() && pending > batch.state.saved_watermark {
             batch.state.saved_watermark = pending;
             batch.changes.push(StorageChange::Watermark(pending));
         }
+        batch.begin_commit()
+    }
 
-        match batch.write() {
+    /// The last step of [`Unit::commit`].
+    pub fn finish_commit(
+        &mut self,
+        storage: &mut dyn Storage,
+        commit: WrittenCommit,
+    ) -> Vec<Result<UnitReply, Refusal>> {
+        let WrittenCommit { batch, written } = commit;
+        match written.map_or(Ok(()), |it| storage.finish_commit(&batch.changes, it?)) {
             Ok(()) => {
                 let is_announced = self.state.announced != batch.state.announced;
                 self.state = batch.state;
-                self.fences.drop_held(batch.stored());
-                let CommandBatch {
-                    storage, replies, ..
-                } = batch;
+                self.fences.drop_held(batch.stored.into_iter());
                 self.check(storage);
                 if is_announced && storage.durable().lacks {
                     // If this fails, the loss is reported and accounted for again.
                     let _ = storage.accept_lacking();
                 }
-                replies
+                batch
+                    .replies
                     .into_iter()
                     .map(|reply| self.finish(storage, reply))
                     .collect()
             }
-            Err(CommitError::Full) => self.commit_storeless(batch),
+            Err(CommitError::Full) => self.commit_storeless(storage, batch),
             Err(error @ CommitError::Failed(_)) => {
                 self.state.member_from = None;
                 let refused = Err(self.refuse(error));
@@ -548,13 +562,17 @@ impl Unit {
     }
 
     /// U11: decides the commands that store nothing again, without those that need space.
-    fn commit_storeless(&mut self, batch: CommandBatch<'_>) -> Vec<Result<UnitReply, Refusal>> {
+    fn commit_storeless(
+        &mut self,
+        storage: &mut dyn Storage,
+        batch: DecidedBatch,
+    ) -> Vec<Result<UnitReply, Refusal>> {
         let mut answers = vec![Err(Refusal::DiskFull); batch.replies.len()];
-        if !batch.stores() {
+        if batch.stored.is_empty() {
             return answers;
         }
 
-        let mut again = self.batch(batch.storage);
+        let mut again = self.batch(storage);
         let mut indexes = Vec::new();
         for (index, asked) in batch.storeless {
             indexes.push(index);

@@ -8,6 +8,7 @@
 mod collection;
 mod common;
 mod damage;
+mod reader;
 mod rewind;
 mod store;
 mod store_model;

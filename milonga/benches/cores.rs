@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use divan::Bencher;
 use divan::counter::ItemsCount;
 use milonga_host::{MemoryDisk, Random};
+use milonga_logunit::storage::{ReadSource, Storage};
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_logunit::unit::{PreparedCommand, Unit};
 use milonga_objects::Object;
@@ -202,12 +203,14 @@ fn unit_read(bencher: Bencher<'_, '_>, count: u64) {
     let random = Random::seeded(1);
     bencher.counter(ItemsCount::new(count)).bench_local(|| {
         let first = Position(random.below(HELD - count));
-        let query = UnitRequest::Read {
-            spans: vec![Span::new(first, first.plus(count))],
-            bytes_max: u32::MAX,
-            waits: false,
-        };
-        unit.answer(&mut store, Term::GENESIS, query, true, &|| false)
+        let spans = [Span::new(first, first.plus(count))];
+        let plan = unit
+            .plan_read(&store, Term::GENESIS, &spans, u32::MAX)
+            .expect("the term is right");
+        let loaded = store
+            .reader(plan.records())
+            .load(plan.records(), ReadSource::Disk, &|| false);
+        plan.reply(loaded.expect("nothing is damaged"))
     });
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
 use milonga_client::{Log, Options};
 use milonga_host::sync::{Mutex, watch};
-use milonga_host::{DiskThread, Host, Service};
+use milonga_host::{DiskThreads, Host, Service};
 use milonga_layout::{LayoutConfig, LayoutService};
 use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
@@ -45,7 +45,7 @@ pub(crate) struct UnitServer {
     pub(crate) port: Arc<dyn Service>,
     /// True if it had no data at its start.
     pub(crate) was_blank: bool,
-    _disk: Option<DiskThread>,
+    _disk: Option<DiskThreads>,
 }
 
 impl Assembly {
@@ -90,7 +90,7 @@ impl Assembly {
         config: &UnitConfig,
         store: UnitStore,
     ) -> Result<UnitServer, NodeError> {
-        let disk = self.platform.start_disk_thread()?;
+        let disk = self.platform.start_disk_threads()?;
         let service = UnitService::start(
             &self.host,
             disk.as_ref(),

@@ -1,8 +1,8 @@
 //! Calls within the process of a machine, without QUIC.
 //!
 //! Its sequencer and log units call its layout server so, and its front ends call its sequencer and
-//! log units. Except for a read, the server gets the request on the caller's thread. It checks it
-//! like any other. That saves two datagrams, their encryption, and two wake-ups of a thread.
+//! log units. The server gets the request on the caller's thread, and checks it like any other. That
+//! saves two datagrams, their encryption, and two wake-ups of a thread.
 //!
 //! Descriptions and metrics still take the network, and so do the probes of layout servers and
 //! caretakers. So a machine's health is judged by the way that others must take.
@@ -14,16 +14,12 @@ use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{
     BoxFuture, CallError, Clock, Host, Moment, Network, Peer, Responder, Service, WeakTasks,
 };
-use milonga_wire::{
-    Address, Caller, FeatureLevel, MachineServer, Payload, Request, ServerName, UnitRequest,
-};
+use milonga_wire::{Address, Caller, FeatureLevel, MachineServer, Request, ServerName};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 /// Bytes of payload in the unanswered requests of one host, as for one connection (FLOW-1).
 const UNANSWERED_BYTES_MAX: usize = 64 << 20;
-/// Records of at least this size reach the caller without a copy.
-const SHARED_BYTES_MIN: usize = 16 << 10;
 
 type ServerLookup = dyn Fn(MachineServer) -> Option<Arc<dyn Service>> + Send + Sync;
 
@@ -86,16 +82,9 @@ impl LocalServers {
         (self.find)(peer.address.server()?)
     }
 
-    fn serve(&self, server: Arc<dyn Service>, request: NetworkRequest, respond: Responder) {
+    fn serve(&self, server: &dyn Service, request: NetworkRequest, respond: Responder) {
         // The tasks that a server starts must outlive the caller's runtime.
         let _inside = self.runtime.enter();
-
-        // A unit makes a small read at once, and a stuck disk must not hold up the caller's thread.
-        if let Request::Unit(UnitRequest::Read { .. }) = request.head.request {
-            let caller = self.caller.clone();
-            let read = async move { server.serve(&caller, request, respond) };
-            return self.tasks.spawn_essential("requests", read);
-        }
 
         // A panic may leave the server's state half changed (NODE-2).
         let _guard = self.tasks.panic_guard("requests");
@@ -123,15 +112,12 @@ impl LocalCalls {
                 let _ = answer.send(NetworkResponse { reply, payload });
             });
             is_sent = true;
-            self.servers.serve(server, request, respond);
+            self.servers.serve(&*server, request, respond);
             answered.await
         };
 
         match self.clock.within(within, call).await {
-            Ok(Ok(NetworkResponse { reply, payload })) => Ok(NetworkResponse {
-                reply,
-                payload: copy_small_chunks(&payload),
-            }),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) => Err(CallError::Lost {
                 peer: peer.to_string(),
                 why: "it dropped the request".to_owned(),
@@ -189,21 +175,6 @@ impl Network for LocalCalls {
             None => self.net.round_trip(peer),
         }
     }
-}
-
-/// A small record is a slice of all that its unit has read around it. The caller would keep that
-/// alive, and count only the record.
-fn copy_small_chunks(payload: &Payload) -> Payload {
-    let mut copy = Payload::new();
-    for chunk in payload.chunks() {
-        let is_small = chunk.len() < SHARED_BYTES_MIN;
-        copy.push(if is_small {
-            chunk.to_vec().into()
-        } else {
-            chunk.clone()
-        });
-    }
-    copy
 }
 
 #[cfg(test)]

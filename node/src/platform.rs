@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
 use milonga_certs::CertificatePair;
-use milonga_host::{BoxFuture, Credentials, Disk, DiskThread, Host, Service};
+use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
 use milonga_wire::{Address, Caller, ServerName};
 
 use crate::budget::ProcessLimits;
@@ -36,7 +36,7 @@ pub trait Platform: Send + Sync + 'static {
     ///
     /// # Errors
     /// If there can be no more threads.
-    fn start_disk_thread(&self) -> Result<Option<DiskThread>, PlatformError>;
+    fn start_disk_threads(&self) -> Result<Option<DiskThreads>, PlatformError>;
 
     /// Puts an observer, such as the audit log, in front of the service of a server or a machine.
     ///

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use milonga_host::sync::Mutex;
 use milonga_host::{
-    BoxFuture, Clock, Credentials, Disk, DiskThread, MemoryDisk, Moment, Service, Tasks,
+    BoxFuture, Clock, Credentials, Disk, DiskThreads, MemoryDisk, Moment, Service, Tasks,
 };
 use milonga_logunit::{UnitConfig, UnitSettings};
 use milonga_node::{
@@ -30,7 +30,7 @@ impl Platform for OneDisk {
         Ok(self.0.attach())
     }
 
-    fn start_disk_thread(&self) -> Result<Option<DiskThread>, PlatformError> {
+    fn start_disk_threads(&self) -> Result<Option<DiskThreads>, PlatformError> {
         Ok(None)
     }
 

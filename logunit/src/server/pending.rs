@@ -1,5 +1,8 @@
 //! Requests that wait in a log unit: for the store, for a commit, or for a confirmation.
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use milonga_host::sync::{Mutex, Notify};
 use milonga_host::{Moment, Responder};
 use milonga_wire::{Identity, Incarnation, Payload, Position, Refusal, Term, UnitRequest};
@@ -39,10 +42,61 @@ pub(super) struct DirectRequest {
     pub(super) request: UnitRequest,
     /// True if watermarks computed for it may be remembered.
     pub(super) trusted: bool,
+    /// True for a read that has met a record which does not verify.
+    pub(super) is_suspect: bool,
     pub(super) term: Term,
     /// The server that it was admitted for.
     pub(super) recipient: RequestRecipient,
     pub(super) respond: Responder,
+}
+
+/// Direct requests that may wait for each thread.
+pub(super) const DEFERRED_MAX: usize = 65_536;
+/// Time after which a waiting read gives way to later ones: by default, its caller has given up.
+pub(super) const READ_WAIT_MAX: Duration = Duration::from_secs(1);
+const WAITING_FOR_DISK: &str = "requests that wait for the disk";
+
+/// Direct requests that wait for another thread, each with the time of its arrival.
+#[derive(Default)]
+pub(super) struct DeferredRequests {
+    waiting: Mutex<VecDeque<(Moment, DirectRequest)>>,
+    pub(super) added: Notify,
+}
+
+impl DeferredRequests {
+    /// Adds a request, or refuses it if too many wait.
+    pub(super) fn push(&self, now: Moment, request: DirectRequest) {
+        let mut waiting = self.waiting.lock();
+        if waiting.len() >= DEFERRED_MAX {
+            drop(waiting);
+            return request.respond.send(Err(Refusal::busy(WAITING_FOR_DISK)));
+        }
+
+        waiting.push_back((now, request));
+        drop(waiting);
+        self.added.notify_one();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.lock().is_empty()
+    }
+
+    /// Takes the next request. Refuses reads that have waited too long, unless no other read waits:
+    /// on a slow disk, all its time would go to callers that have given up.
+    pub(super) fn take(&self, now: Moment) -> Option<DirectRequest> {
+        loop {
+            let mut waiting = self.waiting.lock();
+            let (since, next) = waiting.pop_front()?;
+            let is_read = |it: &DirectRequest| matches!(it.request, UnitRequest::Read { .. });
+            let is_stale = is_read(&next) && now.since(since) >= READ_WAIT_MAX;
+            if !is_stale || !waiting.iter().any(|(_, later)| is_read(later)) {
+                return Some(next);
+            }
+
+            drop(waiting);
+            next.respond.send(Err(Refusal::busy(WAITING_FOR_DISK)));
+        }
+    }
 }
 
 pub(super) struct QueuedCommand {

@@ -81,8 +81,7 @@ impl UnitService {
     /// Compares the directory with the progress that a majority of the layout servers knows, once
     /// per start (U13). Returns true if that is done.
     pub(super) async fn check_progress(&self) -> bool {
-        let core = self.core.lock().await;
-        if self.with_core(core, |core| core.unit.is_checked()) {
+        if self.with_core(&self.turn.lock().await, |core| core.unit.is_checked()) {
             return true;
         }
 
@@ -96,8 +95,7 @@ impl UnitService {
             return false;
         };
 
-        let core = self.core.lock().await;
-        self.with_busy_core(core, |core| {
+        self.with_busy_core(&self.turn.lock().await, |core| {
             if core.unit.identity() != unit {
                 return false;
             }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{CoreGuard, UnitCore, UnitService};
+use super::{StoreTurn, UnitCore, UnitService};
 use crate::config::ScrubOptions;
 
 /// Shortest pause between two steps, and between two rounds.
@@ -32,8 +32,7 @@ impl UnitService {
         loop {
             let began = self.clock.now();
             loop {
-                let core = self.core.lock().await;
-                let (read, done) = self.scrub(core, step);
+                let (read, done) = self.scrub(&self.turn.lock().await, step);
                 if done {
                     break;
                 }
@@ -50,9 +49,9 @@ impl UnitService {
     }
 
     /// Performs one step. Returns the bytes read, and true at the end of a round.
-    fn scrub(&self, core: CoreGuard<'_>, bytes_max: u64) -> (u64, bool) {
-        let scrubbed = self.with_busy_core(core, |core| {
-            let UnitCore { unit, storage } = core;
+    fn scrub(&self, turn: &StoreTurn<'_>, bytes_max: u64) -> (u64, bool) {
+        let scrubbed = self.with_busy_core(turn, |core| {
+            let UnitCore { unit, storage, .. } = core;
             let scrubbed = storage.scrub(bytes_max);
             unit.note_scrubbed(scrubbed.damaged);
             scrubbed

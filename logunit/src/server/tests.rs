@@ -18,7 +18,10 @@ use std::task::Poll;
 mod care;
 #[cfg(shuttle)]
 mod orders;
+mod reads;
 
+use super::pending::{DEFERRED_MAX, READ_WAIT_MAX};
+use super::queries::SMALL_READ_POSITIONS;
 use super::*;
 use crate::config::ScrubOptions;
 use crate::storage::CommitError;
@@ -401,8 +404,8 @@ async fn a_read_of_many_positions_is_left_to_a_task_that_may_wait() {
             },
         )
     };
-    assert!(ask(SMALL_READ).try_recv().is_ok());
-    let mut long = ask(SMALL_READ + 1);
+    assert!(ask(SMALL_READ_POSITIONS).try_recv().is_ok());
+    let mut long = ask(SMALL_READ_POSITIONS + 1);
     assert!(long.try_recv().is_err());
     unit(long.await.unwrap().0).unwrap();
 
@@ -425,7 +428,7 @@ async fn a_read_of_many_positions_is_left_to_a_task_that_may_wait() {
 async fn a_write_waits_for_one_long_read_only() {
     let node = Node::start().announced().await;
     let ask = |_| {
-        let spans = vec![Span::new(Position(0), Position(SMALL_READ + 1))];
+        let spans = vec![Span::new(Position(0), Position(SMALL_READ_POSITIONS + 1))];
         let bytes_max = 9;
         node.send(
             0,
@@ -443,9 +446,11 @@ async fn a_write_waits_for_one_long_read_only() {
 
 /// Regression: a slow disk served only reads whose callers had given up, and repeated them.
 #[tokio::test(start_paused = true)]
+#[allow(clippy::await_holding_lock)] // The lint does not see `drop`.
 async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
     let node = Node::start().announced().await;
-    let core = node.server.core.lock().await;
+    let turn = node.server.turn.lock().await;
+    let core = node.server.core.lock();
     let reads = [(); 3].map(|()| {
         let spans = vec![Span::one(Position(0))];
         let bytes_max = 9;
@@ -465,9 +470,10 @@ async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
             waits: false,
         },
     );
+    drop(core);
     node.host.clock.sleep(READ_WAIT_MAX).await;
 
-    drop(core);
+    drop(turn);
 
     for (read, is_served) in reads.into_iter().zip([false, false, true]) {
         assert_eq!(read.await.unwrap().0.is_ok(), is_served);
@@ -489,7 +495,7 @@ async fn a_client_that_reads_no_replies_gets_no_more_records() {
     }
     let node = Node::start().announced().await;
     let (to, mut answers) = mpsc::unbounded_channel();
-    let spans = vec![Span::new(Position(0), Position(SMALL_READ + 1))];
+    let spans = vec![Span::new(Position(0), Position(SMALL_READ_POSITIONS + 1))];
     let bytes_max = 9;
     let head = node.head(
         0,
@@ -678,7 +684,7 @@ async fn a_probe_is_answered_by_a_restarted_or_busy_unit_and_by_no_broken_one() 
     }
 }
 
-/// Waiting requests take memory, so they are bounded permanentlyy caller.
+/// Waiting requests take memory, so they are bounded for every caller.
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_says_busy_and_empties() {
     let node = Node::with(&[], 2_000).announced().await;

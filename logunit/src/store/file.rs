@@ -67,33 +67,6 @@ impl DataFile {
         trailer.footer(key, &bytes)
     }
 
-    /// Writes `batch`, as `buffer` has it, behind the last one.
-    pub(super) fn write_batch(
-        &self,
-        buffer: &BatchBuffer,
-        batch: &[StorageChange],
-    ) -> io::Result<()> {
-        let at = self.summary.data_end;
-        let mut parts = Vec::new();
-        let mut bytes = 0;
-        for (slice, change) in buffer.parts() {
-            parts.push(IoSlice::new(slice));
-            bytes += slice.len() as u64;
-            if let Some(StorageChange::Entry { payload, .. }) = change.map(|number| &batch[number])
-            {
-                parts.extend(payload.chunks().iter().map(|chunk| IoSlice::new(chunk)));
-                bytes += payload.len() as u64;
-            }
-        }
-
-        // Whole pages are written, so that the operating system need not read the last one first.
-        let end = at + bytes;
-        parts.push(zeros(
-            end.next_multiple_of(PAGE).min(self.file.size()) - end,
-        ));
-        self.file.write_at(at, &parts)
-    }
-
     /// The note at offset `at`, if it verifies.
     pub(super) fn read_note(&self, window: &mut ReadWindow, at: u64) -> Option<StreamNote> {
         let bytes = window.record(self, at, true).ok()?;
@@ -120,6 +93,30 @@ impl DataFile {
         self.footer = FooterState::Written;
         Ok(())
     }
+}
+
+/// Writes `batch`, as `buffer` has it, at the offset `at`.
+pub(super) fn write_batch(
+    file: &dyn File,
+    at: u64,
+    buffer: &BatchBuffer,
+    batch: &[StorageChange],
+) -> io::Result<()> {
+    let mut parts = Vec::new();
+    let mut bytes = 0;
+    for (slice, change) in buffer.parts() {
+        parts.push(IoSlice::new(slice));
+        bytes += slice.len() as u64;
+        if let Some(StorageChange::Entry { payload, .. }) = change.map(|number| &batch[number]) {
+            parts.extend(payload.chunks().iter().map(|chunk| IoSlice::new(chunk)));
+            bytes += payload.len() as u64;
+        }
+    }
+
+    // Whole pages are written, so that the operating system need not read the last one first.
+    let end = at + bytes;
+    parts.push(zeros(end.next_multiple_of(PAGE).min(file.size()) - end));
+    file.write_at(at, &parts)
 }
 
 /// Bytes read ahead. They stay valid, since committed bytes never change.
@@ -216,14 +213,27 @@ fn read_at(
         .record(file, at, whole)
         .map_err(|error| error.to_string())?;
 
-    let head = RecordHead::decode(&key, &bytes).ok_or("its head does not verify")?;
-    if head.position != position || !matches!(head.kind, RecordKind::Data(..)) {
-        return Err("another record is in its place".to_owned());
-    }
-    if whole && !head.verifies(&bytes[head.payload_at() as usize..]) {
-        return Err("its payload does not verify".to_owned());
-    }
+    let head = verify_record(&key, &bytes, position, whole)?;
     Ok((head, bytes))
+}
+
+/// Checks that `bytes` begin with the record of `position`, completely or without the payload.
+pub(super) fn verify_record(
+    key: &FileKey,
+    bytes: &[u8],
+    position: Position,
+    whole: bool,
+) -> Result<RecordHead, &'static str> {
+    let head = RecordHead::decode(key, bytes).ok_or("its head does not verify")?;
+    if head.position != position || !matches!(head.kind, RecordKind::Data(..)) {
+        return Err("another record is in its place");
+    }
+
+    let payload = bytes.get(head.payload_range());
+    if whole && !payload.is_some_and(|it| head.verifies(it)) {
+        return Err("its payload does not verify");
+    }
+    Ok(head)
 }
 
 /// Splits the record that [`read_record`] read completely.
@@ -231,11 +241,17 @@ pub(super) fn entry_of(
     head: &RecordHead,
     bytes: &Bytes,
 ) -> Result<(EntryHead, Payload), ReadError> {
-    let at = head.payload_at() as usize;
-    let links = decode_links(&bytes[RECORD_HEAD..at])
+    Ok((
+        entry_head(head, bytes)?,
+        bytes.slice(head.payload_range()).into(),
+    ))
+}
+
+/// The head and the streams of the verified record with which `bytes` begin.
+pub(super) fn entry_head(head: &RecordHead, bytes: &[u8]) -> Result<EntryHead, ReadError> {
+    let links = decode_links(&bytes[RECORD_HEAD..head.payload_at() as usize])
         .ok_or_else(|| ReadError::Damaged("its streams are invalid".to_owned()))?;
-    let entry = head.entry(links).ok_or(ReadError::NotData)?;
-    Ok((entry, bytes.slice(at..).into()))
+    head.entry(links).ok_or(ReadError::NotData)
 }
 
 /// A file that is prepared to become the next data file.

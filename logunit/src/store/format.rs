@@ -16,6 +16,8 @@
 //!
 //! Numbers are little-endian.
 
+use std::ops::Range;
+
 use crc32fast::Hasher;
 use milonga_wire::limits::{BACKPOINTERS, STREAMS_PER_ENTRY_MAX};
 use milonga_wire::{
@@ -35,6 +37,8 @@ pub(super) const PAGE: u64 = 4_096;
 pub(super) const ALIGN: u64 = 8;
 pub(super) const BATCH_HEAD: usize = 104;
 pub(super) const RECORD_HEAD: usize = 72;
+/// Size of a stream in a record, with all backpointers.
+pub(super) const LINK_BYTES_MAX: usize = 17 + 8 * BACKPOINTERS;
 
 const FILE_MAGIC: [u8; 8] = *b"mlngdata";
 const BATCH_TAG: u32 = 0x4241_5443;
@@ -425,6 +429,11 @@ impl RecordHead {
         RECORD_HEAD as u64 + u64::from(self.streams_bytes)
     }
 
+    /// The place of the payload in the record.
+    pub(super) fn payload_range(&self) -> Range<usize> {
+        self.payload_at() as usize..self.bytes() as usize
+    }
+
     /// The positions it covers.
     pub(super) fn span(&self) -> Span {
         match self.kind {
@@ -562,7 +571,7 @@ fn encode_links(links: &[StreamLink], out: &mut Vec<u8>) {
 
 /// Decodes the streams of a verified record.
 pub(super) fn decode_links(mut bytes: &[u8]) -> Option<Vec<StreamLink>> {
-    let mut links = Vec::new();
+    let mut links = Vec::with_capacity(bytes.len().div_ceil(LINK_BYTES_MAX));
     while !bytes.is_empty() {
         let stream = StreamId(array(bytes.get(..16)?, 0));
         let (before, len) = decode_before(&bytes[16..])?;

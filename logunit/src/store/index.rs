@@ -524,6 +524,7 @@ impl Index {
             .flatten()
             .rev()
             .filter_map(|number| Some((*number, self.files.get(number)?)))
+            .filter(move |(_, file)| (file.start..file.end).contains(&position))
     }
 
     /// Place of the record of `position`, even if hidden.

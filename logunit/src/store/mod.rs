@@ -35,6 +35,7 @@ pub mod inspect;
 mod options;
 mod page_cache;
 mod progress;
+mod reader;
 mod recovery;
 mod rewind;
 mod scan;
@@ -62,6 +63,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::disk::is_full;
+use milonga_host::sync::Mutex;
 use milonga_host::{Disk, Random};
 use milonga_wire::{
     Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
@@ -69,8 +71,9 @@ use milonga_wire::{
 };
 
 use crate::storage::{
-    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, RewindError, ScrubResult,
-    SlotContent, Storage, StorageChange, StreamChange, TrimPage,
+    BatchWrite, CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, RecordLocation,
+    RecordReader, RewindError, ScrubResult, SlotContent, Storage, StorageChange, StreamChange,
+    TrimPage,
 };
 use checkpoint::{CheckpointFiles, PendingCheckpoint};
 use collection::{Collection, SWEEP_RECORDS};
@@ -81,6 +84,7 @@ use format::{
 };
 use index::{Index, RecordPlace};
 use progress::SavedProgress;
+use reader::ExtentReader;
 use recovery::AccessMode;
 use slots::RecordSlot;
 use space::Space;
@@ -116,13 +120,24 @@ pub struct UnitStore {
     checkpoint: Option<PendingCheckpoint>,
     /// True if tails were learnt or notes were lost since the last checkpoint that was waited for.
     owes_checkpoint: bool,
-    buffer: BatchBuffer,
+    /// Shared with the write in progress.
+    buffer: Arc<Mutex<BatchBuffer>>,
+    committing: Option<PlacedBatch>,
     cached: page_cache::CachedBulk,
     window: ReadWindow,
     scrub: ScrubProgress,
     collection: Collection,
     /// Another store of this process has taken over the directory.
     is_replaced: bool,
+}
+
+/// A batch that is being written.
+struct PlacedBatch {
+    /// The number of its file.
+    number: u64,
+    listed: Vec<ListedFile>,
+    /// The state once it is durable.
+    state: StoreState,
 }
 
 #[derive(Debug, Default)]
@@ -217,7 +232,8 @@ impl UnitStore {
             checkpoint_files,
             checkpoint: None,
             owes_checkpoint: found.lacks_trims,
-            buffer: BatchBuffer::default(),
+            buffer: Arc::default(),
+            committing: None,
             cached: page_cache::CachedBulk::default(),
             window: ReadWindow::default(),
         };
@@ -322,22 +338,13 @@ impl UnitStore {
         bytes
     }
 
-    /// Writes and syncs the batch (FILE-1).
-    fn write_and_sync(&mut self, number: u64, batch: &[StorageChange]) -> io::Result<()> {
-        let file = &self.files[&number];
-        file.write_batch(&self.buffer, batch)?;
-        file.file.sync()
-    }
-
     /// Makes a durable batch visible.
-    fn apply(
-        &mut self,
-        number: u64,
-        batch: &[StorageChange],
-        listed: Vec<ListedFile>,
-        bytes: u64,
-        state: StoreState,
-    ) {
+    fn apply(&mut self, placed: PlacedBatch, batch: &[StorageChange], bytes: u64) {
+        let PlacedBatch {
+            number,
+            listed,
+            state,
+        } = placed;
         let file = self.files.get_mut(&number).expect("it was just written");
         let summary = &mut file.summary;
         let at = summary.data_end;
@@ -354,7 +361,8 @@ impl UnitStore {
         summary.data_end += bytes;
         summary.state = state;
 
-        let mut starts = self.buffer.starts()[skipped..].iter();
+        let buffer = self.buffer.lock();
+        let mut starts = buffer.starts()[skipped..].iter();
         for change in batch {
             match change {
                 StorageChange::Entry { head, .. } => {
@@ -377,12 +385,15 @@ impl UnitStore {
             }
         }
 
+        let note_start = starts.next().copied();
+        drop(buffer);
+
         if state.trimmed > self.state.trimmed {
             self.index.trim(state.trimmed);
         }
         self.state = state;
-        if let Some(start) = starts.next() {
-            self.index.put_note(number, at + u64::from(*start));
+        if let Some(start) = note_start {
+            self.index.put_note(number, at + u64::from(start));
             self.apply_note(batch);
         }
 
@@ -597,11 +608,24 @@ impl Storage for UnitStore {
         file::entry_of(&head, &bytes)
     }
 
-    fn commit(&mut self, batch: &[StorageChange]) -> Result<(), CommitError> {
+    fn locate(&self, position: Position) -> Option<RecordLocation> {
+        let RecordPlace { file, slot } = self.index.locate(position).1?;
+        Some(RecordLocation {
+            position,
+            file,
+            offset: slot.offset(),
+            len: slot.payload(),
+            links: slot.links(),
+        })
+    }
+
+    fn reader(&self, records: &[RecordLocation]) -> Box<dyn RecordReader> {
+        Box::new(ExtentReader::new(&self.files, records))
+    }
+
+    fn begin_commit(&mut self, batch: &[StorageChange]) -> Result<BatchWrite, CommitError> {
+        assert!(self.committing.is_none(), "FILE-1: one batch at a time");
         self.check()?;
-        if batch.is_empty() {
-            return Ok(());
-        }
 
         let note = self.note_of(batch);
         let (mut bytes, footer) = Self::size_of(batch);
@@ -623,17 +647,39 @@ impl Storage for UnitStore {
             Vec::new()
         };
 
-        self.buffer.begin(&key, batch, &listed);
-        if !note.is_empty() {
-            self.buffer.note(&key, &note);
-        }
-        let bytes = self
-            .buffer
-            .finish(&key, self.sequence + 1, self.last, state);
+        self.committing = Some(PlacedBatch {
+            number,
+            listed: listed.clone(),
+            state,
+        });
 
-        self.write_and_sync(number, batch)
-            .map_err(|error| self.fail(&error))?;
-        self.apply(number, batch, listed, bytes, state);
+        let buffer = Arc::clone(&self.buffer);
+        let at = file.summary.data_end;
+        let file = Arc::clone(&file.file);
+        let sequence = self.sequence + 1;
+        let last = self.last;
+        Ok(Box::new(move |batch| {
+            let mut buffer = buffer.lock();
+            buffer.begin(&key, batch, &listed);
+            if !note.is_empty() {
+                buffer.note(&key, &note);
+            }
+            let bytes = buffer.finish(&key, sequence, last, state);
+
+            file::write_batch(&*file, at, &buffer, batch)?;
+            file.sync()?;
+            Ok(bytes)
+        }))
+    }
+
+    fn finish_commit(
+        &mut self,
+        batch: &[StorageChange],
+        written: io::Result<u64>,
+    ) -> Result<(), CommitError> {
+        let placed = self.committing.take().expect("the commit was begun");
+        let bytes = written.map_err(|error| self.fail(&error))?;
+        self.apply(placed, batch, bytes);
         Ok(())
     }
 

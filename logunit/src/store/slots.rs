@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Position, Span};
 
-use super::format::{ALIGN, RECORD_HEAD, u32_at, u64_at};
+use super::format::{ALIGN, LINK_BYTES_MAX, RECORD_HEAD, u32_at, u64_at};
 
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) struct RecordSlot {
@@ -70,7 +69,7 @@ impl RecordTally {
     pub(super) fn bytes_max(self) -> u64 {
         self.payload
             + self.records * (RECORD_HEAD as u64 + ALIGN - 1)
-            + self.links * (17 + 8 * BACKPOINTERS as u64)
+            + self.links * LINK_BYTES_MAX as u64
     }
 }
 

@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use milonga_host::Disk;
 
 use super::directory::FileName;
-use super::file::{DataFile, SpareFile};
+use super::file::{DataFile, SpareFile, write_batch};
 use super::footer::FileSummary;
 use super::format::{BatchBuffer, FileKey, ListedFile, Owner, StoreState, file_header};
 use super::index::FileIndex;
@@ -58,7 +58,12 @@ impl SurvivorFile {
             return Ok(false);
         }
 
-        self.file.write_batch(&self.buffer, batch)?;
+        write_batch(
+            &*self.file.file,
+            self.file.summary.data_end,
+            &self.buffer,
+            batch,
+        )?;
         self.file.file.write_back(at, bytes);
         self.file.summary = FileSummary {
             state: self.state,

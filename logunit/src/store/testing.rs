@@ -70,6 +70,10 @@ impl TestStore {
         (has_begun, go_on)
     }
 
+    pub(crate) fn disk(&self) -> MemoryDisk {
+        self.0.lock().disk.clone()
+    }
+
     /// Sets the space left. At [`FreeSpace::None`] commits with entries or junk fail.
     pub(crate) fn set_room(&self, room: FreeSpace) {
         self.0.lock().room = room;
@@ -202,13 +206,15 @@ impl Storage for TestStore {
         self.0.lock().store.read(position)
     }
 
-    fn commit(&mut self, batch: &[StorageChange]) -> Result<(), CommitError> {
-        let stall = self.0.lock().stall_next.take();
-        if let Some((begun, may_go_on)) = stall {
-            // A test that dropped its end of a channel does not wait.
-            let _ = begun.send(());
-            let _ = may_go_on.recv();
-        }
+    fn locate(&self, position: Position) -> Option<RecordLocation> {
+        self.0.lock().store.locate(position)
+    }
+
+    fn reader(&self, records: &[RecordLocation]) -> Box<dyn RecordReader> {
+        self.0.lock().store.reader(records)
+    }
+
+    fn begin_commit(&mut self, batch: &[StorageChange]) -> Result<BatchWrite, CommitError> {
         let mut inner = self.0.lock();
         inner.check()?;
         let is_data = |change: &StorageChange| {
@@ -221,7 +227,26 @@ impl Storage for TestStore {
             return Err(CommitError::Full);
         }
         inner.check_free(batch);
-        inner.store.commit(batch)?;
+
+        let write = inner.store.begin_commit(batch)?;
+        let stall = inner.stall_next.take();
+        Ok(Box::new(move |batch| {
+            if let Some((begun, may_go_on)) = stall {
+                // A test that dropped its end of a channel does not wait.
+                let _ = begun.send(());
+                let _ = may_go_on.recv();
+            }
+            write(batch)
+        }))
+    }
+
+    fn finish_commit(
+        &mut self,
+        batch: &[StorageChange],
+        written: std::io::Result<u64>,
+    ) -> Result<(), CommitError> {
+        let mut inner = self.0.lock();
+        inner.store.finish_commit(batch, written)?;
         inner.commits += 1;
         Ok(())
     }

@@ -1,12 +1,13 @@
 //! Changes that wait for one commit, and the content of every position after it.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use bytes::Bytes;
 use milonga_wire::{Payload, Position, PositionHolder, Refusal, Span, Term, UnitReply};
 
 use super::{PreparedCommand, UnitState};
-use crate::storage::{CommitError, SlotContent, Storage, StorageChange};
+use crate::storage::{BatchWrite, CommitError, SlotContent, Storage, StorageChange};
 
 /// Commands that are admitted and not committed. Dropping the batch undoes them.
 pub struct CommandBatch<'a> {
@@ -24,6 +25,40 @@ pub struct CommandBatch<'a> {
     /// Commands that store nothing, by the number of their reply. They are decided again if the
     /// disk has no space for the batch.
     pub(super) storeless: Vec<(usize, PreparedCommand)>,
+}
+
+/// A [`CommandBatch`] that takes no more commands.
+pub(super) struct DecidedBatch {
+    pub(super) state: UnitState,
+    /// Positions of its entries and junk.
+    pub(super) stored: Vec<Span>,
+    pub(super) changes: Vec<StorageChange>,
+    pub(super) replies: Vec<PendingReply>,
+    pub(super) storeless: Vec<(usize, PreparedCommand)>,
+}
+
+/// A batch that has to be written. See [`Unit::begin_commit`](super::Unit::begin_commit).
+#[must_use]
+pub struct PendingCommit {
+    batch: DecidedBatch,
+    /// `None` if it changes nothing on the disk.
+    write: Option<Result<BatchWrite, CommitError>>,
+}
+
+/// A batch whose write has ended. See [`Unit::finish_commit`](super::Unit::finish_commit).
+#[must_use]
+pub struct WrittenCommit {
+    pub(super) batch: DecidedBatch,
+    pub(super) written: Option<Result<io::Result<u64>, CommitError>>,
+}
+
+impl PendingCommit {
+    /// Writes and syncs the batch. Blocks, and needs neither the unit nor its store.
+    pub fn write(self) -> WrittenCommit {
+        let Self { batch, write } = self;
+        let written = write.map(|begun| begun.map(|write| write(&batch.changes)));
+        WrittenCommit { batch, written }
+    }
 }
 
 /// Consecutive positions stored by one change of this batch.
@@ -158,23 +193,21 @@ impl<'a> CommandBatch<'a> {
         self.changes.is_empty()
     }
 
-    /// Positions that it stores.
-    pub(super) fn stored(&self) -> impl Iterator<Item = Span> {
-        self.waiting
+    /// Finds room for it on the disk, and gives back the store.
+    pub(super) fn begin_commit(self) -> (PendingCommit, &'a mut dyn Storage) {
+        let write = (!self.is_empty()).then(|| self.storage.begin_commit(&self.changes));
+        let stored = self
+            .waiting
             .iter()
-            .map(|(start, waiting)| Span::new(*start, waiting.end))
-    }
-
-    /// True if it stores entries or junk.
-    pub(super) fn stores(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    pub(super) fn write(&mut self) -> Result<(), CommitError> {
-        if self.changes.is_empty() {
-            return Ok(());
-        }
-        self.storage.commit(&self.changes)
+            .map(|(start, it)| Span::new(*start, it.end));
+        let batch = DecidedBatch {
+            state: self.state,
+            stored: stored.collect(),
+            changes: self.changes,
+            replies: self.replies,
+            storeless: self.storeless,
+        };
+        (PendingCommit { batch, write }, self.storage)
     }
 
     /// Content of `span.start` after the commit, and the part of `span` for which it is the same.

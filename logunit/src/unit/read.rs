@@ -1,45 +1,34 @@
 //! Queries: answered from the durable state, in order, and cut at the limits.
 
-use milonga_wire::limits::{
-    HEAD_BYTES_MAX, READ_ANSWERS_MAX, READ_BYTES_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX,
-};
+use milonga_wire::limits::{READ_ANSWERS_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX};
 use milonga_wire::{
-    Backpointers, EntryHead, HeldKind, Payload, Position, ReadAnswer, Refusal, Span, StreamId,
-    StreamLink, Stripes, Term, UnitReply, UnitRequest,
+    HeldKind, Position, ReadAnswer, Refusal, Span, StreamId, Stripes, Term, UnitReply, UnitRequest,
 };
 
 use super::batch::PositionContent;
+use super::read_plan::extend;
 use super::write::check_spans;
-use super::{Unit, WATERMARKS_MAX, stale};
+use super::{Unit, WATERMARKS_MAX};
 use crate::storage::{SlotContent, Storage, TrimPage};
 
-/// Space of a read's answers in the head of their frame.
-const ANSWERS_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
-/// Records that a read takes between two looks at the time, which cost as much as a cached record.
-const READS_PER_TIME_CHECK: usize = 4;
 /// Ranges visited by one search for missing positions.
 const LACKING_STEPS_MAX: usize = 4_096;
 
 impl Unit {
-    /// Answers a query. Watermarks computed for `trusted` callers are remembered for the next seal.
-    /// A read ends early, with at least one answer, once `is_late` returns true.
+    /// Answers a query from the index; for reads see [`Unit::plan_read`]. Watermarks computed for
+    /// `trusted` callers are remembered for the next seal. A count ends once `is_late` is true.
     ///
     /// # Errors
     /// A refusal if the term is not the unit's, or a limit is exceeded.
     pub fn answer(
         &mut self,
-        storage: &mut dyn Storage,
+        storage: &dyn Storage,
         term: Term,
         query: UnitRequest,
         trusted: bool,
         is_late: &dyn Fn() -> bool,
-    ) -> Result<(UnitReply, Payload), Refusal> {
+    ) -> Result<UnitReply, Refusal> {
         let reply = match query {
-            UnitRequest::Read {
-                spans, bytes_max, ..
-            } => {
-                return self.read(storage, term, &spans, bytes_max, is_late);
-            }
             UnitRequest::Watermark { stripes } => {
                 UnitReply::Watermark(self.watermark(storage, term, stripes, trusted)?)
             }
@@ -97,7 +86,8 @@ impl Unit {
                 UnitReply::Unused(unused_parts(storage, &spans))
             }
             UnitRequest::Missing { spans, .. } => self.missing(storage, term, &spans)?,
-            UnitRequest::Write { .. }
+            UnitRequest::Read { .. }
+            | UnitRequest::Write { .. }
             | UnitRequest::Fill(_)
             | UnitRequest::Seal
             | UnitRequest::Announce { .. }
@@ -118,95 +108,7 @@ impl Unit {
                 return Err(Refusal::malformed("not a query"));
             }
         };
-        Ok((reply, Payload::new()))
-    }
-
-    fn read(
-        &mut self,
-        storage: &mut dyn Storage,
-        term: Term,
-        spans: &[Span],
-        bytes_max: u32,
-        is_late: &dyn Fn() -> bool,
-    ) -> Result<(UnitReply, Payload), Refusal> {
-        let asked = term;
-        let current = self.state.term;
-        if asked > current {
-            return Err(Refusal::FutureTerm { asked, current });
-        }
-        Refusal::check_count("spans in a read", spans.len(), 0..=SPANS_MAX)?;
-
-        let mut reply = ReadReply {
-            up_to: (asked < current).then_some(asked),
-            bytes_max: bytes_max.min(READ_BYTES_MAX) as usize,
-            answers: Vec::new(),
-            answers_bytes: 0,
-            reads: 0,
-            payload: Payload::new(),
-            is_late,
-        };
-        for span in spans {
-            if !self.read_span(storage, *span, &mut reply) {
-                break;
-            }
-        }
-
-        if reply.answers.is_empty() && asked < current {
-            return Err(stale(asked, current));
-        }
-        Ok((UnitReply::Read(reply.answers), reply.payload))
-    }
-
-    /// Adds `span` to the reply; false if the reply is full.
-    fn read_span(
-        &mut self,
-        storage: &mut dyn Storage,
-        span: Span,
-        reply: &mut ReadReply<'_>,
-    ) -> bool {
-        let mut rest = span;
-        while !rest.is_empty() {
-            let (view, run) = self.state.content_at(storage, self.state.end, rest);
-            let more = match view {
-                PositionContent::Data => run
-                    .positions()
-                    .all(|position| self.read_entry(storage, position, reply)),
-                PositionContent::Junk(term) => reply.add(ReadAnswer::Junk { span: run, term }),
-                PositionContent::Collected => reply.add(ReadAnswer::Collected(run)),
-                PositionContent::Trimmed => reply.add(ReadAnswer::Trimmed(run)),
-                PositionContent::Absent => reply.add(ReadAnswer::Unwritten(run)),
-                PositionContent::Unknown => reply.add(ReadAnswer::Unknown(run)),
-                PositionContent::Damaged => reply.add(ReadAnswer::Damaged(run)),
-                PositionContent::Waiting(_) => {
-                    unreachable!("only a batch waits, and none is open (U4)")
-                }
-            };
-            if !more {
-                return false;
-            }
-            rest.start = run.end;
-        }
-        true
-    }
-
-    fn read_entry(
-        &mut self,
-        storage: &mut dyn Storage,
-        position: Position,
-        reply: &mut ReadReply<'_>,
-    ) -> bool {
-        let is_due = reply.reads > 0 && reply.reads.is_multiple_of(READS_PER_TIME_CHECK);
-        reply.reads += 1;
-        if reply.is_full() || is_due && (reply.is_late)() {
-            return false;
-        }
-
-        if let Ok((head, payload)) = storage.read(position) {
-            debug_assert_eq!(head.position, position, "S3: an entry is where it says");
-            return reply.add_record(head, payload);
-        }
-        self.note_damage(position);
-        reply.add(ReadAnswer::Damaged(Span::one(position)))
+        Ok(reply)
     }
 
     /// The watermark: the first position of `stripes` that is missing here. Continues from the last
@@ -220,6 +122,13 @@ impl Unit {
     ) -> Result<Position, Refusal> {
         self.state.check_term(term)?;
         check_stripes(stripes)?;
+
+        // The search for a watermark starts over only after damage: it may pass millions of ranges.
+        let damaged = storage.damaged();
+        if std::mem::replace(&mut self.damaged, damaged) != damaged {
+            self.watermarks.clear();
+        }
+
         // A segment keeps its entry when it is closed, or merged with the next one.
         let span = Span::new(stripes.span.start, Position(u64::MAX));
         let key = Stripes { span, ..stripes };
@@ -332,14 +241,10 @@ impl Unit {
                 | PositionContent::Absent
                 | PositionContent::Waiting(_) => None,
             };
-            if let Some(lack) = lack {
-                match spans
-                    .last_mut()
-                    .and_then(|last| Some((join(last, &lack)?, last)))
-                {
-                    Some((joined, last)) => *last = joined,
-                    None => spans.push(lack),
-                }
+            if let Some(lack) = lack
+                && !spans.last_mut().is_some_and(|last| extend(last, &lack))
+            {
+                spans.push(lack);
             }
             at = run.end;
         }
@@ -424,100 +329,4 @@ fn check_stripes(stripes: Stripes) -> Result<(), Refusal> {
         return Err(Refusal::malformed("the stripes are invalid"));
     }
     Ok(())
-}
-
-/// A reply to a read, in progress.
-struct ReadReply<'a> {
-    /// Term of the request, if older than the unit's (U10).
-    up_to: Option<Term>,
-    bytes_max: usize,
-    answers: Vec<ReadAnswer>,
-    answers_bytes: usize,
-    /// Records read from the store.
-    reads: usize,
-    payload: Payload,
-    is_late: &'a dyn Fn() -> bool,
-}
-
-impl ReadReply<'_> {
-    fn is_full(&self) -> bool {
-        self.answers.len() >= READ_ANSWERS_MAX || self.answers_bytes >= ANSWERS_BYTES_MAX
-    }
-
-    /// True if a request of this term may get `answer` (U10).
-    fn may_include(&self, answer: &ReadAnswer) -> bool {
-        self.up_to.is_none_or(|up_to| match answer {
-            ReadAnswer::Data(head) | ReadAnswer::Withheld(head) => head.term <= up_to,
-            ReadAnswer::Junk { term, .. } => *term <= up_to,
-            ReadAnswer::Trimmed(_) | ReadAnswer::Collected(_) => true,
-            ReadAnswer::Unwritten(_) | ReadAnswer::Unknown(_) | ReadAnswer::Damaged(_) => false,
-        })
-    }
-
-    /// Adds a record if it fits.
-    fn add_record(&mut self, head: EntryHead, payload: Payload) -> bool {
-        let fits = self.payload.len() + payload.len() <= self.bytes_max;
-        if self.is_full() || !(fits || self.answers.is_empty()) {
-            return false;
-        }
-        let bytes = head_bytes(&head);
-        let is_added = self.push(ReadAnswer::Data(head), bytes);
-        if is_added {
-            self.payload.append(payload);
-        }
-        is_added
-    }
-
-    /// Adds an answer without data; merges it with the previous one if possible.
-    fn add(&mut self, answer: ReadAnswer) -> bool {
-        const BYTES: usize = 32;
-        if let Some(last) = self.answers.last_mut()
-            && let Some(joined) = join(last, &answer)
-        {
-            *last = joined;
-            return true;
-        }
-        !self.is_full() && self.push(answer, BYTES)
-    }
-
-    fn push(&mut self, answer: ReadAnswer, bytes: usize) -> bool {
-        let may = self.may_include(&answer);
-        if may {
-            self.answers_bytes += bytes;
-            self.answers.push(answer);
-        }
-        may
-    }
-}
-
-/// Upper bound for the size of a record's head in a frame.
-fn head_bytes(head: &EntryHead) -> usize {
-    const BASE: usize = 80;
-    let link = |link: &StreamLink| match &link.backpointers {
-        Backpointers::Known(positions) => 20 + 10 * positions.len(),
-        Backpointers::Unknown => 20,
-    };
-    BASE + head.streams.iter().map(link).sum::<usize>()
-}
-
-/// Merges two answers of the same kind for adjacent positions.
-fn join(first: &ReadAnswer, second: &ReadAnswer) -> Option<ReadAnswer> {
-    let front = first.span();
-    let back = second.span();
-    let joined = with_span(first, Span::new(front.start, back.end))?;
-    let is_same = with_span(second, joined.span()).as_ref() == Some(&joined);
-    (is_same && front.end == back.start).then_some(joined)
-}
-
-/// The same answer for other positions; `None` for a record.
-fn with_span(answer: &ReadAnswer, span: Span) -> Option<ReadAnswer> {
-    Some(match answer {
-        ReadAnswer::Data(_) | ReadAnswer::Withheld(_) => return None,
-        ReadAnswer::Junk { term, .. } => ReadAnswer::Junk { span, term: *term },
-        ReadAnswer::Collected(_) => ReadAnswer::Collected(span),
-        ReadAnswer::Trimmed(_) => ReadAnswer::Trimmed(span),
-        ReadAnswer::Unwritten(_) => ReadAnswer::Unwritten(span),
-        ReadAnswer::Unknown(_) => ReadAnswer::Unknown(span),
-        ReadAnswer::Damaged(_) => ReadAnswer::Damaged(span),
-    })
 }

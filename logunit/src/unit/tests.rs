@@ -13,7 +13,7 @@ use milonga_wire::{
 use proptest::prelude::*;
 
 use super::{PreparedCommand, Unit};
-use crate::storage::{CommitError, FreeSpace, SlotContent, Storage};
+use crate::storage::{CommitError, FreeSpace, ReadSource, SlotContent, Storage};
 use crate::store::testing::TestStore;
 use WriteKind::{Copy, Decide, Follow};
 use reference::Reference;
@@ -94,8 +94,21 @@ impl Rig {
     }
 
     fn query(&mut self, term: u64, query: UnitRequest) -> Result<(UnitReply, Payload), Refusal> {
-        self.unit
-            .answer(&mut self.store, Term(term), query, true, &|| false)
+        let Self { unit, store, .. } = self;
+        let UnitRequest::Read {
+            spans, bytes_max, ..
+        } = query
+        else {
+            let reply = unit.answer(store, Term(term), query, true, &|| false)?;
+            return Ok((reply, Payload::new()));
+        };
+
+        let plan = unit.plan_read(store, Term(term), &spans, bytes_max)?;
+        let loaded = store
+            .reader(plan.records())
+            .load(plan.records(), ReadSource::Disk, &|| false);
+        let loaded = loaded.unwrap_or_else(|_| unit.load_and_note_damage(store, &plan, &|| false));
+        plan.reply(loaded)
     }
 
     fn read_some(
@@ -1055,17 +1068,15 @@ fn requests_over_a_bound_name_it() {
 fn a_late_read_ends_with_the_records_that_it_has() {
     let mut rig = Rig::member();
     rig.write(0, Decide, slice(0, 0, 8)).unwrap();
-    let spans = vec![span(0, 8)];
-    let bytes_max = u32::MAX;
-    let read = UnitRequest::Read {
-        spans,
-        bytes_max,
-        waits: false,
-    };
-
-    let answer = rig
+    let plan = rig
         .unit
-        .answer(&mut rig.store, Term(0), read, true, &|| true);
+        .plan_read(&rig.store, Term(0), &[span(0, 9)], u32::MAX)
+        .unwrap();
+
+    let loaded = rig
+        .unit
+        .load_and_note_damage(&mut rig.store, &plan, &|| true);
+    let answer = plan.reply(loaded);
 
     let first = (0..4).map(|at| data(0, at, at as u32 + 1));
     assert_eq!(answer.unwrap().0, UnitReply::Read(first.collect()));
@@ -1179,7 +1190,7 @@ fn the_watermark_is_the_first_missing_position_of_its_stripes() {
 /// The search for a watermark passes every range of a long log, so it is repeated only after
 /// damage.
 #[test]
-fn housekeeping_forgets_watermarks_only_after_damage() {
+fn a_watermark_is_searched_again_only_after_damage() {
     let mut rig = Rig::member();
     rig.write(0, Decide, slice(0, 0, 3)).unwrap();
     let stripes = Stripes {
@@ -1190,15 +1201,14 @@ fn housekeeping_forgets_watermarks_only_after_damage() {
     };
     let watermark = |rig: &mut Rig| {
         rig.unit.housekeep(&mut rig.store);
-        let remembered = rig.unit.watermarks.len();
-        let (reply, _) = rig.query(0, UnitRequest::Watermark { stripes }).unwrap();
-        (remembered, reply)
+        rig.query(0, UnitRequest::Watermark { stripes }).unwrap().0
     };
     let mark = |to| UnitReply::Watermark(Position(to));
-    assert_eq!(watermark(&mut rig), (0, mark(3)));
-    assert_eq!(watermark(&mut rig), (1, mark(3)));
+    assert_eq!(watermark(&mut rig), mark(3));
+    rig.store.lose(span(2, 3));
+    assert_eq!(watermark(&mut rig), mark(3));
     rig.store.damage(Position(1));
-    assert_eq!(watermark(&mut rig), (0, mark(1)));
+    assert_eq!(watermark(&mut rig), mark(1));
 }
 
 /// Regression: each term added an entry, and after 64 the longest segment lost its own for every
@@ -1223,7 +1233,7 @@ fn the_watermark_of_a_segment_is_remembered_across_merges_and_many_terms() {
     let mark = |to| UnitReply::Watermark(Position(to));
     assert_eq!(ask(&mut rig, 0, u64::MAX), mark(3));
     // Only a new search would find it: the unit is not told.
-    rig.store.damage(Position(1));
+    rig.store.lose(span(1, 2));
 
     for start in 3..200 {
         ask(&mut rig, start, u64::MAX);
@@ -1251,7 +1261,7 @@ fn a_watermark_is_remembered_for_trusted_callers_and_never_skips_held_positions(
         };
         let asked = rig
             .unit
-            .answer(&mut rig.store, Term(0), query, trusted, &|| false);
+            .answer(&rig.store, Term(0), query, trusted, &|| false);
         assert!(asked.is_ok());
         rig.one(0, UnitRequest::Probe).unwrap();
         rig.store.durable().watermark
@@ -1626,9 +1636,9 @@ impl Pair {
                 let term = self.reference.term;
                 let rig = &mut self.rig;
                 let expected = self.reference.first_lacking(&stripes);
-                let (reply, _) = rig
+                let reply = rig
                     .unit
-                    .answer(&mut rig.store, term, query, false, &|| false)
+                    .answer(&rig.store, term, query, false, &|| false)
                     .unwrap();
                 assert_eq!(reply, UnitReply::Watermark(expected));
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use milonga_host::fs::FsDisk;
 use milonga_host::{
-    Clock, CredentialFiles, Credentials, Disk, DiskThread, InlineJobs, Service, Tasks,
+    Clock, CredentialFiles, Credentials, Disk, DiskThreads, InlineJobs, Service, Tasks,
 };
 use milonga_node::{CaretakerFactory, Platform, PlatformError, ProcessLimits, RunningCaretaker};
 use milonga_wire::ServerName;
@@ -80,10 +80,8 @@ impl Platform for ProcessPlatform {
         Ok(Arc::new(disk))
     }
 
-    fn start_disk_thread(&self) -> Result<Option<DiskThread>, PlatformError> {
-        let mut thread = DiskThread::start()?;
-        thread.inline.clone_from(&self.resources.inline);
-        Ok(Some(thread))
+    fn start_disk_threads(&self) -> Result<Option<DiskThreads>, PlatformError> {
+        Ok(Some(DiskThreads::start(self.resources.inline.clone())?))
     }
 
     fn observe(

@@ -4,14 +4,15 @@
 //! thread              work                                          after a panic (NODE-2)
 //! the first           QUIC, layout server, sequencer, admission     the process ends
 //! disk                writes and syncs of one log unit              the process ends
+//! disk-reads          its reads that are large or not cached        the process ends
 //! caretaker           checks, healing, snapshots, retention         its work begins again
 //! etcd, kafka, …      one front end; `threads` gives it more        the front end starts again
 //! audit               the audit log of servers, or of a front end   as for those
 //! metrics             folds samples into buckets
 //! ```
 //! Keys and partitions have separate threads, replays and connections, so that a small write does
-//! not wait behind bulk. A machine's front ends take their tokens and queue their writes at its
-//! servers on their own threads.
+//! not wait behind bulk. A machine's front ends take their tokens, queue their writes and make
+//! small reads at its servers on their own threads.
 
 use std::thread::{Builder, JoinHandle};
 

@@ -2,7 +2,7 @@
 
 use milonga_host::sync::Mutex;
 use milonga_host::{TaskPanic, Tasks};
-use milonga_wire::{Refusal, Role, Term};
+use milonga_wire::{Refusal, Role, Term, UnitRequest};
 use miniature::Cluster;
 
 use super::*;

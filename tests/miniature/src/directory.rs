@@ -11,8 +11,9 @@ use milonga_host::memory_disk::{DiskOperation, OperationOutcome};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{
-    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, RewindError, ScrubResult,
-    SlotContent, Storage, StorageChange, StreamChange, TrimPage,
+    BatchWrite, CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, RecordLocation,
+    RecordReader, RewindError, ScrubResult, SlotContent, Storage, StorageChange, StreamChange,
+    TrimPage,
 };
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
@@ -286,8 +287,24 @@ impl Storage for SharedDirectory {
         self.lock().read(position)
     }
 
-    fn commit(&mut self, batch: &[StorageChange]) -> Result<(), CommitError> {
-        self.lock().store.commit(batch)
+    fn locate(&self, position: Position) -> Option<RecordLocation> {
+        self.lock().store.locate(position)
+    }
+
+    fn reader(&self, records: &[RecordLocation]) -> Box<dyn RecordReader> {
+        self.lock().store.reader(records)
+    }
+
+    fn begin_commit(&mut self, batch: &[StorageChange]) -> Result<BatchWrite, CommitError> {
+        self.lock().store.begin_commit(batch)
+    }
+
+    fn finish_commit(
+        &mut self,
+        batch: &[StorageChange],
+        written: std::io::Result<u64>,
+    ) -> Result<(), CommitError> {
+        self.lock().store.finish_commit(batch, written)
     }
 
     fn first_lacking(&self, stripes: &Stripes, from: Position) -> Position {

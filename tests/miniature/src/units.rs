@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use milonga_logunit::storage::{FreeSpace, SlotContent, Storage};
 use milonga_wire::{
-    BatchSlice, Identity, Payload, Position, Reply, Request, Span, UnitReply, UnitRequest,
-    WriteKind, WriteOutcome,
+    BatchSlice, Identity, Payload, Position, Reply, Request, UnitReply, UnitRequest, WriteKind,
+    WriteOutcome,
 };
 
 use crate::{Cluster, Slot};
@@ -115,13 +115,8 @@ impl Cluster {
         if self.directory(unit).slot(Position(position)) == SlotContent::Damaged {
             return;
         }
-        let read = Request::Unit(UnitRequest::Read {
-            spans: vec![Span::one(Position(position))],
-            bytes_max: u32::MAX,
-            waits: false,
-        });
-        self.directory(unit)
-            .damage(|| drop(self.server(unit).ask(read)));
+        let directory = self.directory(unit);
+        directory.damage(|| drop(directory.lock().slot(Position(position))));
     }
 
     /// [`Cluster::damage`] that no read has met yet, so the unit's description does not show it.

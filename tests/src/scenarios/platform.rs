@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
-use milonga_host::{Credentials, Disk, DiskThread, Host, Random, Service, Tasks};
+use milonga_host::{Credentials, Disk, DiskThreads, Host, Random, Service, Tasks};
 use milonga_node::{
     CaretakerFactory, Node, Platform, PlatformError, ProcessLimits, Roles, RunningCaretaker,
 };
@@ -99,7 +99,7 @@ impl Platform for SimulatedPlatform {
         Ok(drive.attach())
     }
 
-    fn start_disk_thread(&self) -> Result<Option<DiskThread>, PlatformError> {
+    fn start_disk_threads(&self) -> Result<Option<DiskThreads>, PlatformError> {
         Ok(None)
     }
 

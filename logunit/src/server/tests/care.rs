@@ -35,9 +35,9 @@ async fn a_reset_unit_refuses_requests_for_its_old_identity() {
     }
 
     let stale = node.head(1, WireRequest::Unit(UnitRequest::Probe));
-    let busy = node.server.core.lock().await;
+    let busy = node.server.turn.lock().await;
     let done = ask(node.head(1, reset(old)));
-    // Ends once the reset waits for the core. The command comes behind it.
+    // Ends once the reset waits for its turn. The command comes behind it.
     node.host.clock.sleep(Duration::from_millis(1)).await;
     let waits = ask(stale.clone());
     drop(busy);
