@@ -153,7 +153,7 @@ pub(crate) fn read_first<'a>(
 ) -> BoxFuture<'a, Result<Vec<Entry>, Unavailable>> {
     Box::pin(async move {
         let mut backoff = log.backoff();
-        let mut entries: Vec<Entry> = vec![];
+        let mut entries: Vec<Entry> = Vec::with_capacity(positions.len().min(SPANS_MAX));
         let mut rest: Vec<Position> = positions.to_vec();
         let mut bytes = 0;
         while !rest.is_empty() {
@@ -163,6 +163,7 @@ pub(crate) fn read_first<'a>(
             let mut some = vec![];
             match read_units(log, layout, &spans::of_positions(asked), mode).await {
                 Ok((found, _)) => {
+                    some.reserve(found.len());
                     let whole = found.into_iter().filter(UnitContent::is_final);
                     whole.for_each(|found| add_entries(&mut some, found));
                     // Each chain answers in order.
@@ -622,6 +623,10 @@ fn remove_found(rest: &mut Vec<Position>, found: &[Entry]) {
 
 /// The entries at `positions`, up to the first one that is missing. Both ascend.
 fn front_of(positions: &[Position], entries: Vec<Entry>) -> Vec<Entry> {
+    if entries.iter().map(|it| &it.position).eq(positions) {
+        return entries;
+    }
+
     let mut entries = entries.into_iter().peekable();
     positions
         .iter()

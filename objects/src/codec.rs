@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, STREAMS_PER_ENTRY_MAX};
 use milonga_wire::{Position, StreamId, Term};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::transaction::part::{ObjectPart, PartVersion};
@@ -496,7 +495,7 @@ impl CommitRecord {
 }
 
 /// Decodes an update. Total.
-pub(crate) fn decode<U: DeserializeOwned>(bytes: &[u8]) -> Result<U, OperationError> {
+pub(crate) fn decode<'a, U: Deserialize<'a>>(bytes: &'a [u8]) -> Result<U, OperationError> {
     let (update, rest) = postcard::take_from_bytes(bytes).map_err(OperationError::malformed)?;
     check_end(rest).map(|()| update)
 }

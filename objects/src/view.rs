@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_client::{AppendError, Entry, Log, Unavailable};
 use milonga_host::BoxFuture;
+use serde::Deserialize;
 
 use milonga_wire::{Position, SpaceClass, StreamId};
 
@@ -22,6 +23,7 @@ use crate::idempotency::ONCE_BYTES_MAX;
 use crate::objects::Objects;
 use crate::replay::any_object::{ObjectKind, UpdateOutcome, UpdateVolume};
 use crate::replay::player::OwnRecords;
+use crate::replay::record_feed::is_in_stream;
 use crate::snapshot::Snapshot;
 use crate::types::lease_renewal::leases_stream;
 use crate::untyped_view::UntypedView;
@@ -470,6 +472,21 @@ impl<O: Object> View<O> {
         let record = whole_record(self.log(), self.stream(), entry).await?;
         let updates = record.map(|record| self.updates_in(&record)).transpose();
         updates.map_err(|why| PlayError::Operation { position, why })
+    }
+
+    /// Like [`View::updates_at`], without a request or a copy, if `entry` is one update of this
+    /// object that was appended by itself. `None` for any other entry.
+    ///
+    /// `U` has the encoding of `O::Update`, but may borrow: `&[u8]` in place of `Bytes`, say.
+    pub fn plain_update_at<'a, U: Deserialize<'a>>(&self, entry: &'a Entry) -> Option<U> {
+        // AUTH-42.
+        let record = entry
+            .payload()
+            .filter(|_| is_in_stream(entry, self.stream()))?;
+        let Ok(ObjectRecord::Update(update)) = ObjectRecord::parse(record) else {
+            return None;
+        };
+        codec::decode(update).ok()
     }
 
     /// Updates of this object in one ordinary record, such as [`View::record`] returns. For an

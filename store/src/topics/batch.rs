@@ -11,9 +11,9 @@
 
 pub mod testing;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 
-use crate::topics::codec;
+use crate::topics::codec::{self, SHARED_BYTES_MIN};
 use crate::topics::compression;
 use crate::topics::error::KafkaError;
 use crate::topics::leader_epoch::LEADER_EPOCH;
@@ -288,13 +288,32 @@ fn with_append_time(batch: &[u8], header: &BatchHeader, now_ms: i64) -> Bytes {
     with_checksum(&[&attributes, &batch[23..35], &time, &batch[43..]].concat())
 }
 
-/// The batch as readers get it, with its first offset, in two parts.
-pub fn with_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
-    let mut place = Vec::with_capacity(PLACE_BYTES);
-    place.extend_from_slice(&offset.to_be_bytes());
-    place.extend_from_slice(&batch[8..12]);
-    place.extend_from_slice(&LEADER_EPOCH.to_be_bytes());
-    [Bytes::from(place), batch.slice(PLACE_BYTES..)]
+/// Joins stored batches as a consumer gets them: each with its offset and the leader's epoch,
+/// which the checksum does not cover. Only small batches are copied.
+pub fn with_offsets<'a>(batches: impl Iterator<Item = (u64, &'a Bytes)> + Clone) -> Vec<Bytes> {
+    let copied_of = |batch: &Bytes| {
+        if batch.len() < SHARED_BYTES_MIN {
+            batch.len()
+        } else {
+            PLACE_BYTES
+        }
+    };
+    let mut copied = BytesMut::with_capacity(batches.clone().map(|(_, it)| copied_of(it)).sum());
+
+    let mut parts = vec![];
+    for (offset, batch) in batches {
+        copied.extend_from_slice(&offset.to_be_bytes());
+        copied.extend_from_slice(&batch[8..12]);
+        copied.extend_from_slice(&LEADER_EPOCH.to_be_bytes());
+        if batch.len() < SHARED_BYTES_MIN {
+            copied.extend_from_slice(&batch[PLACE_BYTES..]);
+        } else {
+            parts.extend([copied.split().freeze(), batch.slice(PLACE_BYTES..)]);
+        }
+    }
+
+    parts.extend((!copied.is_empty()).then(|| copied.freeze()));
+    parts
 }
 
 /// Returns the batch with another latest time in its header, and a new checksum.
@@ -601,7 +620,7 @@ mod tests {
         assert_eq!((header.records, header.latest_ms), (3, 2_050));
         assert_eq!(header.last_sequence(), 1);
 
-        let placed = with_offset(&sent, 40).concat();
+        let placed = with_offsets([(40, &sent)].into_iter()).concat();
         check(&placed).unwrap();
         assert_eq!(placed[..8], 40_u64.to_be_bytes());
 

@@ -15,7 +15,7 @@ const TOTAL_ELEMENTS_MAX: usize = (1 << 18) + ELEMENTS_MAX;
 /// Bytes of a string, as in Kafka. A longer name could be stored, but not listed.
 const STRING_BYTES_MAX: usize = i16::MAX as usize;
 /// Smallest part of a response that is not copied. Smaller ones would make each write short.
-const SHARED_BYTES_MIN: usize = 4 << 10;
+pub(crate) const SHARED_BYTES_MIN: usize = 4 << 10;
 
 /// A request that does not follow the protocol. Its connection ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]

@@ -53,13 +53,13 @@ impl ChangeId {
     }
 }
 
-/// Update of a partition, as encoded in the log.
+/// Update of a partition, as encoded in the log. With `B = &[u8]`, it borrows an appended batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum PartitionUpdate {
+pub enum PartitionUpdate<B = Bytes> {
     /// Appends a checked batch, as its producer sent it.
     Append {
         /// The encoded batch.
-        batch: Bytes,
+        batch: B,
         /// Decides if a gap in the producer's sequence numbers is final.
         order: SendOrder,
     },

@@ -1,12 +1,14 @@
 //! A partition in use at a front end, its index, and the batches that wait to be written to it.
 
+pub mod batches;
 pub mod search;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_client::Entry;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::{PlayError, View};
@@ -17,17 +19,13 @@ use tokio::sync::oneshot;
 use crate::topics::cache::{PartitionCache, SharedCache};
 use crate::topics::error::KafkaError;
 use crate::topics::index::{LoadedPages, Lookup, MissingPage};
-use crate::topics::page::{BatchEntry, IndexPage, UpdatePlace};
+use crate::topics::page::{IndexPage, UpdatePlace};
 use crate::topics::partition::{BATCH_BYTES_MAX, Partition, PartitionUpdate};
 
 /// Batches that are written together.
 pub const BATCHES_MAX: usize = 128;
 /// Bytes that may wait for a partition.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The record of a transaction may be far larger than its batch. A read holds about this much
-/// beyond its batches at a time, and ends early once it has passed over the second amount.
-const EXCESS_HELD_BYTES: usize = 1 << 20;
-const EXCESS_READ_BYTES: usize = 8 << 20;
 /// Bounds of the time that a client waits for a write.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
@@ -216,45 +214,20 @@ impl PartitionHandle {
         Ok(rest.await?.map(PartitionUpdate::Narrow))
     }
 
-    /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now,
-    /// or if their records have much other content.
-    ///
-    /// # Errors
-    /// [`KafkaError::NotReadable`] if the read fails, or yields no first batch.
-    pub async fn stored_batches(
-        &self,
-        found: Vec<BatchEntry>,
-    ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
-        let found: Vec<_> = found
-            .into_iter()
-            .map(|it| (it, self.cache.get(it.place)))
-            .collect();
-        let missing = found.iter().filter(|(_, cached)| cached.is_none());
-        let bytes = missing.clone().map(|(batch, _)| batch.bytes as usize).sum();
-        let positions = missing.map(|(batch, _)| batch.place.position).collect();
-        let updates = self.read_updates(positions, bytes).await?;
-
-        let stored: Vec<_> = found
-            .into_iter()
-            .map_while(|(entry, cached)| {
-                let place = (entry.place.position, entry.place.part);
-                let bytes = cached.or_else(|| updates.get(&place)?.batch(entry.latest_ms))?;
-                Some((entry, bytes))
-            })
-            .collect();
-        if stored.is_empty() {
-            return Err(KafkaError::NotReadable);
-        }
-        Ok(stored)
-    }
-
     async fn read_page(&self, place: UpdatePlace) -> Result<IndexPage, KafkaError> {
         let page = if let Some(cached) = self.cache.get(place) {
             cached
         } else {
-            let mut updates = self.read_updates(vec![place.position], 0).await?;
-            let Some(PartitionUpdate::Page { page, .. }) =
-                updates.remove(&(place.position, place.part))
+            let read = self.view.log().read_each(&[place.position]).await;
+            let entry = read
+                .ok()
+                .and_then(|mut it| it.pop())
+                .ok_or(KafkaError::NotReadable)?;
+            let Some(PartitionUpdate::Page { page, .. }) = self
+                .readable_updates(&entry)
+                .await?
+                .into_iter()
+                .nth(place.part.into())
             else {
                 return Err(KafkaError::NotReadable);
             };
@@ -264,43 +237,12 @@ impl PartitionHandle {
         IndexPage::decode(&page).ok_or(KafkaError::NotReadable)
     }
 
-    /// The updates of the readable records at these positions, with their numbers there. If the
-    /// records have far more than `bytes_wanted`, any but the first may be left out.
-    async fn read_updates(
-        &self,
-        mut positions: Vec<Position>,
-        bytes_wanted: usize,
-    ) -> Result<BTreeMap<(Position, u16), PartitionUpdate>, KafkaError> {
-        let mut all = BTreeMap::new();
-        let Some(&first) = positions.first() else {
-            return Ok(all);
-        };
-        positions.sort_unstable();
-        positions.dedup();
-
-        let mut rest = &positions[..];
-        let mut bytes = 0;
-        while let Some(&next) = rest.first()
-            && (next <= first || bytes < bytes_wanted + EXCESS_READ_BYTES)
-        {
-            let read = self
-                .view
-                .log()
-                .read_first_of(rest, bytes_wanted + EXCESS_HELD_BYTES);
-            let entries = read.await.map_err(|_| KafkaError::NotReadable)?;
-            rest = &rest[entries.len()..];
-
-            for entry in entries {
-                bytes += entry.payload().map_or(0, Bytes::len);
-                let updates = match self.view.updates_at(&entry).await {
-                    Ok(Some(updates)) => updates,
-                    Ok(None) | Err(PlayError::Lost(_)) => continue,
-                    Err(error) => return Err(error.into()),
-                };
-                let places = (0..=u16::MAX).map(|part| (entry.position, part));
-                all.extend(places.zip(updates));
-            }
+    /// The updates at the position of `entry`; none if they were trimmed or lost.
+    async fn readable_updates(&self, entry: &Entry) -> Result<Vec<PartitionUpdate>, KafkaError> {
+        match self.view.updates_at(entry).await {
+            Ok(Some(updates)) => Ok(updates),
+            Ok(None) | Err(PlayError::Lost(_)) => Ok(vec![]),
+            Err(error) => Err(error.into()),
         }
-        Ok(all)
     }
 }

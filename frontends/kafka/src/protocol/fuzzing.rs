@@ -107,7 +107,12 @@ fn read_batch(input: &[u8]) -> bool {
     };
     let header = BatchHeader::parse(&stored).expect("an accepted batch has a header");
     let _ = header.last_sequence();
-    assert_eq!(batch::with_offset(&stored, 7).concat().len(), sent.len());
+    assert_eq!(
+        batch::with_offsets([(7, &stored)].into_iter())
+            .concat()
+            .len(),
+        sent.len()
+    );
     let _ = batch::first_since(&stored, header.latest_ms, 0);
     if let Some(unpacked) = batch::unpack(&stored)
         && let Some(records) = batch::keyed_records(&header, &unpacked)

@@ -17,7 +17,7 @@ pub const PRODUCE: &str = "produce";
 /// The producer whose transaction this update of a partition commits. The number in its
 /// [`Observation`] is the first offset of that transaction.
 pub fn committing_producer(update: &[u8]) -> Option<i64> {
-    match postcard::from_bytes(update) {
+    match postcard::from_bytes::<PartitionUpdate>(update) {
         Ok(PartitionUpdate::End {
             producer,
             committed,
@@ -30,7 +30,7 @@ pub fn committing_producer(update: &[u8]) -> Option<i64> {
 /// For an update by which a change feed advances, true if this partition gets records by it.
 /// `None` for any other update of a partition.
 pub fn feeds_records(update: &[u8]) -> Option<bool> {
-    match postcard::from_bytes(update) {
+    match postcard::from_bytes::<PartitionUpdate>(update) {
         Ok(PartitionUpdate::Feed { batch, .. }) => Some(batch.is_some()),
         _ => None,
     }

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use milonga_store::topics::names::{ByTopic, TopicId, TopicPartitions};
 
 /// Answers that [`answer_together`] awaits at a time.
-const CONCURRENT_ANSWERS_MAX: usize = 16;
+pub(super) const CONCURRENT_ANSWERS_MAX: usize = 16;
 
 /// All entries, each with the name of its topic.
 pub(super) fn entries_in<P>(topics: &[TopicPartitions<P>]) -> impl Iterator<Item = (&str, &P)> {

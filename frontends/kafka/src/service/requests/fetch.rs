@@ -6,8 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use milonga_host::Clock;
 use milonga_objects::users::Operation;
 use milonga_store::topics::batch;
 use milonga_store::topics::error::KafkaError;
@@ -17,6 +19,7 @@ use milonga_store::topics::names::{ByTopic, TopicPartitions};
 use milonga_store::topics::page::{BatchEntry, IndexPage};
 use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::partition_handle::batches::BatchRead;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::messages::records::{
@@ -25,7 +28,7 @@ use crate::protocol::messages::records::{
 };
 use crate::protocol::schema::ByteParts;
 use crate::service::guard::AccessGuard;
-use crate::service::requests::by_topic::{answer_together, entries_in};
+use crate::service::requests::by_topic::{CONCURRENT_ANSWERS_MAX, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::topic_keys::{
     TopicTarget, mark_forbidden, named_entries, with_keys, with_names,
@@ -40,8 +43,12 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Age of the catalogue above which a fetch syncs first: a topic may have been created again.
 const STALE_MAX: Duration = Duration::from_millis(10);
 
+/// Time after which each partition reads its own batches: the records of one may be unavailable.
+const COMMON_READ_MAX: Duration = Duration::from_secs(1);
+
 /// High watermark, last stable offset and log start offset.
 type FetchOffsets = [i64; 3];
+type StoredBatches = Result<Vec<(BatchEntry, Bytes)>, KafkaError>;
 
 /// Batches of a partition that a consumer can get.
 struct FoundPartition {
@@ -111,7 +118,7 @@ pub(super) async fn fetch(
         .iter()
         .flat_map(|it| &it.partitions)
         .flat_map(|it| &it.records.0);
-    let bytes = parts.map(bytes::Bytes::len).sum();
+    let bytes = parts.map(Bytes::len).sum();
     FetchResponse {
         throttle_time_ms: services.user_quotas.charge_fetch(context.access, bytes),
         error_code,
@@ -174,8 +181,7 @@ async fn read_partitions(
     };
 
     let read_committed = request.isolation_level == READ_COMMITTED;
-    let read = |_: &str, (number, found)| read_batches(number, found, read_committed);
-    with_keys(keys, answer_together(found, read).await)
+    with_keys(keys, read_found(clock, found, read_committed).await)
 }
 
 /// Checks the client's rights again, now that the batches are known (AUTH-12, AUTH-14).
@@ -200,17 +206,52 @@ fn withhold_forbidden(context: RequestContext<'_>, found: &mut ByTopic<(i32, Fou
     }
 }
 
-/// Reads the batches that were found in a partition.
-async fn read_batches(
+/// Reads the batches that were found.
+async fn read_found(
+    clock: &Clock,
+    mut found: ByTopic<(i32, FoundPartition)>,
+    read_committed: bool,
+) -> ByTopic<FetchedPartition> {
+    let mut reads = vec![];
+    for (_, partition) in found.iter_mut().flat_map(|it| &mut it.partitions) {
+        reads.push(match (&mut partition.batches, &partition.handle) {
+            (Ok(batches), Some(handle)) if !batches.is_empty() => {
+                Some(BatchRead::begin(handle, std::mem::take(batches)))
+            }
+            _ => None,
+        });
+    }
+
+    let together = BatchRead::read_together(reads.iter_mut().flatten().collect());
+    let _ = clock.within(COMMON_READ_MAX, together).await;
+    let stored = futures_util::stream::iter(reads)
+        .map(finish_read)
+        .buffered(CONCURRENT_ANSWERS_MAX)
+        .collect::<Vec<_>>()
+        .boxed()
+        .await;
+
+    let mut stored = stored.into_iter();
+    map_each(found, |_, (number, found)| {
+        let read = stored.next().expect("each partition has a result");
+        answer_with(number, found, read, read_committed)
+    })
+}
+
+async fn finish_read(read: Option<BatchRead<'_>>) -> StoredBatches {
+    match read {
+        Some(read) => Box::pin(read.finish()).await,
+        None => Ok(vec![]),
+    }
+}
+
+fn answer_with(
     partition: i32,
     found: FoundPartition,
+    read: StoredBatches,
     read_committed: bool,
 ) -> FetchedPartition {
-    let read = match (found.batches, &found.handle) {
-        (Ok(batches), Some(handle)) if !batches.is_empty() => handle.stored_batches(batches).await,
-        (batches, _) => batches.map(|_| vec![]),
-    };
-
+    let read = found.batches.and(read);
     let [high_watermark, last_stable_offset, log_start_offset] =
         if read.is_ok() { found.bounds } else { [-1; 3] };
     let diverging_epoch = found.is_diverged.then_some(EpochEnd {
@@ -224,10 +265,10 @@ async fn read_batches(
             producer_id,
             first_offset: first.cast_signed(),
         });
-    let parts = read
+    let batches = read
         .iter()
         .flatten()
-        .flat_map(|(place, batch)| batch::with_offset(batch, place.offset));
+        .map(|(place, batch)| (place.offset, batch));
     FetchedPartition {
         partition,
         error_code: KafkaError::code_of(&read),
@@ -235,7 +276,7 @@ async fn read_batches(
         last_stable_offset,
         log_start_offset,
         aborted_transactions: read_committed.then(|| aborted.collect()),
-        records: ByteParts(parts.collect()),
+        records: ByteParts(batch::with_offsets(batches)),
         diverging_epoch: diverging_epoch.unwrap_or_default(),
         ..Default::default()
     }

@@ -406,10 +406,7 @@ fn describe(
     let error_code = KafkaError::code_of(&found);
     let (acknowledge_error_code, acknowledge_error_message) = AdminError::code_and_message(receipt);
     let taken = found.unwrap_or_default();
-    let parts = taken
-        .batches
-        .iter()
-        .flat_map(|(offset, it)| batch::with_offset(it, *offset));
+    let batches = taken.batches.iter().map(|(offset, it)| (*offset, it));
     let acquired = taken.counts.iter().map(|(offsets, count)| AcquiredRecords {
         first_offset: offsets.start.cast_signed(),
         last_offset: (offsets.end - 1).cast_signed(),
@@ -420,7 +417,7 @@ fn describe(
         error_code,
         acknowledge_error_code,
         acknowledge_error_message,
-        records: ByteParts(parts.collect()),
+        records: ByteParts(batch::with_offsets(batches)),
         acquired_records: acquired.collect(),
         ..Default::default()
     }

@@ -151,6 +151,27 @@ async fn two_topics(cluster: &Cluster) -> (Frontend, TopicKey, TopicKey) {
     (front, ids.0, ids.1)
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_small_batches_of_a_fetch_share_one_read_and_reach_their_own_partitions() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let (front, t, u) = two_topics(&cluster).await;
+    let sent = [timed(&[1]), timed(&[2, 3])];
+    write(&front, "u", sent[1].clone()).await.unwrap();
+    write(&front, "t", sent[0].clone()).await.unwrap();
+    cluster.forget();
+
+    let response = exchange(&front, 18, fetch_request((0, -1), &[(&t, 1), (&u, 1)])).await;
+
+    assert_eq!(cluster.seen("u-", "read"), 1);
+    for (index, sent) in sent.iter().enumerate() {
+        let got = response.topics[index].partitions[0].records.0.concat();
+        assert_eq!(
+            (&got[..8], &got[16..]),
+            (&1_u64.to_be_bytes()[..], &sent[16..])
+        );
+    }
+}
+
 /// KAFKA-32.
 #[tokio::test(start_paused = true)]
 async fn an_id_names_its_topic_at_once_at_all_front_ends_and_no_later_one() {
