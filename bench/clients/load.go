@@ -79,6 +79,7 @@ func main() {
 		"put-paced":      pacedPuts,
 		"put-retried":    retriedPuts,
 		"produce-paced":  pacedProduces,
+		"produce-wide":   func() { produceWide(variable("PARTITIONS")) },
 		"list-json":      listJSON,
 		"flood-kafka":    func() { flood(guessAtKafka) },
 		"flood-etcd":     func() { flood(guessAtEtcd()) },
@@ -319,6 +320,26 @@ func pacedProduces() {
 	create(12)
 	value, producer := random(128), client()
 	loop(1, 5*time.Millisecond, func(_, _ int) { check(producer.ProduceSync(ctx, oneEach(12, value)...).FirstErr()) })
+}
+
+// produceWide: one record for each of so many partitions, once. They are in topics of 100.
+func produceWide(partitions int) {
+	const topicPartitions = 100
+	admin, value := kadm.NewClient(client()), random(128)
+	existing := must(admin.ListTopics(ctx))
+
+	var records []*kgo.Record
+	for n := range partitions {
+		name := fmt.Sprint(topic, "-", n/topicPartitions)
+		if n%topicPartitions == 0 && !existing.Has(name) {
+			must(admin.CreateTopic(ctx, topicPartitions, 3, settings, name))
+		}
+		records = append(records, &kgo.Record{Topic: name, Partition: int32(n % topicPartitions), Value: value})
+	}
+
+	start, _ := begin()
+	check(client().ProduceSync(ctx, records...).FirstErr())
+	report(partitions, start, []time.Duration{time.Since(start)})
 }
 
 // watch: the time from a put at one endpoint until a watcher at another has the event.
