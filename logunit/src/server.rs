@@ -12,10 +12,10 @@
 //!
 //! A sync, a long read or the deletion of files can take seconds. So there are three threads:
 //!
-//! - The *network's*, or that of a caller in this process, receives requests, and answers small
-//!   queries from memory. In a process of its own it also makes commits that are small and quick.
-//! - The *writer's* commits, and does the housekeeping.
-//! - The *reader's* serves reads that are large, or not in the page cache (`server/queries.rs`).
+//! - The network's thread receives requests, and answers small queries from memory, as do callers
+//!   in this process. In a process of its own it also makes commits that are small and quick.
+//! - The writer's thread makes the other commits, and does the housekeeping.
+//! - The reader's thread serves reads that are large, or not cached (`server/queries.rs`).
 //!
 //! All that changes the store takes the *turn*, and then locks the *core*. Queries lock only the
 //! core. A commit unlocks that while it writes and syncs, and a read while it loads its records.
@@ -46,8 +46,8 @@ use milonga_host::net::NetworkRequest;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
 use milonga_host::sync::{AsyncMutex, AsyncMutexGuard, Mutex, Notify, yield_now};
 use milonga_host::{
-    BoxFuture, Clock, DiskThread, DiskThreads, GuardedServer, Host, InlineJobs, Moment, Network,
-    Peer, Random, Responder, Service, StreamGuard,
+    BoxFuture, Clock, DiskThread, DiskThreads, GuardedServer, Host, InlineJobs, Network, Peer,
+    Random, Responder, Service, StreamGuard,
 };
 use milonga_wire::{
     Address, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
@@ -62,7 +62,7 @@ use load::LoadMeter;
 use metrics::UnitMetrics;
 use pending::{
     DeferredRequests, DirectRequest, EarlyReads, PendingConfirmations, QueuedCommand,
-    RequestRecipient,
+    RequestRecipient, RunningRead,
 };
 use posted::{PostedBatches, PostedRecords};
 use queue::CommandQueue;
@@ -104,8 +104,7 @@ pub struct UnitService {
     deferred: DeferredRequests,
     /// Reads for the reader's thread.
     long_reads: DeferredRequests,
-    /// The time at which that thread began its present read.
-    reading_since: Mutex<Option<Moment>>,
+    running_read: Mutex<Option<RunningRead>>,
     early_reads: EarlyReads,
     queue: Mutex<CommandQueue>,
     inline: Option<InlineJobs>,
@@ -215,7 +214,7 @@ impl UnitService {
             core: Mutex::new(core),
             deferred: DeferredRequests::default(),
             long_reads: DeferredRequests::default(),
-            reading_since: Mutex::default(),
+            running_read: Mutex::default(),
             early_reads: EarlyReads::default(),
             queue: Mutex::default(),
             inline: disk.and_then(|it| it.inline.clone()),
@@ -322,8 +321,9 @@ impl GuardedServer for UnitService {
         let RequestHead { term, request, .. } = head;
         match request {
             WireRequest::Describe => respond.send(Ok(Reply::Described(self.describe().into()))),
-            // H29: no answer, as if the write hung, too.
-            WireRequest::Unit(UnitRequest::Probe) if self.is_reader_stuck() => {}
+            WireRequest::Unit(probe @ UnitRequest::Probe) => {
+                self.enqueue_probe(QueuedCommand::new(term, probe, payload, recipient, respond));
+            }
             WireRequest::Unit(command) if is_command(&command) => {
                 self.enqueue(QueuedCommand::new(
                     term, command, payload, recipient, respond,
@@ -371,6 +371,7 @@ impl GuardedServer for UnitService {
                 let request = DirectRequest {
                     request,
                     is_suspect: false,
+                    has_had_turn: false,
                     trusted: RequiredRole::AtLeastOrServer(Role::Control).allows(caller.role),
                     term,
                     recipient,
@@ -615,7 +616,7 @@ impl UnitService {
 
         let (replies, reads) = self.with_core(turn, |core| {
             let UnitCore { unit, storage, .. } = core;
-core.is_committing = false;
+            core.is_committing = false;
             let had_failed = unit.failure().is_some();
             let replies = unit.finish_commit(&mut **storage, written);
 

@@ -1,8 +1,8 @@
 //! Calls within the process of a machine, without QUIC.
 //!
 //! Its sequencer and log units call its layout server so, and its front ends call its sequencer and
-//! log units. The server gets the request on the caller's thread, and checks it like any other. That
-//! saves two datagrams, their encryption, and two wake-ups of a thread.
+//! log units. The server gets the request on the caller's thread, and checks it like any other.
+//! That saves two datagrams, their encryption, and two wake-ups of a thread.
 //!
 //! Descriptions and metrics still take the network, and so do the probes of layout servers and
 //! caretakers. So a machine's health is judged by the way that others must take.

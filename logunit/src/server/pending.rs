@@ -44,6 +44,8 @@ pub(super) struct DirectRequest {
     pub(super) trusted: bool,
     /// True for a read that has met a record which does not verify.
     pub(super) is_suspect: bool,
+    /// True once it has waited for a commit. Under load, the next one is always in progress.
+    pub(super) has_had_turn: bool,
     pub(super) term: Term,
     /// The server that it was admitted for.
     pub(super) recipient: RequestRecipient,
@@ -55,6 +57,15 @@ pub(super) const DEFERRED_MAX: usize = 65_536;
 /// Time after which a waiting read gives way to later ones: by default, its caller has given up.
 pub(super) const READ_WAIT_MAX: Duration = Duration::from_secs(1);
 const WAITING_FOR_DISK: &str = "requests that wait for the disk";
+
+/// Probes that may wait for a read. Further ones get no answer.
+pub(super) const HELD_PROBES_MAX: usize = 64;
+
+/// The read that the reader's thread is making, and the probes that wait for its end.
+pub(super) struct RunningRead {
+    pub(super) began: Moment,
+    pub(super) probes: Vec<QueuedCommand>,
+}
 
 /// Direct requests that wait for another thread, each with the time of its arrival.
 #[derive(Default)]

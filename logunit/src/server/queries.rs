@@ -15,7 +15,7 @@ use milonga_host::sync::atomic::Ordering;
 use milonga_host::sync::{MutexGuard, yield_now};
 use milonga_wire::{Payload, Refusal, Reply, Span, UnitReply, UnitRequest};
 
-use super::pending::{DirectRequest, READ_WAIT_MAX};
+use super::pending::{DirectRequest, HELD_PROBES_MAX, QueuedCommand, READ_WAIT_MAX, RunningRead};
 use super::{StoreTurn, UnitCore, UnitService};
 use crate::storage::{LoadError, ReadSource};
 use crate::unit::ReadPlan;
@@ -52,18 +52,34 @@ impl UnitService {
         loop {
             self.long_reads.added.notified().await;
             while let Some(read) = self.long_reads.take(self.clock.now()) {
-                *self.reading_since.lock() = Some(self.clock.now());
+                *self.running_read.lock() = Some(RunningRead {
+                    began: self.clock.now(),
+                    probes: vec![],
+                });
                 self.serve_query(self.core.lock(), read, ReadSource::Disk);
-                *self.reading_since.lock() = None;
+                self.release_probes();
                 yield_now().await;
             }
         }
     }
 
-    /// True if a single read has kept the disk for longer than its caller waits.
-    pub(super) fn is_reader_stuck(&self) -> bool {
-        let since = *self.reading_since.lock();
-        since.is_some_and(|it| self.clock.now().since(it) >= READ_WAIT_MAX)
+    /// Queues a probe, or holds it back while a read hangs: that disk has failed, too (H29).
+    pub(super) fn enqueue_probe(&self, probe: QueuedCommand) {
+        if let Some(read) = &mut *self.running_read.lock()
+            && self.clock.now().since(read.began) >= READ_WAIT_MAX
+        {
+            read.probes.push(probe);
+            read.probes.truncate(HELD_PROBES_MAX);
+            return;
+        }
+        self.enqueue(probe);
+    }
+
+    pub(super) fn release_probes(&self) {
+        let ended = self.running_read.lock().take();
+        for probe in ended.into_iter().flat_map(|it| it.probes) {
+            self.enqueue(probe);
+        }
     }
 
     /// Serves deferred requests, in turns with commits.
@@ -79,7 +95,9 @@ impl UnitService {
 
     fn serve_deferred(&self, turn: &StoreTurn<'_>) {
         let is_late = self.timer(TURN_MAX.1);
-        for next in std::iter::from_fn(|| self.deferred.take(self.clock.now())).take(TURN_MAX.0) {
+        for mut next in std::iter::from_fn(|| self.deferred.take(self.clock.now())).take(TURN_MAX.0)
+        {
+            next.has_had_turn = true;
             let is_small = is_small_query(&next.request);
             match next.request {
                 UnitRequest::LearnStreams { .. }
@@ -108,7 +126,7 @@ impl UnitService {
             return;
         };
         // During a slow sync, readers would otherwise take a write for a hole.
-        if core.is_committing && begins_unwritten(&core, &query) {
+        if core.is_committing && !query.has_had_turn && begins_unwritten(&core, &query) {
             drop(core);
             return self.deferred.push(self.clock.now(), query);
         }

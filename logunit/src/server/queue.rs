@@ -95,7 +95,7 @@ impl CommandQueue {
         };
         if is_small {
             // It rises slowly: on a disk that is shared, large commits make small ones slower.
-            self.small_time = Some(self.small_time.map_or(took, |it| took.min(it + it / 256)));
+            self.small_time = Some(self.small_time.map_or(took, |it| took.min(it + it / 64)));
         } else {
             self.last_large = Some((bytes, took));
         }

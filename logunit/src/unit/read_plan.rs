@@ -19,7 +19,7 @@ const ANSWERS_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
 /// Upper bounds for the size of an answer in a frame, and for each stream of a record.
 const ANSWER_BYTES: usize = 80;
 const LINK_BYTES: usize = 20 + 10 * BACKPOINTERS;
-/// Records that are read between two looks at the time, which cost as much as a cached record.
+/// Records that are read between two checks of the clock, which cost as much as a cached record.
 const READS_PER_TIME_CHECK: usize = 4;
 
 /// The answers to a read, except for the content of its records.

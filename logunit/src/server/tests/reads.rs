@@ -86,13 +86,47 @@ async fn durable_records_are_read_during_a_sync_and_those_of_its_batch_are_not()
 #[tokio::test(start_paused = true)]
 async fn a_unit_whose_read_hangs_answers_no_probe() {
     let node = Node::start().announced().await;
-    *node.server.reading_since.lock() = Some(node.host.clock.now());
-    assert!(node.send(0, UnitRequest::Probe).await.is_ok());
-
+    let began = node.host.clock.now();
+    *node.server.running_read.lock() = Some(RunningRead {
+        began,
+        probes: vec![],
+    });
+    node.ask(0, UnitRequest::Probe).await.unwrap();
     node.host.clock.sleep(READ_WAIT_MAX).await;
-    assert!(node.send(0, UnitRequest::Probe).await.is_err());
 
-    node.read(0, SMALL_READ_POSITIONS + 1).await;
+    let mut probe = node.send(0, UnitRequest::Probe);
     node.host.clock.sleep(READ_WAIT_MAX).await;
-    assert!(node.send(0, UnitRequest::Probe).await.is_ok());
+
+    assert!(probe.try_recv().is_err());
+    node.server.release_probes();
+    assert_eq!(unit(probe.await.unwrap().0), Ok(UnitReply::Probed));
+}
+
+/// Regression: it went from the reader's thread to the writer's and back for as long as commits
+/// followed each other, so the hole was never filled.
+#[tokio::test(start_paused = true)]
+async fn a_read_that_begins_at_a_hole_waits_for_one_commit_only() {
+    let mut miss = Some(OperationOutcome::Fail(ErrorKind::WouldBlock));
+    let node = with_reads(move |server| {
+        server.core.lock().is_committing = true;
+        miss.take().unwrap_or(OperationOutcome::Done)
+    })
+    .await;
+    let spans = [5, 0].map(|it| Span::one(Position(it))).into();
+    node.server.core.lock().is_committing = true;
+
+    let mut read = node.send(
+        0,
+        UnitRequest::Read {
+            spans,
+            bytes_max: 9,
+            waits: false,
+        },
+    );
+    node.server.core.lock().is_committing = false;
+    for _ in 0..10 {
+        yield_now().await;
+    }
+
+    assert_eq!(read.try_recv().unwrap().1, vec![0; 3].into());
 }
