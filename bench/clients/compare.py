@@ -35,6 +35,9 @@ COLUMNS = {
     "memory": ("resident MB", ",.0f"),
     "idle": ("idle systems, % of a core", ".0f"),
 }
+WARM_UP_SHARES = {"produce-100": 0.25, "transaction": 0.25, "produce-one": 0.5}
+# These run other code of Kafka, so each gets a warm-up of its own.
+CONSUMERS = ["commit-100", "replay-small", "tail-10-groups", "share-50"]
 FREE_BYTES_MIN = 5e9
 
 
@@ -132,8 +135,10 @@ def start_group(options, group, bed):
         running[name] = systems.start_milonga(bed, getattr(options, name), writes, protocols, options.nodes)
     time.sleep(10 if group in PEERS else 2)  # Servers that have just started still prepare their files.
     if "kafka" in running and options.warm_up:  # Three JVMs on few cores compile for minutes.
-        for workload, share in ("produce-100", 0.25), ("transaction", 0.25), ("produce-one", 0.5):
+        for workload, share in WARM_UP_SHARES.items():
             measure(options.load, workload, running["kafka"], options.warm_up * share)
+        for workload in filter(options.workloads.__contains__, CONSUMERS):
+            measure(options.load, workload, running["kafka"], options.warm_up / 4)
     return {name: running[name] for name in names}
 
 

@@ -5,7 +5,9 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log"
+	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -68,8 +70,12 @@ func (b backlog) replay() {
 	report(total*len(times), start, times)
 }
 
+// mustPoll ends its goroutine once the consumer is closed.
 func mustPoll(consumer *kgo.Client) kgo.Fetches {
 	fetches := consumer.PollFetches(ctx)
+	if fetches.IsClientClosed() {
+		runtime.Goexit()
+	}
 	check(fetches.Err())
 	return fetches
 }
@@ -88,6 +94,7 @@ func tailGroups(groups int) {
 	var unread sync.WaitGroup
 	for group := range groups {
 		consumer := client(kgo.ConsumeTopics(topic), kgo.ConsumerGroup(fmt.Sprint(topic, "-", group)))
+		defer consumer.Close()
 		go func() {
 			for {
 				unread.Add(-mustPoll(consumer).NumRecords())
@@ -115,14 +122,25 @@ func shareGroup(workers int) {
 	for sender := range received {
 		received[sender] = make(chan struct{}, 1)
 	}
+	var isMeasuring atomic.Bool
+	checkAcks := func(_ *kgo.Client, results kgo.ShareAckResults) {
+		if isMeasuring.Load() {
+			check(results.Error())
+		}
+	}
 	for range workers {
-		worker := client(kgo.ConsumeTopics(topic), kgo.ShareGroup(topic))
+		worker := client(kgo.ConsumeTopics(topic), kgo.ShareGroup(topic), kgo.ShareAckCallback(checkAcks))
+		defer worker.Close()
 		go func() {
 			for {
 				mustPoll(worker).EachRecord(func(job *kgo.Record) {
-					if job.DeliveryCount() == 1 {
-						received[binary.BigEndian.Uint16(job.Key)] <- struct{}{}
+					if !isMeasuring.Load() {
+						return
 					}
+					if job.DeliveryCount() > 1 {
+						log.Fatal("a job was delivered twice")
+					}
+					received[binary.BigEndian.Uint16(job.Key)] <- struct{}{}
 				})
 			}
 		}()
@@ -130,6 +148,8 @@ func shareGroup(workers int) {
 	time.Sleep(6 * time.Second) // Workers get their partitions with their second heartbeat.
 
 	value := random(128)
+	isMeasuring.Store(true)
+	defer isMeasuring.Store(false)
 	loop(senders, 0, func(sender, _ int) {
 		key := binary.BigEndian.AppendUint16(nil, uint16(sender))
 		producer.Produce(ctx, &kgo.Record{Partition: int32(sender % partitions), Key: key, Value: value}, mustSucceed)

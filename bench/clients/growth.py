@@ -18,7 +18,7 @@ COLUMNS = [
     "MB for each machine",
     "failover: longest put, s",
     "longest produce, s",
-    "then all partitions, s",
+    "all partitions written, s",
     "restart of one, s",
     "restart of all, s",
 ]
@@ -28,39 +28,39 @@ PARTITIONS_BESIDE_RECORDS = 100
 
 class GrowingCluster:
     def __init__(self, options, bed):
-        self.generator, self.records, self.partitions = options.load, 0, 0
+        self.generator = options.load
         self.system = systems.start_milonga(bed, options.program, options.writes, ["kafka", "etcd"])
         self.cluster = bed.clusters[0]
         self.grow_partitions(PARTITIONS_BESIDE_RECORDS)
 
     def grow_records(self, count):
         flags = ["--size", 16, "--batch", BATCH_RECORDS, "--streams", 100, "--baseline", "false", "--warm-up", "0s"]
-        appends = (count - self.records) // BATCH_RECORDS
-        output = self.cluster.run("bench", "append", *flags, "-c", 64, "--rounds", 1, "--records", appends, "-o", "json")
-        assert not json.loads(output)["errors"], output
-        self.records = count
+        flags += ["-c", 64, "--rounds", 1, "--records", count // BATCH_RECORDS]
+        report = json.loads(self.cluster.run("bench", "append", *flags, "-o", "json"))
+        assert not report["errors"] and report["ops_in_all"] * BATCH_RECORDS >= count, report
 
     def grow_partitions(self, count):
         self.partitions = count
-        self.write_to_all()
+        self.write_to_all(self.system.addresses("kafka"))
 
-    def write_to_all(self):
-        """Returns the seconds that a new producer needs for one record in each partition."""
-        addresses = self.system.addresses("kafka")
-        with generator.load(self.generator, "produce-wide", addresses, 600, partitions=self.partitions) as result:
+    def write_to_all(self, addresses):
+        """A new producer sends one record to each partition."""
+        with generator.load(self.generator, "produce-wide", addresses, 600, partitions=self.partitions):
             pass
-        return result["max"] / 1000
 
     def fail_over(self, victim):
-        """Kills a machine beside two writers. Returns the longest wait of each, in seconds."""
+        """Kills a machine beside two writers. Returns the longest wait of each, and the time for all partitions."""
         other = {it: self.system.addresses(it).split(",")[int(victim) % 3] for it in self.system.ports}
         with (
             generator.load(self.generator, "put-retried", other["etcd"], 0) as puts,
             generator.load(self.generator, "produce-paced", other["kafka"], 0) as produces,
         ):
             self.cluster.kill([victim])
-            time.sleep(5)
-        return puts["max"] / 1000, produces["max"] / 1000
+            killed = time.monotonic()
+            self.write_to_all(other["kafka"])
+            all_seconds = time.monotonic() - killed
+            time.sleep(2)
+        return puts["max"] / 1000, produces["max"] / 1000, all_seconds
 
     def restart(self, names):
         """Returns the seconds until killed machines are ready."""
@@ -71,11 +71,10 @@ class GrowingCluster:
         return seconds
 
     def measure(self):
-        self.system.pids = frozenset(it.pid for it in self.cluster.processes().values())
         memory = self.system.memory_mb() / len(self.system.pids)
 
         victim = self.cluster.sequencer()
-        times = [*self.fail_over(victim), self.write_to_all(), self.restart([victim])]
+        times = [*self.fail_over(victim), self.restart([victim])]
 
         for member in self.cluster.processes().values():
             os.kill(member.pid, signal.SIGSTOP)
@@ -103,9 +102,9 @@ def main():
     for what, grow in ("records", GrowingCluster.grow_records), ("partitions", GrowingCluster.grow_partitions):
         if counts := sorted(getattr(options, what)):
             print(f"\n| {what} | {' | '.join(COLUMNS)} |\n|--:|{'--:|' * len(COLUMNS)}", flush=True)
-            with systems.Testbed() as bed:
-                growing = GrowingCluster(options, bed)
-                for count in counts:
+            for count in counts:
+                with systems.Testbed() as bed:
+                    growing = GrowingCluster(options, bed)
                     grow(growing, count)
                     print(f"| {count:,} | {' | '.join(growing.measure())} |", flush=True)
 

@@ -96,7 +96,7 @@ def evict(paths, age_min_seconds=0):
 
 @contextlib.contextmanager
 def keep_cold(folder):
-    """Evicts the closed files more often than a consumer gets through them."""
+    """Evicts all files every 0.4 s, except those that are being written."""
     paths, ended = list(folder.rglob("*")), threading.Event()
 
     def repeat():
