@@ -86,9 +86,19 @@ impl KafkaServer {
 }
 
 /// Serves every connection in a task, until `ended` is cancelled.
-async fn serve(mut listener: ClientListener, frontend: Frontend, ended: CancellationToken) -> ! {
+pub(crate) async fn serve(
+    mut listener: ClientListener,
+    frontend: Frontend,
+    ended: CancellationToken,
+) -> ! {
     loop {
         let client = listener.accept().await;
+        // It will be closed at its first request. After an orderly end, franz-go 1.22.3 assumes
+        // wrong settings of TLS, and fails its records (`ErrFirstReadEOF`).
+        if frontend.is_cut_off() {
+            client.end_with_reset();
+        }
+
         let frontend = frontend.called_by(client.peer);
         tokio::spawn(ended.clone().run_until_cancelled_owned(async move {
             let host = client.address.ip().to_string();

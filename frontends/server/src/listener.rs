@@ -124,6 +124,19 @@ pub struct AcceptedClient {
     pub distrusted: BoxFuture<'static, String>,
 }
 
+impl AcceptedClient {
+    /// Makes the connection end with a reset, as if this process had died. Responses that the
+    /// client has not read by then may be lost.
+    pub fn end_with_reset(&self) {
+        let tcp = match &self.stream {
+            Either::Left(tcp) => tcp,
+            Either::Right(tls) => tls.get_ref().0,
+        };
+        // It fails only if the connection has ended.
+        let _ = tcp.set_zero_linger();
+    }
+}
+
 /// Serves a client until its connection ends, or its certificate is no longer accepted (TLS-5).
 pub async fn serve_while_trusted<E: std::fmt::Display>(
     distrusted: BoxFuture<'static, String>,

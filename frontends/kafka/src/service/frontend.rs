@@ -96,6 +96,11 @@ impl Frontend {
         self.services.membership.is_offline()
     }
 
+    /// True if it has lost the log, and so answers no request.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.services.follower.online_period().is_none()
+    }
+
     /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front
     /// ends that start later serve others, so this one must stop.
     pub async fn removed(&self) {

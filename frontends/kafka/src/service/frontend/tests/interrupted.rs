@@ -1,9 +1,13 @@
 //! Requests of groups and transactions that are late, or fail half way.
 
 use futures_util::FutureExt;
+use milonga_frontend_server::listener::{ClientListener, PortSecurity};
+use milonga_frontend_server::login::LoginOptions;
 use milonga_store::topics::catalog::PartitionName;
 use milonga_store::topics::transaction_table::ProducerName;
 use miniature::Gate;
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 
@@ -595,4 +599,41 @@ async fn a_group_of_an_old_copy_is_kept_for_another_week() {
         own.cleaner().clean_up_at(WEEK_MS + since_ms).await.unwrap();
         assert_eq!(own.namespace().read(|it| it.groups.len()).await, Ok(groups));
     }
+}
+
+/// Regression: franz-go failed its records if it happened to connect to such a front end.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_without_the_log_resets_new_connections() {
+    const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0];
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    cluster.rule(|_, _| Some(Fault::LoseRequest));
+    front.namespace().clock().sleep(OFFLINE_AFTER * 2).await;
+    let security = PortSecurity {
+        tls: None,
+        logins: LoginOptions::default(),
+        allows_plain_secrets: false,
+    };
+    let listener = ClientListener::bind(
+        ([127, 0, 0, 1], 0).into(),
+        security,
+        100,
+        0,
+        front.namespace().log(),
+    )
+    .await
+    .unwrap();
+    let mut client = TcpStream::connect(listener.address()).await.unwrap();
+    client.write_all(&API_VERSIONS).await.unwrap();
+
+    let read = tokio::select! {
+        biased;
+        read = client.read_u8() => read,
+        never = crate::listener::serve(listener, front, CancellationToken::new()) => never,
+    };
+
+    assert_eq!(
+        read.unwrap_err().kind(),
+        std::io::ErrorKind::ConnectionReset
+    );
 }
