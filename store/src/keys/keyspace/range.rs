@@ -225,8 +225,12 @@ pub(super) fn version_at(
     versions: &[KeyVersion],
     revision: i64,
 ) -> Option<(&KeyVersion, &KeyContent)> {
-    let above = versions.partition_point(|version| version.revision <= revision);
-    let version = versions[..above].last()?;
+    // Most reads want the newest one, and a search would miss the processor's cache at each step.
+    let mut version = versions.last()?;
+    if version.revision > revision {
+        let above = versions.partition_point(|version| version.revision <= revision);
+        version = versions[..above].last()?;
+    }
     Some((version, version.content.as_ref()?))
 }
 
