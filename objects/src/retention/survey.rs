@@ -37,11 +37,14 @@ pub(super) struct SurveyedObject {
     pub(super) streams: [StreamId; 3],
 }
 
+/// A name, its entry, and the position of its removal.
+type ListedObject = (String, DirectoryEntry, Option<Position>);
+
 impl SurveyedObject {
-    fn new(name: &str, entry: &DirectoryEntry, removed: Option<Position>) -> Self {
+    fn new((name, entry, removed): ListedObject) -> Self {
         let id = entry.id();
         Self {
-            name: name.to_owned(),
+            name,
             streams: snapshot::streams_of_object(&id.kind, id.stream),
             id,
             since: entry.since,
@@ -69,11 +72,17 @@ pub(super) struct StreamSurvey {
 
 impl RetentionPolicy {
     pub(super) async fn survey(&self) -> Result<StreamSurvey, PlayError> {
+        self.survey_kinds(&[]).await
+    }
+
+    /// Like [`RetentionPolicy::survey`], but leaves out the objects of other kinds, if any are
+    /// given. Their streams then seem to have no owner, so the result must not decide on trims.
+    pub(super) async fn survey_kinds(&self, kinds: &[&str]) -> Result<StreamSurvey, PlayError> {
         let log = self.log();
         let watermark = log.watermark().await?;
         let (directory, cursors) = (self.objects().directory(), Cursors::of(self.objects()));
         let mut round = SharedSync::default();
-        let directory = round.read(&directory, Clone::clone).await?;
+        let listed = round.read(&directory, |it| list_objects(it, kinds)).await?;
         let policy = round.read(self, Clone::clone).await?;
         let holds = |cursors: &_| StreamHolds::new(cursors, &policy);
         let holds = round.read(&cursors, holds).await?;
@@ -91,13 +100,26 @@ impl RetentionPolicy {
             now_ms,
             policy,
             holds,
-            objects: objects_of(&directory),
+            objects: objects_of(listed).await,
             usage: usage.map(|it| (it.stream, it)).collect(),
         })
     }
 }
 
-fn objects_of(directory: &DirectoryState) -> BTreeMap<StreamId, SurveyedObject> {
+fn list_objects(directory: &DirectoryState, kinds: &[&str]) -> Vec<ListedObject> {
+    let removed = directory
+        .removed()
+        .map(|it| (&*it.name, &it.entry, Some(it.at)));
+    let named = directory.all().map(|(name, entry)| (name, entry, None));
+
+    removed
+        .chain(named)
+        .filter(|(_, entry, _)| kinds.is_empty() || kinds.contains(&&*entry.kind))
+        .map(|(name, entry, removed)| (name.to_owned(), entry.clone(), removed))
+        .collect()
+}
+
+async fn objects_of(listed: Vec<ListedObject>) -> BTreeMap<StreamId, SurveyedObject> {
     let runtime = RUNTIME.map(|kind| {
         let entry = DirectoryEntry {
             kind: kind.to_owned(),
@@ -105,17 +127,16 @@ fn objects_of(directory: &DirectoryState) -> BTreeMap<StreamId, SurveyedObject> 
             since: Position::FIRST,
             parent: None,
         };
-        SurveyedObject::new(kind, &entry, None)
+        (kind.to_owned(), entry, None)
     });
-    let named = directory
-        .all()
-        .map(|(name, entry)| SurveyedObject::new(name, entry, None));
-    let removed = directory
-        .removed()
-        .map(|it| SurveyedObject::new(&it.name, &it.entry, Some(it.at)));
 
-    let all = removed.chain(named).chain(runtime);
-    all.map(|it| (it.id.stream, it)).collect()
+    let mut objects = BTreeMap::new();
+    for object in listed.into_iter().chain(runtime).map(SurveyedObject::new) {
+        objects.insert(object.id.stream, object);
+        // Each takes two hashes, and a caretaker that stalls suspects healthy servers.
+        tokio::task::coop::consume_budget().await;
+    }
+    objects
 }
 
 impl StreamSurvey {

@@ -164,7 +164,7 @@ impl RetentionTask {
 
             // Failed appends must not stop the trims.
             let mut noted = self.expire_pins().await;
-            let mut survey = self.policy.survey().await?;
+            let mut survey = self.policy.survey_kinds(&self.snapshots.kinds).await?;
             self.adjust_interval(&survey, is_full);
             if self.snapshots.kinds.is_empty() {
                 noted = noted.and(self.write_mark(&survey, end).await);

@@ -110,6 +110,7 @@ impl Cleaner {
         }
 
         let clean = |(topic, number): PartitionName| async move {
+            tokio::task::coop::consume_budget().await;
             // Its topic may have been deleted meanwhile.
             if let Err(error) = self
                 .expire_partition(&topic, number, trimmed, now.time_ms)
@@ -235,6 +236,7 @@ impl Cleaner {
         let mut round = CopyRound::default();
         let mut joined = vec![];
         for (number, partition) in self.partitions.list() {
+            tokio::task::coop::consume_budget().await;
             if !self.partitions.leads(number, &partition) {
                 continue;
             }
