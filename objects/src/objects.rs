@@ -79,6 +79,7 @@ struct LoadedObjects {
     reserve: Log,
     directory: ObjectId,
     created: DirectoryLookup,
+    directory_generation: fn(&ReplayState) -> Arc<()>,
     registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
     round_ended: Notify,
@@ -196,6 +197,7 @@ impl Objects {
         on_change: fn(&Self, &BTreeSet<StreamId>),
         directory: ObjectId,
         created: DirectoryLookup,
+        directory_generation: fn(&ReplayState) -> Arc<()>,
         type_state: Box<dyn Any + Send + Sync>,
     ) -> Self {
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
@@ -215,6 +217,7 @@ impl Objects {
             reserve: log.with_space(SpaceClass::Reserve),
             directory,
             created,
+            directory_generation,
             registry,
             replay_state,
             round_ended: Notify::new(),
@@ -497,9 +500,9 @@ impl Objects {
             return;
         }
 
-        let views = self.shared.views.lock();
+        let mut views = self.shared.views.lock();
         if changed.contains(&self.shared.directory.stream) {
-            self.stop_removed(&views);
+            self.stop_removed(&mut views);
         }
         changed.iter().for_each(|stream| views.wake(*stream));
         drop(views);
@@ -557,14 +560,15 @@ impl Objects {
     }
 
     /// Stops the objects that have lost their names (REMOVED-1).
-    fn stop_removed(&self, views: &ViewTable) {
+    fn stop_removed(&self, views: &mut ViewTable) {
         let mut state = self.replay_state();
         // A stopped copy may be empty.
         if state.any_playable(&self.shared.directory).is_err() {
             return;
         }
 
-        for (object, is_removed) in views.named() {
+        let generation = (self.shared.directory_generation)(&state);
+        for (object, is_removed) in &views.take_unchecked(generation) {
             if (self.shared.created)(&state, object.stream).is_none() {
                 is_removed.store(true, Ordering::Relaxed);
                 if let Some(copy) = state.object_mut(object) {
@@ -714,7 +718,7 @@ impl Objects {
                 self.replay_state().remove(object);
             }
         }
-        self.stop_removed(&views);
+        self.stop_removed(&mut views);
         Ok(())
     }
 

@@ -22,6 +22,10 @@ pub(crate) struct ViewTable {
     pending: BTreeMap<ObjectId, ObjectKind>,
     /// Pending objects that a caller waits for.
     awaited: BTreeSet<ObjectId>,
+    /// The generation of the directory in which the named objects were last looked up.
+    checked_in: Arc<()>,
+    /// Objects that were named or loaded since then.
+    unchecked: BTreeSet<ObjectId>,
 }
 
 /// An object with views.
@@ -77,6 +81,7 @@ impl ViewTable {
         let is_unused = open.views == 0 && !open.is_permanent;
         if is_unused {
             self.open.remove(object);
+            self.unchecked.remove(object);
             self.pending.remove(object);
         }
         is_unused
@@ -92,13 +97,31 @@ impl ViewTable {
     /// Notes that `object` was opened by name. Returns the flag of its removal.
     pub(crate) fn mark_named(&mut self, object: &ObjectId) -> Option<Arc<AtomicBool>> {
         let open = self.open.get_mut(object)?;
+        self.unchecked.insert(object.clone());
         Some(Arc::clone(open.is_removed.get_or_insert_default()))
     }
 
-    /// The objects that were opened by name, each with the flag of its removal.
-    pub(crate) fn named(&self) -> impl Iterator<Item = (&ObjectId, &AtomicBool)> {
-        let all = self.open.iter();
-        all.filter_map(|(object, open)| Some((object, open.is_removed.as_deref()?)))
+    /// The named objects that this generation of the directory may not list, each with the flag of
+    /// its removal. Visits all objects only once for each generation.
+    pub(crate) fn take_unchecked(
+        &mut self,
+        generation: Arc<()>,
+    ) -> Vec<(ObjectId, Arc<AtomicBool>)> {
+        let unchecked = std::mem::take(&mut self.unchecked);
+        let is_same = Arc::ptr_eq(&self.checked_in, &generation);
+        self.checked_in = generation;
+
+        let named = |(object, open): (&ObjectId, &OpenObject)| {
+            Some((object.clone(), open.is_removed.clone()?))
+        };
+        if is_same {
+            unchecked
+                .iter()
+                .filter_map(|it| named(self.open.get_key_value(it)?))
+                .collect()
+        } else {
+            self.open.iter().filter_map(named).collect()
+        }
     }
 
     pub(crate) fn is_open(&self, object: &ObjectId) -> bool {
@@ -138,6 +161,7 @@ impl ViewTable {
         self.pending.remove(object);
         if let Some(open) = self.open.get_mut(object) {
             open.is_optional = false;
+            self.unchecked.insert(object.clone());
         }
         self.open.contains_key(object)
     }
@@ -199,5 +223,30 @@ impl ViewTable {
         if let Some(open) = self.open.get_mut(object) {
             open.task = None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each new object had all others looked up, so 100,000 took minutes.
+    #[test]
+    fn a_named_object_is_checked_once_for_each_generation_of_the_directory() {
+        let mut table = ViewTable::default();
+        let first = Arc::new(());
+        let generations = [(1, first.clone()), (2, first), (3, Arc::new(()))];
+
+        let checked = generations.map(|(number, generation)| {
+            let object = ObjectId {
+                stream: StreamId([number; 16]),
+                kind: String::new(),
+            };
+            table.add_optional(&object);
+            table.mark_named(&object);
+            table.take_unchecked(generation).len()
+        });
+
+        assert_eq!(checked, [1, 1, 3]);
     }
 }

@@ -37,6 +37,7 @@ impl Objects {
             Self::spawn_lease_expiry,
             DirectoryState::id(),
             DirectoryState::created,
+            DirectoryState::generation,
             Box::<SharedMapState>::default(),
         )
     }

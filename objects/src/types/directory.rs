@@ -3,7 +3,7 @@
 //! A removed object stays listed apart until retention has freed and forgotten its streams.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
@@ -116,6 +116,8 @@ pub struct DirectoryState {
     /// Index of `names`: the names under each parent.
     children: BTreeMap<StreamId, BTreeSet<String>>,
     removed: BTreeMap<StreamId, RemovedObject>,
+    /// Replaced whenever a name is removed. A restored state has a new one, too.
+    generation: Arc<()>,
 }
 
 impl DirectoryState {
@@ -131,6 +133,14 @@ impl DirectoryState {
     pub(crate) fn created(state: &ReplayState, stream: StreamId) -> Option<Position> {
         let directory = state.typed::<Self>(*STREAM)?;
         directory.state.created.get(&stream).copied()
+    }
+
+    /// A value that stays the same allocation while the directory in `state` only gains names.
+    pub(crate) fn generation(state: &ReplayState) -> Arc<()> {
+        let directory = state.typed::<Self>(*STREAM);
+        directory
+            .map(|it| Arc::clone(&it.state.generation))
+            .unwrap_or_default()
     }
 
     /// The object of that name.
@@ -213,6 +223,7 @@ impl DirectoryState {
             }
         }
 
+        self.generation = Arc::default();
         let mut left = vec![name];
         while let Some(name) = left.pop() {
             if let Some(entry) = self.names.remove(&name) {
