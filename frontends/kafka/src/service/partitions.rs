@@ -19,7 +19,7 @@ use milonga_store::topics::partition::{Partition, PartitionUpdate};
 use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
 use milonga_store::topics::producers::SendOrder;
 use milonga_wire::{Position, SpaceClass, StreamId};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
@@ -28,6 +28,9 @@ use crate::service::namespace::Namespace;
 const BLOCK_PARTITIONS: i32 = 100;
 /// Number of open partitions from which a write also opens the neighbours of its partition.
 const MANY_PARTITIONS: usize = 64;
+/// Partitions that append at the same time. With ten thousands, calls time out in this front end's
+/// own queues, and their repetitions and holes keep it busy forever.
+pub(super) const WRITING_PARTITIONS_MAX: usize = if cfg!(test) { 128 } else { 1_024 };
 /// A batch counts as at least so many produced bytes, since small ones fill the index as fast.
 const COUNTED_BYTES_MIN: usize = 2 << 10;
 
@@ -38,6 +41,7 @@ pub(crate) struct Partitions {
     /// The handles, by the position that created their topic, and number.
     handles: Mutex<BTreeMap<(Position, i32), Arc<PartitionHandle>>>,
     cache: SharedCache,
+    write_turns: Arc<Semaphore>,
     /// Bytes of the batches that were queued since [`Partitions::take_produced`] returned true.
     produced_bytes: AtomicU64,
 }
@@ -53,6 +57,7 @@ impl Partitions {
             membership,
             handles: Mutex::default(),
             cache: SharedCache::new(cache_bytes),
+            write_turns: Arc::new(Semaphore::new(WRITING_PARTITIONS_MAX)),
             produced_bytes: AtomicU64::new(0),
         }
     }
@@ -274,9 +279,10 @@ impl Partitions {
         if begins {
             let namespace = self.namespace.clone();
             let partition = partition.clone();
+            let turns = self.write_turns.clone();
             host.tasks
                 .spawn_essential("writes of a partition", async move {
-                    write_waiting(&namespace, &partition).await;
+                    write_waiting(&namespace, &partition, &turns).await;
                 });
         }
         Ok(answered)
@@ -284,8 +290,9 @@ impl Partitions {
 }
 
 /// Writes the queued batches, one append to the log at a time.
-async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
+async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle, turns: &Semaphore) {
     loop {
+        let _turn = turns.acquire().await;
         if partition.has_waiting() {
             namespace.log().next_round().await;
         }
