@@ -94,7 +94,7 @@ pub use retention::RetentionPolicy;
 pub use roll_back::RollBackError;
 pub use snapshot::Snapshot;
 pub use snapshot::streams_of_object;
-pub use state_machine::{Object, SnapshotProgress, SnapshotSteps};
+pub use state_machine::{EncodedUpdate, Object, SnapshotProgress, SnapshotSteps};
 pub use transaction::commit::{CommitResult, ConflictReport, TransactError, TransactionBuilder};
 pub use transaction::part::{ObjectPart, PartVersion};
 pub use transaction::read_write_set::{Isolation, Transaction, WRITTEN_OBJECTS_MAX, Writes};

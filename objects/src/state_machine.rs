@@ -1,8 +1,8 @@
 //! Contract between an object type and the runtime that replays it.
 
 use milonga_wire::{Position, SpaceClass};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::transaction::part::{ObjectPart, PartVersion};
@@ -70,6 +70,17 @@ pub trait Object: Default + Send + 'static {
     /// Applies the update at `position`. Must be a pure function (O1): no clock, no randomness,
     /// nothing but the arguments.
     fn apply(&mut self, position: Position, update: Self::Update) -> Self::Outcome;
+
+    /// Applies an update that is still encoded, or returns `None` without a change to leave it to
+    /// [`Object::apply`]. It lets a type borrow large contents that it does not keep. Both ways
+    /// must have the same effect.
+    fn apply_encoded(
+        &mut self,
+        _position: Position,
+        _update: EncodedUpdate<'_>,
+    ) -> Option<Self::Outcome> {
+        None
+    }
 
     /// Notes the time of a record of this object's stream, before its updates are applied. It is in
     /// milliseconds since 1970, by the sequencer's clock, and the same on all replicas.
@@ -149,6 +160,18 @@ pub trait Object: Default + Send + 'static {
     /// ([`PartVersion`]).
     fn reset(&mut self, _position: Position, to: Self) {
         *self = to;
+    }
+}
+
+/// An update as the log has it: see [`Object::apply_encoded`].
+#[derive(Clone, Copy)]
+pub struct EncodedUpdate<'a>(pub(crate) &'a [u8]);
+
+impl<'a> EncodedUpdate<'a> {
+    /// Decodes it as a type that has the encoding of [`Object::Update`], but may borrow: `&[u8]` in
+    /// place of `Bytes`, say. `None` if it is malformed.
+    pub fn decode<U: Deserialize<'a>>(self) -> Option<U> {
+        crate::codec::decode(self.0).ok()
     }
 }
 

@@ -308,6 +308,17 @@ impl<O: Object> View<O> {
         self.check_decodable(codec::update(update)?)
     }
 
+    /// Like [`View::record`], without decoding the result on trial, which copies it. An update that
+    /// cannot be decoded would stop the object on all replicas, so use this only for plain data.
+    ///
+    /// # Errors
+    /// [`UpdateError::TooLarge`].
+    pub fn record_unchecked(&self, update: &O::Update) -> Result<Bytes, UpdateError> {
+        let record = codec::update(update)?;
+        UpdateError::check_size("an update", record.len(), O::UPDATE_BYTES_MAX)?;
+        Ok(record)
+    }
+
     fn check_decodable(&self, record: Bytes) -> Result<Bytes, UpdateError> {
         UpdateError::check_size("an update", record.len(), O::UPDATE_BYTES_MAX)?;
         self.updates_in(&record).map_err(UpdateError::undecodable)?;

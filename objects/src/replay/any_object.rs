@@ -14,7 +14,7 @@ use crate::error::PlayError;
 use crate::idempotency::{KeyTable, KeyedUpdate};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::replay::pending_outcomes::PendingOutcomes;
-use crate::state_machine::{SnapshotProgress, SnapshotSteps};
+use crate::state_machine::{EncodedUpdate, SnapshotProgress, SnapshotSteps};
 use crate::transaction::part::{ObjectPart, PartVersion};
 
 /// Outcome of an update, or of an earlier one with the same idempotency key.
@@ -182,7 +182,12 @@ impl<O: Object> TypedObject<O> {
     fn apply(&mut self, at: Position, update: &[u8]) -> Option<O::Outcome> {
         self.unsaved.updates += 1;
         self.unsaved.bytes += update.len() as u64;
-        let applied = catch_panic(|| Ok(self.state.apply(at, decode(update)?)));
+        let applied = catch_panic(
+            || match self.state.apply_encoded(at, EncodedUpdate(update)) {
+                Some(outcome) => Ok(outcome),
+                None => Ok(self.state.apply(at, decode(update)?)),
+            },
+        );
         match applied {
             Ok(outcome) => {
                 self.changed = Some(at);

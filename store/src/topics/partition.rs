@@ -14,7 +14,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_objects::{EncodedUpdate, ImageError, ImageReader, ImageWriter, Object};
 use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
@@ -562,7 +562,7 @@ impl Partition {
         // The page may have only batches that were deleted meanwhile.
         let deleted = self.index.trim(self.start);
         self.release(discarded.bytes + deleted);
-        self.offer_to_cache(place, page);
+        self.offer_to_cache(place, || page);
         Ok(())
     }
 
@@ -574,19 +574,19 @@ impl Partition {
         }
     }
 
-    fn offer_to_cache(&self, place: UpdatePlace, content: Bytes) {
+    fn offer_to_cache(&self, place: UpdatePlace, content: impl FnOnce() -> Bytes) {
         if let Some(cache) = self.cache.get() {
-            cache.insert(place, content);
+            cache.insert(place, content());
         }
     }
 
     fn append(
         &mut self,
         place: UpdatePlace,
-        batch: Bytes,
+        batch: &[u8],
         order: SendOrder,
     ) -> Result<u64, KafkaError> {
-        let header = BatchHeader::parse(&batch).ok_or(KafkaError::CorruptBatch)?;
+        let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;
         // A batch after the end of its transaction would wait forever for another marker.
         let is_open = self.is_in_transaction(&header);
         if header.is_transactional() && !is_open && !self.producers.is_fenced(&header) {
@@ -609,13 +609,13 @@ impl Partition {
         Ok(self.push(place, &header, batch))
     }
 
-    fn push(&mut self, place: UpdatePlace, header: &BatchHeader, batch: Bytes) -> u64 {
+    fn push(&mut self, place: UpdatePlace, header: &BatchHeader, batch: &[u8]) -> u64 {
         let offset = self.next;
         self.next += u64::from(header.records);
         self.latest_ms = header.latest_ms;
         self.index
             .push(BatchEntry::new(offset, place, header, batch.len()));
-        self.offer_to_cache(place, batch);
+        self.offer_to_cache(place, || Bytes::copy_from_slice(batch));
         offset
     }
 
@@ -646,7 +646,7 @@ impl Partition {
 
         let marker = batch::marker(producer, epoch, committed, self.latest_ms);
         let header = BatchHeader::parse(&marker).expect("it was just encoded");
-        let offset = self.push(place, &header, marker);
+        let offset = self.push(place, &header, &marker);
         if !committed {
             self.index.push_abort(AbortedTransaction {
                 producer,
@@ -655,6 +655,16 @@ impl Partition {
             });
         }
         offset
+    }
+
+    /// Numbers the next update, which lies at this position.
+    fn take_place(&mut self, position: Position) -> UpdatePlace {
+        let part = match self.last {
+            Some((last, part)) if last == position => part.saturating_add(1),
+            Some(_) | None => 0,
+        };
+        self.last = Some((position, part));
+        UpdatePlace { position, part }
     }
 
     fn trim(&mut self, below: u64) -> u64 {
@@ -672,16 +682,10 @@ impl Object for Partition {
     type Outcome = Result<u64, KafkaError>;
 
     fn apply(&mut self, at: Position, update: PartitionUpdate) -> Result<u64, KafkaError> {
-        let part = match self.last {
-            Some((last, part)) if last == at => part.saturating_add(1),
-            Some(_) | None => 0,
-        };
-        self.last = Some((at, part));
-        let place = UpdatePlace { position: at, part };
-
+        let place = self.take_place(at);
         match update {
             PartitionUpdate::Append { batch, order } => {
-                return self.append(place, batch, order);
+                return self.append(place, &batch, order);
             }
             PartitionUpdate::Trim { below } => return Ok(self.trim(below)),
             PartitionUpdate::Begin {
@@ -699,7 +703,7 @@ impl Object for Partition {
             PartitionUpdate::Feed { after, upto, batch } if after == self.fed => {
                 self.fed = Some(upto);
                 if let Some(batch) = batch {
-                    return self.append(place, batch, SendOrder::Unknown);
+                    return self.append(place, &batch, SendOrder::Unknown);
                 }
             }
             PartitionUpdate::Feed { .. } | PartitionUpdate::Store { .. } => {}
@@ -715,6 +719,14 @@ impl Object for Partition {
             PartitionUpdate::Compacted(progress) => self.compacted = progress,
         }
         Ok(self.next)
+    }
+
+    fn apply_encoded(&mut self, at: Position, update: EncodedUpdate<'_>) -> Option<Self::Outcome> {
+        let PartitionUpdate::<&[u8]>::Append { batch, order } = update.decode()? else {
+            return None;
+        };
+        let place = self.take_place(at);
+        Some(self.append(place, batch, order))
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {

@@ -100,7 +100,7 @@ impl PartitionHandle {
         }
         let record = self
             .view
-            .record(update)
+            .record_unchecked(update)
             .map_err(|_| KafkaError::BatchTooLarge)?;
 
         let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
