@@ -3,16 +3,19 @@
 use std::hash::Hash;
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 use lru::LruCache;
 
 /// Approximate memory of an entry beside its value.
 pub const ENTRY_BYTES: u64 = 200;
 
 /// Evicts the least recently used values. The value of a key never changes.
+///
+/// The hash is fast and not secret, so keys must be such that clients cannot choose them freely.
 pub struct ByteCache<K> {
     bytes_max: u64,
     bytes: u64,
-    values: LruCache<K, Bytes>,
+    values: LruCache<K, Bytes, FixedState>,
 }
 
 impl<K: Eq + Hash> ByteCache<K> {
@@ -21,7 +24,7 @@ impl<K: Eq + Hash> ByteCache<K> {
         Self {
             bytes_max,
             bytes: 0,
-            values: LruCache::unbounded(),
+            values: LruCache::unbounded_with_hasher(FixedState::default()),
         }
     }
 

@@ -24,6 +24,7 @@ const SMALL_BATCH_BYTES: usize = 16 << 10;
 pub struct BatchRead<'a> {
     partition: &'a PartitionHandle,
     batches: Vec<(BatchEntry, Option<Bytes>)>,
+    is_caching: bool,
 }
 
 /// A batch that has yet to be read.
@@ -31,6 +32,7 @@ struct MissingBatch<'a> {
     partition: &'a PartitionHandle,
     listed: &'a BatchEntry,
     bytes: &'a mut Option<Bytes>,
+    is_caching: bool,
 }
 
 impl PartitionHandle {
@@ -54,7 +56,19 @@ impl<'a> BatchRead<'a> {
             .into_iter()
             .map(|it| (it, partition.cache.get(it.place)))
             .collect();
-        Self { partition, batches }
+        Self {
+            partition,
+            batches,
+            is_caching: false,
+        }
+    }
+
+    /// Puts the small batches that it reads into the cache, for other consumers. A large one costs
+    /// little more from the page cache of a log unit.
+    #[must_use]
+    pub fn caching(mut self) -> Self {
+        self.is_caching = true;
+        self
     }
 
     /// Reads for all partitions with small batches at once. What an error or a cancellation leaves
@@ -98,6 +112,7 @@ impl<'a> BatchRead<'a> {
                 partition,
                 listed,
                 bytes,
+                is_caching: self.is_caching,
             })
             .collect()
     }
@@ -141,7 +156,7 @@ async fn read_missing(mut missing: Vec<MissingBatch<'_>>) -> Result<(), KafkaErr
             if let [only] = here
                 && let Some(batch) = only.appended_in(&entry)
             {
-                *only.bytes = Some(batch);
+                only.fill(batch);
             } else {
                 Box::pin(decode_batches(here, &entry)).await?;
             }
@@ -154,24 +169,32 @@ async fn read_missing(mut missing: Vec<MissingBatch<'_>>) -> Result<(), KafkaErr
 async fn decode_batches(missing: &mut [MissingBatch<'_>], entry: &Entry) -> Result<(), KafkaError> {
     let mut decoded_for = None;
     let mut updates = vec![];
-    for MissingBatch {
-        partition,
-        listed,
-        bytes,
-    } in missing
-    {
+    for wanted in missing {
+        let MissingBatch {
+            partition, listed, ..
+        } = *wanted;
         let stream = partition.view.stream();
         if decoded_for.replace(stream) != Some(stream) {
             updates = partition.readable_updates(entry).await?;
         }
-        **bytes = updates
-            .get(usize::from(listed.place.part))
-            .and_then(|it| it.batch(listed.latest_ms));
+        let update = updates.get(usize::from(listed.place.part));
+        if let Some(batch) = update.and_then(|it| it.batch(listed.latest_ms)) {
+            wanted.fill(batch);
+        }
     }
     Ok(())
 }
 
 impl MissingBatch<'_> {
+    fn fill(&mut self, batch: Bytes) {
+        if self.is_caching && batch.len() < SMALL_BATCH_BYTES {
+            self.partition
+                .cache
+                .insert(self.listed.place, batch.clone());
+        }
+        *self.bytes = Some(batch);
+    }
+
     /// The batch, if `entry` has nothing else, as from a producer.
     fn appended_in(&self, entry: &Entry) -> Option<Bytes> {
         let update: PartitionUpdate<&[u8]> = self.partition.view.plain_update_at(entry)?;

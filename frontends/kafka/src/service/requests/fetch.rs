@@ -216,7 +216,7 @@ async fn read_found(
     for (_, partition) in found.iter_mut().flat_map(|it| &mut it.partitions) {
         reads.push(match (&mut partition.batches, &partition.handle) {
             (Ok(batches), Some(handle)) if !batches.is_empty() => {
-                Some(BatchRead::begin(handle, std::mem::take(batches)))
+                Some(BatchRead::begin(handle, std::mem::take(batches)).caching())
             }
             _ => None,
         });
