@@ -15,7 +15,7 @@ use milonga_store::topics::batch;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::index::{LoadedPages, Lookup};
 use milonga_store::topics::leader_epoch::{LEADER_EPOCH, check_leader_epoch};
-use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::names::{ByTopic, TopicKey, TopicPartitions};
 use milonga_store::topics::page::{BatchEntry, IndexPage};
 use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
@@ -140,11 +140,14 @@ async fn read_partitions(
 
     let services = context.services;
     let membership = &services.membership;
-    let catalog = &services.namespace.catalog;
     let clock = services.namespace.clock();
-    if !membership.is_offline() && catalog.objects().age().is_none_or(|age| age > STALE_MAX) {
-        let _ = clock.within(CHECK_INTERVAL, catalog.sync()).await;
-    }
+    // An id never names another topic, and a consumer that is behind needs no newer records.
+    // It may then get records whose deletion another front end has just acknowledged.
+    let mut owes_sync = request
+        .topics
+        .iter()
+        .all(|it| matches!(it.topic, TopicKey::Id(_)));
+    sync_if_older(services, if owes_sync { CHECK_INTERVAL } else { STALE_MAX }).await;
 
     let (keys, mut topics) = with_names(services, std::mem::take(&mut request.topics)).await;
     mark_forbidden(context, &mut topics, |guard, it| {
@@ -169,6 +172,9 @@ async fn read_partitions(
             membership.is_offline() || partitions().any(|it| it.batches.is_err() || it.is_diverged);
         let left = until.since(clock.now());
         let has_more = partitions().any(|it| it.has_more);
+        if std::mem::take(&mut owes_sync) && !has_more && sync_if_older(services, STALE_MAX).await {
+            continue;
+        }
         if bytes >= bytes_min.min(share) || has_more || is_failed || left.is_zero() {
             *memory = services.response_budget.take(bytes);
             break found;
@@ -182,6 +188,20 @@ async fn read_partitions(
 
     let read_committed = request.isolation_level == READ_COMMITTED;
     with_keys(keys, read_found(clock, found, read_committed).await)
+}
+
+/// Tries to sync the copies, unless the last sync is at most `age_max` old. True if it has tried.
+async fn sync_if_older(services: &Services, age_max: Duration) -> bool {
+    let namespace = &services.namespace;
+    let is_due = !services.membership.is_offline()
+        && namespace.objects().age().is_none_or(|age| age > age_max);
+    if is_due {
+        let _ = namespace
+            .clock()
+            .within(CHECK_INTERVAL, namespace.catalog.sync())
+            .await;
+    }
+    is_due
 }
 
 /// Checks the client's rights again, now that the batches are known (AUTH-12, AUTH-14).
