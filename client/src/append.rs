@@ -116,6 +116,21 @@ impl Log {
         append_alone(self, records, streams, RecordOrder::Kept).await
     }
 
+    /// Like [`Log::append_in_order`], for records that the readers of this client need not wait
+    /// for: see [`MergedReader::pass_own_writes`](crate::MergedReader::pass_own_writes).
+    ///
+    /// # Errors
+    /// [`AppendError`], which says whether the records may be in the log.
+    pub async fn append_passable(
+        &self,
+        records: &[Bytes],
+        stream: StreamId,
+    ) -> Result<Appended, AppendError> {
+        let mut log = self.clone();
+        log.has_passable_appends = true;
+        log.append_in_order(records, &[stream]).await
+    }
+
     /// The same client, but it refuses new appends, whatever its role. Its reads still fill holes.
     pub fn without_appends(&self) -> Self {
         let mut log = self.clone();

@@ -70,7 +70,7 @@ pub use log::Log;
 pub use read::end::End;
 pub use read::entry::{Entry, EntryKind};
 pub use read::follow::Follower;
-pub use read::streams::{MergedEntry, MergedReader, StreamReader};
+pub use read::streams::{MergedEntry, MergedReader, PassedWrite, StreamReader};
 pub use read::subscription::Subscription;
 pub use read::time::{CLOCKS_APART_MAX, agreed_by_machines, agreed_time};
 pub use trim::TrimError;

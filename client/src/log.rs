@@ -70,6 +70,8 @@ pub struct Log {
     pub(crate) reads_outdated: bool,
     /// Set by [`Log::without_appends`].
     pub(crate) refuses_appends: bool,
+    /// Set by [`Log::append_passable`].
+    pub(crate) has_passable_appends: bool,
     /// `None` in background tasks, which must not keep the client alive.
     _user: Option<Arc<DropGuard>>,
 }
@@ -147,6 +149,7 @@ impl Log {
             calls: Arc::new(calls),
             reads_outdated: false,
             refuses_appends: false,
+            has_passable_appends: false,
             _user: Some(user),
         }
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use milonga_client::{End, Log, Subscription, Unavailable};
+use milonga_client::{End, Log, PassedWrite, Subscription, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Moment, run_unpaused};
 use milonga_wire::{Backpointers, Position, SpaceClass, Span, StreamId, StreamLink};
@@ -289,6 +289,13 @@ impl Objects {
     /// [`PlayError`]: objects keep their positions, at most up to the failure. An object that
     /// stopped at a record of its own stream is not an error here; reads of it return that.
     pub async fn sync(&self) -> Result<End, PlayError> {
+        let end = self.sync_acknowledged().await?;
+        self.await_passed(None, end.counter).await?;
+        Ok(end)
+    }
+
+    /// Like [`Objects::sync`], but objects may lack own writes in progress (LAG-1).
+    pub(crate) async fn sync_acknowledged(&self) -> Result<End, PlayError> {
         self.catch_up(None).await?;
         let end = self.round().await?;
         self.catch_up_directory().await?;
@@ -300,7 +307,43 @@ impl Objects {
         self.catch_up(Some(object)).await?;
         let end = self.round().await?;
         self.catch_up_directory().await?;
+        self.await_passed(Some(object.stream), end.counter).await?;
         Ok(end)
+    }
+
+    /// Applies the writes below `end` that replay has passed: that of a stream, or all (LAG-3).
+    pub(crate) async fn await_passed(
+        &self,
+        stream: Option<StreamId>,
+        end: Position,
+    ) -> Result<(), PlayError> {
+        let is_due = |it: &PassedWrite| {
+            stream.is_none_or(|stream| stream == it.stream()) && it.span().start < end
+        };
+        let due = self.replay_state().passed.select(is_due);
+        if due.is_empty() {
+            return Ok(());
+        }
+
+        let objects = self.clone();
+        run_unpaused(Box::pin(async move {
+            // Under the lock, this wait would hold up all other objects.
+            join_all(due.iter().map(|it| it.wait(objects.log()))).await;
+
+            let spans: BTreeSet<_> = due.iter().map(|it| (it.term(), it.span())).collect();
+            let is_due = |it: &PassedWrite| spans.contains(&(it.term(), it.span()));
+            let applied = async {
+                objects
+                    .shared
+                    .player
+                    .lock()
+                    .await
+                    .catch_up_passed(is_due)
+                    .await
+            };
+            objects.announce_after(applied).await
+        }))
+        .await
     }
 
     /// REMOVED-1: a copy of the directory that a trim has overtaken has missed removals.
@@ -599,9 +642,14 @@ impl Objects {
         self.follow_losses(&shared.log.layout().await?.layout).await;
         // Under the lock, these waits would delay own updates that are written already.
         self.wait_for_large_updates().await;
-        shared.subscription.wait_for_own_writes(end).await;
+        if self.replay_state().may_pass_writes() {
+            shared.subscription.wait_for_unpassable_writes(end).await;
+        } else {
+            shared.subscription.wait_for_own_writes(end).await;
+        }
 
         let mut player = shared.player.lock().await;
+        player.catch_up_passed(PassedWrite::has_ended).await?;
         if player.is_past(end) {
             return Ok(false);
         }
@@ -701,6 +749,9 @@ impl Objects {
             shared.subscription.add(stream);
         }
         let end = player.play_to_end().await?;
+        let is_loaded_again =
+            |it: &PassedWrite| opened.keys().any(|object| object.stream == it.stream());
+        player.catch_up_passed(is_loaded_again).await?;
         self.replay_state().played = end.counter;
         loader.learn_outcomes(&shared.replay_state);
         loader.playback.begin_with(&shared.subscription, &end);
@@ -760,7 +811,7 @@ impl Objects {
             if state.wide.is_held(stream) {
                 return None;
             }
-            let behind = state.next_position(typed);
+            let behind = state.next_position(stream, typed);
             typed.copy_with(convert(typed.state.clone()), behind.min(position))
         };
 

@@ -60,6 +60,15 @@ pub trait Object: Default + Send + 'static {
     /// Bytes of the largest update, as encoded. A type may only lower it.
     const UPDATE_BYTES_MAX: usize = crate::codec::UPDATE_BYTES_MAX;
 
+    /// Set this for a type that gets bulk data through [`View::update_batch`](crate::View::update_batch).
+    ///
+    /// A process replays all its objects in one order, so each read and update waits for the
+    /// writes that the process has begun before it. With this set, the other objects go on while
+    /// such a batch is being written, and only its own object lags behind. Reads, transactions and
+    /// snapshots of that object still wait for it. But after a sync of another object,
+    /// [`View::read_local`](crate::View::read_local) may lack a batch whose call has not returned.
+    const MAY_LAG: bool = false;
+
     /// An update, as encoded in the log; usually an enum. It may only grow at its end, and the
     /// meaning of a variant must never change once a log contains it.
     type Update: Serialize + DeserializeOwned;

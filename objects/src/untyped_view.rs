@@ -172,7 +172,7 @@ impl UntypedView {
         let (mut image, steps, unsaved) = {
             let state = self.lock_for_snapshot().await?;
             let object = state.any_playable(&self.object)?;
-            let behind = state.next_position(object);
+            let behind = state.next_position(self.object.stream, object);
             let (items, steps) = if in_steps {
                 object.begin_snapshot()
             } else {

@@ -120,7 +120,8 @@ impl<O: Object> View<O> {
 
     /// All records below this position were replayed here.
     pub fn played(&self) -> Position {
-        self.objects().replay_state().played
+        let state = self.objects().replay_state();
+        state.passed.limit(self.stream(), state.played)
     }
 
     /// Position of the last update that this copy has applied.
@@ -138,6 +139,17 @@ impl<O: Object> View<O> {
     /// [`PlayError`]: the object keeps its position, at most up to the failure.
     pub async fn sync(&self) -> Result<(), PlayError> {
         self.untyped.sync().await
+    }
+
+    /// Waits until this copy has reached the position that the other objects have now. So one sync
+    /// can serve linearizable reads of many objects. Only a type with [`Object::MAY_LAG`] needs it.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn catch_up(&self) -> Result<(), PlayError> {
+        self.objects()
+            .await_passed(Some(self.stream()), Position(u64::MAX))
+            .await
     }
 
     /// Reads the state, with everything acknowledged before this call applied.
@@ -424,7 +436,11 @@ impl<O: Object> View<O> {
         let log = self.objects().log_for(space);
         let streams = [self.stream()];
         let waiter = OutcomeWaiter::new(self);
-        let appended = log.append_in_order(records, &streams).await;
+        let appended = if O::MAY_LAG {
+            log.append_passable(records, self.stream()).await
+        } else {
+            log.append_in_order(records, &streams).await
+        };
 
         // An update that cannot be replayed blocks all later ones, too.
         let mut stuck = None;

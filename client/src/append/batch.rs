@@ -195,8 +195,12 @@ impl<'a> BatchAppend<'a> {
                     let slices = self.cut_slices(&decided, &token, from);
                     let part = from as usize..to as usize;
                     let readers = &self.log.shared.own_readers;
-                    let own =
-                        readers.begin(&token, self.stamp.plus(from), &self.records[part.clone()]);
+                    let own = readers.begin(
+                        &token,
+                        self.stamp.plus(from),
+                        &self.records[part.clone()],
+                        self.log.has_passable_appends,
+                    );
                     let is_whole = token.count as usize == self.records.len();
                     self.time_ms = is_whole.then_some(token.time_ms);
                     self.before = is_whole.then_some(StreamsBefore {

@@ -5,6 +5,7 @@
 //! ones are written (SUB-7).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -31,15 +32,32 @@ pub(crate) struct OwnAppends(Mutex<KeptAppends>);
 #[derive(Default)]
 struct KeptAppends {
     streams: BTreeSet<StreamId>,
-    /// Writes and reads in progress by their first position, each with the end of its positions,
-    /// and the signal of its own end.
-    in_flight: BTreeMap<(Term, Position), (Position, CancellationToken)>,
+    /// Writes and reads in progress, by their first positions.
+    in_flight: BTreeMap<(Term, Position), Transfer>,
     /// The records below this position have been requested, if the reader needs them.
     requested_below: (Term, Position),
     written: BTreeMap<(Term, Position), Arc<KeptBatch>>,
     bytes: usize,
     /// Runs before the next request for a token of one of the streams.
     before_token: Option<Box<dyn FnOnce() + Send>>,
+}
+
+/// A write or a read in progress.
+struct Transfer {
+    span: Span,
+    ended: CancellationToken,
+    /// Set for a write that readers may pass.
+    passable: Option<Arc<WriteProgress>>,
+}
+
+/// The write of the records of one token.
+pub(crate) struct WriteProgress {
+    pub(crate) batch: Arc<KeptBatch>,
+    pub(crate) ended: CancellationToken,
+    /// Set before it ends, if all records are in the log at the positions of the token.
+    pub(crate) is_stored: AtomicBool,
+    /// Set once a reader has given up waiting for it.
+    pub(crate) is_overdue: AtomicBool,
 }
 
 /// Records at consecutive positions.
@@ -56,9 +74,8 @@ pub(crate) struct KeptBatch {
 
 /// A write that readers wait for, until it is dropped.
 pub(crate) struct OwnWrite {
-    batch: Arc<KeptBatch>,
+    progress: Arc<WriteProgress>,
     readers: Vec<Arc<OwnAppends>>,
-    ended: CancellationToken,
 }
 
 /// A read of other clients' records that the reader waits for, until it is dropped.
@@ -93,7 +110,13 @@ impl OwnReaders {
 
     /// Notes that `records` are written at the positions of `token`; `None` if no reader has any of
     /// their streams.
-    pub(crate) fn begin(&self, token: &Token, stamp: Stamp, records: &[Bytes]) -> Option<OwnWrite> {
+    pub(crate) fn begin(
+        &self,
+        token: &Token,
+        stamp: Stamp,
+        records: &[Bytes],
+        is_passable: bool,
+    ) -> Option<OwnWrite> {
         let streams = || token.streams.iter().map(|link| link.stream);
         let is_concerned = |reader: &Arc<OwnAppends>| {
             let kept = reader.0.lock();
@@ -124,28 +147,47 @@ impl OwnReaders {
             records: records.to_vec(),
         });
 
-        let ended = CancellationToken::new();
-        for reader in &readers {
-            let write = (batch.span.end, ended.clone());
-            reader.0.lock().in_flight.insert(batch.key(), write);
-        }
-        Some(OwnWrite {
+        let progress = Arc::new(WriteProgress {
             batch,
-            readers,
-            ended,
-        })
+            ended: CancellationToken::new(),
+            is_stored: AtomicBool::new(false),
+            is_overdue: AtomicBool::new(false),
+        });
+        for reader in &readers {
+            let write = Transfer {
+                span: progress.batch.span,
+                ended: progress.ended.clone(),
+                passable: (is_passable && token.streams.len() == 1).then(|| Arc::clone(&progress)),
+            };
+            reader
+                .0
+                .lock()
+                .in_flight
+                .insert(progress.batch.key(), write);
+        }
+        Some(OwnWrite { progress, readers })
+    }
+}
+
+impl WriteProgress {
+    /// The first stream of its records.
+    pub(crate) fn stream(&self) -> StreamId {
+        self.batch.streams[0].stream
     }
 }
 
 impl OwnWrite {
     /// Hands the records to the readers if all are in the log, at the positions of their token.
     pub(crate) fn finish(self, positions: &[Option<Position>]) {
-        let issued = self.batch.span.positions().map(Some);
+        let batch = &self.progress.batch;
+        let issued = batch.span.positions().map(Some);
         if !issued.eq(positions.iter().copied()) {
             return;
         }
+
+        self.progress.is_stored.store(true, Ordering::Relaxed);
         for reader in &self.readers {
-            reader.0.lock().keep(Arc::clone(&self.batch));
+            reader.0.lock().keep(Arc::clone(batch));
         }
     }
 }
@@ -153,9 +195,9 @@ impl OwnWrite {
 impl Drop for OwnWrite {
     fn drop(&mut self) {
         for reader in &self.readers {
-            reader.0.lock().in_flight.remove(&self.batch.key());
+            reader.0.lock().in_flight.remove(&self.progress.batch.key());
         }
-        self.ended.cancel();
+        self.progress.ended.cancel();
     }
 }
 
@@ -191,7 +233,12 @@ impl OwnAppends {
         let (first, end) = (*positions.first()?, positions.last()?.next());
 
         let ended = CancellationToken::new();
-        kept.in_flight.insert((term, first), (end, ended.clone()));
+        let read = Transfer {
+            span: Span::new(first, end),
+            ended: ended.clone(),
+            passable: None,
+        };
+        kept.in_flight.insert((term, first), read);
         kept.requested_below = (term, end);
         Some(AheadRead {
             positions,
@@ -219,29 +266,82 @@ impl OwnAppends {
         self.0.lock().streams.remove(&stream);
     }
 
-    /// Waits for the writes and reads of `term` below `end`. Those that take longer than `limit`
-    /// are left to the reader from then on: their callers may have paused.
+    /// Waits for the writes and reads of `term` below `end`, except the passable writes that
+    /// `is_passed` selects.
     pub(crate) async fn wait_below(
         &self,
         term: Term,
         end: Position,
+        is_passed: impl Fn(StreamId, Span) -> bool,
+        clock: &Clock,
+        limit: Duration,
+    ) {
+        let is_needed = |it: &Transfer| {
+            it.passable
+                .as_ref()
+                .is_none_or(|write| !is_passed(write.stream(), it.span))
+        };
+        self.wait_for(term, end, is_needed, clock, limit).await;
+    }
+
+    /// Waits for the writes and reads of `term` at `positions`, which must ascend.
+    pub(crate) async fn wait_at(
+        &self,
+        term: Term,
+        positions: &[Position],
+        clock: &Clock,
+        limit: Duration,
+    ) {
+        let end = positions.last().map_or(Position::FIRST, |it| it.next());
+        let is_needed = |it: &Transfer| {
+            let below = positions.partition_point(|position| *position < it.span.start);
+            positions.get(below).is_some_and(|next| *next < it.span.end)
+        };
+        self.wait_for(term, end, is_needed, clock, limit).await;
+    }
+
+    /// Transfers that take longer than `limit` are left to the reader from then on: their callers
+    /// may have paused.
+    async fn wait_for(
+        &self,
+        term: Term,
+        end: Position,
+        is_needed: impl Fn(&Transfer) -> bool,
         clock: &Clock,
         limit: Duration,
     ) {
         let keys = (term, Position::FIRST)..(term, end);
         let newest = || {
             let kept = self.0.lock();
-            let (_, (_, ended)) = kept.in_flight.range(keys.clone()).next_back()?;
-            Some(ended.clone())
+            let (_, newest) = kept
+                .in_flight
+                .range(keys.clone())
+                .rfind(|(_, it)| is_needed(it))?;
+            Some(newest.ended.clone())
         };
         let all = async {
-            while let Some(write) = newest() {
-                write.cancelled().await;
+            while let Some(transfer) = newest() {
+                transfer.cancelled().await;
             }
         };
+
         if newest().is_some() && clock.within(limit, all).await.is_err() {
-            self.0.lock().in_flight.retain(|key, _| !keys.contains(key));
+            let mut kept = self.0.lock();
+            kept.in_flight.retain(|key, it| {
+                let is_overdue = keys.contains(key) && is_needed(it);
+                if is_overdue && let Some(write) = &it.passable {
+                    write.is_overdue.store(true, Ordering::Relaxed);
+                }
+                !is_overdue
+            });
         }
+    }
+
+    /// The write in progress that has exactly the positions of `span`, if it may be passed.
+    pub(crate) fn find_passable(&self, term: Term, span: Span) -> Option<Arc<WriteProgress>> {
+        let kept = self.0.lock();
+        let found = kept.in_flight.get(&(term, span.start));
+        found.filter(|it| it.span == span)?.passable.clone()
     }
 
     /// The batch that holds `position`.
@@ -280,7 +380,7 @@ impl KeptAppends {
             .range((term, Position::FIRST)..=(term, position));
         below
             .next_back()
-            .is_some_and(|(_, (end, _))| position < *end)
+            .is_some_and(|(_, it)| it.span.contains(position))
             || self.find(term, position).is_some()
     }
 

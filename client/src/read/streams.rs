@@ -11,6 +11,7 @@
 mod bulk;
 mod listed;
 mod merge;
+mod passed;
 mod pick;
 mod reader;
 mod scan;
@@ -24,6 +25,7 @@ pub use self::reader::StreamReader;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::Entry;
+pub use passed::PassedWrite;
 
 impl Log {
     /// Reads the records of `stream` in `span`, batch by batch. Like [`Log::read_stream`], for

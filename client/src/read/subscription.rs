@@ -92,6 +92,11 @@ impl Subscription {
         self.registration.lock().contains(stream)
     }
 
+    /// The number of its streams.
+    pub fn stream_count(&self) -> usize {
+        self.registration.lock().stream_count()
+    }
+
     /// Removes a stream.
     pub fn remove(&self, stream: StreamId) {
         if let Some(own) = &self.own {
@@ -227,10 +232,26 @@ impl Subscription {
     /// Waits for this client's own writes below `end`, as a reader would. For callers that hold a
     /// lock while they read.
     pub async fn wait_for_own_writes(&self, end: &End) {
+        self.wait_for_writes(end, |_, _| false).await;
+    }
+
+    /// Like [`Subscription::wait_for_own_writes`], except for those that
+    /// [`MergedReader::pass_own_writes`] can pass.
+    pub async fn wait_for_unpassable_writes(&self, end: &End) {
+        let is_passed = |stream, span| {
+            let registration = self.registration.lock();
+            registration.covers(end.term, end.counter)
+                && registration.has_only(stream, span, end.counter)
+        };
+        self.wait_for_writes(end, is_passed).await;
+    }
+
+    async fn wait_for_writes(&self, end: &End, is_passed: impl Fn(StreamId, Span) -> bool) {
         if let Some(own) = &self.own {
             let clock = &self.log.host().clock;
             let limit = self.log.options.hole_wait_max;
-            own.wait_below(end.term, end.counter, clock, limit).await;
+            own.wait_below(end.term, end.counter, is_passed, clock, limit)
+                .await;
         }
     }
 

@@ -7,6 +7,7 @@
 pub(crate) mod any_object;
 pub(crate) mod checked_objects;
 pub(crate) mod followers;
+pub(crate) mod lag;
 pub(crate) mod losses;
 pub(crate) mod pending_outcomes;
 pub(crate) mod player;
@@ -17,6 +18,8 @@ pub(crate) mod wide_inputs;
 
 #[cfg(test)]
 pub(crate) mod faulty_type_tests;
+#[cfg(test)]
+mod lag_tests;
 #[cfg(test)]
 pub(crate) mod paused_tests;
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Replays the objects of a [`ReplayState`]: feeds it records, and whatever else it needs to go on.
 
+mod passed_writes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,7 +128,8 @@ impl Player {
     pub(crate) fn add(&mut self, stream: StreamId, object: Box<dyn AnyObject>) {
         let mut state = self.replay_state.lock();
         state.insert(stream, object);
-        self.playback.set_streams(state.streams());
+        self.playback
+            .add_streams(state.start_of(stream).map(|it| (stream, it)));
     }
 
     /// Adds an object from its newest snapshot that holds nothing at or above `limit`, or else from
@@ -183,10 +186,15 @@ impl Player {
     /// Takes over the objects of `other`. Both must have been replayed up to the same end.
     pub(crate) fn merge(&mut self, other: Self) {
         let theirs = std::mem::replace(&mut *other.replay_state.lock(), ReplayState::new(None));
+        let added: Vec<_> = theirs.streams().map(|(stream, _)| stream).collect();
+
         let mut state = self.replay_state.lock();
         state.merge(theirs);
         self.playback.merge(&other.playback);
-        self.playback.set_streams(state.streams());
+        let starts = added
+            .into_iter()
+            .filter_map(|it| Some((it, state.start_of(it)?)));
+        self.playback.add_streams(starts);
     }
 
     /// Stops reading streams of unloaded objects. Only the player adds streams, so comparing the
@@ -207,7 +215,9 @@ impl Player {
 
     /// Replays up to a confirmed end.
     pub(crate) async fn play(&mut self, end: &End) -> Result<(), PlayError> {
+        self.catch_up_before(end.term).await?;
         self.playback.begin(end);
+        self.pass_own_writes();
         while self.play_batch().await? {}
         Ok(())
     }
@@ -230,6 +240,10 @@ impl Player {
         own: &OwnRecords,
         term: Term,
     ) -> Result<bool, PlayError> {
+        if let [stream] = own.streams[..] {
+            self.catch_up_own(stream, own.first()).await?;
+        }
+
         let Some(time_ms) = own.appended.time_ms else {
             return Ok(false);
         };
@@ -286,7 +300,9 @@ impl Player {
         own: Position,
         before: &StreamsBefore,
     ) -> Result<(), PlayError> {
+        self.catch_up_before(before.term).await?;
         self.playback.begin_below(own, before).await?;
+        self.pass_own_writes();
         while self.play_batch().await? {}
         Ok(())
     }
@@ -408,6 +424,7 @@ impl Player {
                         self.stop_or_fail(&[object.stream], of, why)
                     }
                 },
+                MissingInput::PassedWrite(stream) => self.await_passed(stream).await,
                 MissingInput::Parts(stream) => self.await_parts(stream).await,
                 MissingInput::Place(stream, hold) => self.await_place(stream, &hold).await,
                 MissingInput::Share(stream, hold) => self.await_share(stream, &hold).await,
@@ -495,6 +512,7 @@ impl Player {
         decider.isolates_failures = self.isolates_failures;
         decider.add_restored(stream, kind, of).await?;
         decider.play_to(of, term).await?;
+        self.forget_unreached();
         self.merge(decider);
         // No applied record lies between both positions, so replay continues from the common one.
         self.playback.begin_to(end, term);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use metrics::Gauge;
 use milonga_client::{
-    End, Entry, EntryKind, Log, MergedEntry, MergedReader, StreamReader, StreamsBefore,
-    Subscription, Unavailable,
+    End, Entry, EntryKind, Log, MergedEntry, MergedReader, PassedWrite, StreamReader,
+    StreamsBefore, Subscription, Unavailable,
 };
 use milonga_host::Host;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
@@ -104,8 +104,22 @@ impl Playback {
         self.ready.clear();
     }
 
+    /// Like [`Playback::set_streams`], but keeps the others, and does not visit them.
+    pub(crate) fn add_streams(&mut self, streams: impl IntoIterator<Item = (StreamId, Position)>) {
+        for (stream, start) in streams {
+            self.streams.insert(stream, start);
+            if let Some(subscription) = &self.subscription {
+                subscription.add(stream);
+            }
+        }
+        self.stop();
+    }
+
+    /// The number of streams, with those that an abandoned load has left in the subscription.
     pub(crate) fn stream_count(&self) -> usize {
-        self.streams.len()
+        self.subscription
+            .as_ref()
+            .map_or(self.streams.len(), |it| it.stream_count())
     }
 
     /// Takes over the progress of another playback.
@@ -178,6 +192,27 @@ impl Playback {
         self.reading = Some((BatchSource::Here(reader), end, term));
     }
 
+    /// Takes own writes in progress out of the read that has just been prepared.
+    pub(crate) fn pass_own_writes(
+        &mut self,
+        may_pass: impl Fn(StreamId) -> bool,
+    ) -> Vec<PassedWrite> {
+        match &mut self.reading {
+            Some((BatchSource::Here(reader), ..)) => reader.pass_own_writes(may_pass),
+            Some(_) | None => vec![],
+        }
+    }
+
+    /// True if no further read in the term of `write` covers its positions.
+    pub(crate) fn is_beyond(&self, write: &PassedWrite) -> bool {
+        write.span().end <= self.next(write.term())
+    }
+
+    /// Marks a record of a passed write as consumed.
+    pub(crate) fn consume_passed(&mut self, position: Position) {
+        self.applied = self.applied.max(Some(position));
+    }
+
     /// Lets the subscription forget what was consumed.
     pub(crate) fn release_consumed(&self) {
         if let Some(subscription) = &self.subscription {
@@ -242,7 +277,8 @@ impl Playback {
                 Ok(true)
             }
             Ok(None) => {
-                (self.played, self.term) = (end, term);
+                // A step back would cover the writes that were passed once more.
+                (self.term, self.played) = (self.term, self.played).max((term, end));
                 self.release_consumed();
                 self.set_lag(0);
                 self.reading = None;

@@ -1,7 +1,7 @@
 //! Objects that are replayed together, and the effect of each record on them. Pure.
 //!
 //! - O7 All objects here are at the same position of the log, so they decide a transaction like
-//!   every other replica.
+//!   every other replica. `lag.rs` has the one exception.
 //! - O8 A transaction takes place in all objects that it writes, or in none.
 //! - REMOVED-2 The copy of a named object decides for other objects only while the directory lists
 //!   it. Once the units have forgotten its stream, nothing else shows that it has missed records.
@@ -21,6 +21,7 @@ use crate::error::PlayError;
 use crate::image::ImageReader;
 use crate::replay::any_object::{AnyObject, TypedObject};
 use crate::replay::checked_objects::CheckedObjects;
+use crate::replay::lag::PassedWrites;
 use crate::replay::pending_outcomes::PendingOutcomes;
 use crate::replay::wide_inputs::{PassedHold, WideInputs};
 use crate::wide::groups::GroupHold;
@@ -45,6 +46,7 @@ pub(crate) struct ReplayState {
     /// published nor known here. Each has the streams of its record.
     open: BTreeMap<(Position, StreamId), Vec<StreamId>>,
     pub(crate) wide: WideInputs,
+    pub(crate) passed: PassedWrites,
     pub(crate) checked: CheckedObjects,
     /// The time of the record that is being applied.
     time_ms: u64,
@@ -90,6 +92,8 @@ pub(crate) enum MissingInput {
     /// The object that alone decides the transaction at this position. Only another one of the same
     /// stream is loaded.
     Object(Position, ObjectId),
+    /// The write to this stream that replay has passed (LAG-2).
+    PassedWrite(StreamId),
 }
 
 impl ReplayState {
@@ -103,6 +107,7 @@ impl ReplayState {
             unpublished: BTreeMap::new(),
             open: BTreeMap::new(),
             wide: WideInputs::default(),
+            passed: PassedWrites::default(),
             checked: CheckedObjects::default(),
             time_ms: 0,
             images: BTreeMap::new(),
@@ -127,6 +132,7 @@ impl ReplayState {
             all.retain(|object| object.kind() != named.kind);
             if all.is_empty() {
                 self.objects.remove(&named.stream);
+                self.passed.remove(named.stream);
                 self.open.retain(|(_, stream), _| *stream != named.stream);
             }
         }
@@ -161,11 +167,16 @@ impl ReplayState {
 
     /// Streams of all objects, each with the position from which it is needed.
     pub(crate) fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, Position)> {
-        let from =
-            |objects: &Vec<Box<dyn AnyObject>>| objects.iter().map(|object| object.start()).min();
         self.objects
             .iter()
-            .map(move |(stream, objects)| (*stream, from(objects).unwrap_or(Position::FIRST)))
+            .map(|(stream, objects)| (*stream, first_start(objects)))
+    }
+
+    /// The position from which `stream` is needed, if it is.
+    pub(crate) fn start_of(&self, stream: StreamId) -> Option<Position> {
+        self.objects
+            .get(&stream)
+            .map(|objects| first_start(objects))
     }
 
     /// True if an object of any of `streams` is loaded.
@@ -174,10 +185,10 @@ impl ReplayState {
     }
 
     /// Everything below this position is in `object`, and nothing at or above it.
-    pub(crate) fn next_position(&self, object: &dyn AnyObject) -> Position {
+    pub(crate) fn next_position(&self, stream: StreamId, object: &dyn AnyObject) -> Position {
         let applied = self.applied.map_or(Position::FIRST, Position::next);
         // A snapshot may hold more than what was applied here, if no object got a record after it.
-        applied.max(object.start())
+        self.passed.limit(stream, applied).max(object.start())
     }
 
     pub(crate) fn object(&self, named: &ObjectId) -> Option<&dyn AnyObject> {
@@ -257,6 +268,13 @@ impl ReplayState {
             self.applied
         );
 
+        if let Some(lagging) = links
+            .iter()
+            .find(|it| self.passed.lags_at(it.stream, position))
+        {
+            return Err(MissingInput::PassedWrite(lagging.stream));
+        }
+
         let mine = self.session.is_none_or(|session| session == stamp.session);
         self.apply_wide_below(position, None)?;
         self.time_ms = time_ms;
@@ -283,6 +301,34 @@ impl ReplayState {
             self.decisions.pop_first();
         }
         Ok(())
+    }
+
+    /// False while replay must wait for all own writes. The transaction of a hold may lie below
+    /// one, without a record in its stream (LAG-2).
+    pub(crate) fn may_pass_writes(&self) -> bool {
+        self.wide.holds.is_empty() && !self.passed.is_banned()
+    }
+
+    /// Applies a record of a write that replay has passed.
+    pub(crate) fn apply_passed(
+        &mut self,
+        position: Position,
+        time_ms: u64,
+        links: &[StreamLink],
+        payload: &[u8],
+    ) {
+        let record = ObjectRecord::parse(payload);
+        self.for_each_object(links, position, |object| {
+            object.note_time(time_ms);
+            match record {
+                Ok(ObjectRecord::Update(update)) => object.update(position, true, None, update),
+                // No other record can be applied out of order, so the object is loaded again.
+                Ok(_) | Err(_) => object.stop(PlayError::Lost(position)),
+            }
+        });
+
+        self.note_changed(position, links);
+        self.applied = self.applied.max(Some(position));
     }
 
     fn apply_record(
@@ -416,6 +462,10 @@ impl ReplayState {
         term: Option<Term>,
     ) -> Result<(), MissingInput> {
         while let Some(position) = self.wide.first_due(end, term) {
+            if let Some(lagging) = self.passed.any_below(position) {
+                return Err(MissingInput::PassedWrite(lagging));
+            }
+
             if let Some((commit, writer)) = self.wide.take_checks(position)
                 && let Some(verdict) = self.decide(position, &commit)
             {
@@ -751,8 +801,10 @@ impl ReplayState {
         }
 
         let loaded = |number: u32| {
-            let object = self.object(commit.object(number))?;
-            must_apply(object, position).then_some(object)
+            let named = commit.object(number);
+            let object = self.object(named)?;
+            let is_here = !self.passed.lags_at(named.stream, position);
+            (must_apply(object, position) && is_here).then_some(object)
         };
         if let Some(once) = &commit.once {
             let key_holder = loaded(commit.writes[0].object)?;
@@ -843,6 +895,14 @@ impl ReplayState {
             }
         }
     }
+}
+
+fn first_start(objects: &[Box<dyn AnyObject>]) -> Position {
+    objects
+        .iter()
+        .map(|it| it.start())
+        .min()
+        .unwrap_or(Position::FIRST)
 }
 
 fn typed_ref<O: Object>(object: &dyn AnyObject) -> Option<&TypedObject<O>> {

@@ -286,7 +286,10 @@ async fn a_snapshot_that_was_written_slowly_hides_no_newer_one() {
     let (as_of, image) = {
         let replay_state = objects.replay_state();
         let object = replay_state.object(map.named()).unwrap();
-        (replay_state.next_position(object), object.snapshot())
+        (
+            replay_state.next_position(map.stream(), object),
+            object.snapshot(),
+        )
     };
     map.put("k", "2").await.unwrap();
     let newer = map.snapshot().await.unwrap();

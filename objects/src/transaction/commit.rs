@@ -374,13 +374,13 @@ impl TransactionBuilder {
             if skips_sync || self.isolation == Isolation::WriteWrite {
                 self.objects.catch_up(None).await?;
             } else {
-                self.objects.sync().await?;
+                self.objects.sync_acknowledged().await?;
             }
 
             let mut attempt = self.run_body(&mut body, &mut extensions).await;
             let is_checked = matches!(&attempt, Ok((_, Some(prepared))) if prepared.is_checked);
             if skips_sync && !is_checked {
-                self.objects.sync().await?;
+                self.objects.sync_acknowledged().await?;
                 attempt = self.run_body(&mut body, &mut extensions).await;
             }
 
@@ -455,9 +455,17 @@ impl TransactionBuilder {
         body: &mut impl FnMut(&mut Transaction<'_>) -> Result<T, E>,
         extensions: &mut TransactionExtensions,
     ) -> Result<(T, Option<PreparedTransaction>), TransactError<E>> {
+        let mut ban = None;
         loop {
-            let attempt = self.run_body_once(body, extensions);
-            if !extensions.end_run(&self.objects).await? {
+            let mut has_met_lag = false;
+            let attempt = self.run_body_once(body, extensions, &mut has_met_lag);
+            let has_fetched = extensions.end_run(&self.objects).await?;
+
+            if has_met_lag {
+                // Without the ban, some busy object might lag at each attempt.
+                ban.get_or_insert_with(|| self.objects.replay_state().passed.ban());
+                self.objects.await_passed(None, Position(u64::MAX)).await?;
+            } else if !has_fetched {
                 return attempt;
             }
         }
@@ -468,6 +476,7 @@ impl TransactionBuilder {
         &self,
         body: &mut impl FnMut(&mut Transaction<'_>) -> Result<T, E>,
         extensions: &mut TransactionExtensions,
+        has_met_lag: &mut bool,
     ) -> Result<(T, Option<PreparedTransaction>), TransactError<E>> {
         let state = self.objects.replay_state();
         let mut transaction = Transaction::new(&state, self.isolation);
@@ -475,6 +484,7 @@ impl TransactionBuilder {
         let as_of = transaction.as_of();
         let value = body(&mut transaction);
         *extensions = std::mem::take(&mut transaction.extensions);
+        *has_met_lag = transaction.has_met_lag;
 
         let value = value.map_err(TransactError::Body)?;
         let expected = transaction.expected();

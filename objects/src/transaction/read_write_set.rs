@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use milonga_client::Unavailable;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use milonga_wire::{Caller, Position, SpaceClass, StreamId};
 
@@ -210,6 +211,8 @@ pub struct Transaction<'a> {
     pub(crate) extensions: TransactionExtensions,
     /// False once something was read that no check protects.
     pub(crate) is_checked: bool,
+    /// True once an object was read that lags behind the others (LAG-3).
+    pub(crate) has_met_lag: bool,
 }
 
 impl<'a> Transaction<'a> {
@@ -225,6 +228,7 @@ impl<'a> Transaction<'a> {
             writes: Writes::default(),
             extensions: TransactionExtensions::default(),
             is_checked: true,
+            has_met_lag: false,
         }
     }
 
@@ -258,8 +262,7 @@ impl<'a> Transaction<'a> {
         part: ObjectPart,
         read: impl FnOnce(&O) -> T,
     ) -> Result<T, PlayError> {
-        let replay_state = self.replay_state;
-        let typed = replay_state.playable::<O>(object.named())?;
+        let state = self.current_state(object)?;
         let seen = self.version_of(object.named(), &part);
         let number = self.writes.number(object.named());
 
@@ -276,7 +279,17 @@ impl<'a> Transaction<'a> {
                 });
             }
         }
-        Ok(read(&typed.state))
+        Ok(read(state))
+    }
+
+    /// The state of an object as of [`Transaction::as_of`]. If it lags, the body runs again.
+    fn current_state<O: Object>(&mut self, object: &View<O>) -> Result<&'a O, PlayError> {
+        if self.replay_state.passed.of(object.stream()).is_some() {
+            self.has_met_lag = true;
+            let why = "an object waits for a write of this process".to_owned();
+            return Err(Unavailable::Protocol(why).into());
+        }
+        self.state_of(object)
     }
 
     /// Borrows the state of an object as it was before this transaction. The state may be old, so
@@ -325,9 +338,7 @@ impl<'a> Transaction<'a> {
         read: impl FnOnce(&O) -> T,
     ) -> Result<T, PlayError> {
         self.is_checked = false;
-        Ok(read(
-            &self.replay_state.playable::<O>(object.named())?.state,
-        ))
+        Ok(read(self.current_state(object)?))
     }
 
     fn version_of(&self, object: &ObjectId, part: &ObjectPart) -> PartVersion {

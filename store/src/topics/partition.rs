@@ -677,6 +677,7 @@ impl Partition {
 
 impl Object for Partition {
     const KIND: &'static str = "kafka-partition";
+    const MAY_LAG: bool = true;
     type Update = PartitionUpdate;
     /// The offset of the first record appended, or the first offset kept after a trim.
     type Outcome = Result<u64, KafkaError>;

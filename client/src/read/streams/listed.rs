@@ -6,7 +6,7 @@ use std::sync::Arc;
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
-use crate::append::own::OwnAppends;
+use crate::append::own::{KeptBatch, OwnAppends};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
@@ -105,11 +105,13 @@ impl ListedReader {
         let mut kept = vec![];
         if let Some(((own, term), last)) = self.own.as_ref().zip(positions.last()) {
             let limit = log.options.hole_wait_max;
-            own.wait_below(*term, last.next(), &log.host().clock, limit)
+            own.wait_at(*term, &positions, &log.host().clock, limit)
                 .await;
             own.note_requested(*term, last.next());
             positions.retain(|position| {
-                let found = own_entry(own, *term, *position);
+                let found = own
+                    .find(*term, *position)
+                    .map(|it| own_entry(&it, *position));
                 let is_foreign = found.is_none();
                 kept.extend(found);
                 is_foreign
@@ -157,15 +159,14 @@ impl StreamPart {
     }
 }
 
-fn own_entry(own: &OwnAppends, term: Term, position: Position) -> Option<Entry> {
-    let batch = own.find(term, position)?;
+pub(super) fn own_entry(batch: &KeptBatch, position: Position) -> Entry {
     let index = position.since(batch.span.start);
     let kind = EntryKind::Data {
-        term,
+        term: batch.term,
         stamp: batch.stamp.plus(index as u32),
         time_ms: batch.time_ms,
         streams: batch.streams.clone(),
         payload: batch.records[index as usize].clone(),
     };
-    Some(Entry { position, kind })
+    Entry { position, kind }
 }

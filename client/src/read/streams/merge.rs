@@ -13,6 +13,7 @@ use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
 use super::bulk::names_all_from;
 use super::listed::{ListedReader, StreamPart};
+use super::passed::PassedWrite;
 use super::reader::StreamReader;
 use super::scan::SCAN_POSITIONS;
 use crate::append::own::OwnAppends;
@@ -87,6 +88,28 @@ impl MergedReader {
             listed_lane: MergeLane::default(),
             readers: vec![],
         }
+    }
+
+    /// Leaves out each stream whose only unread records are those of one
+    /// [`Log::append_passable`] in progress, if `may_pass` agrees. Returns those writes: the caller
+    /// must get their entries from them.
+    ///
+    /// It has an effect only before the first read, and only for the reader of a
+    /// [`Log::subscribe_as_writer`].
+    pub fn pass_own_writes(&mut self, may_pass: impl Fn(StreamId) -> bool) -> Vec<PassedWrite> {
+        let find = |part: &StreamPart| {
+            let (own, term) = self.own.as_ref()?;
+            let [span] = part.positions.as_deref()? else {
+                return None;
+            };
+            let write = PassedWrite(own.find_passable(*term, *span)?);
+            (write.stream() == part.stream && may_pass(part.stream)).then_some(write)
+        };
+
+        let mut passed = vec![];
+        self.parts
+            .retain(|part| find(part).map(|it| passed.push(it)).is_none());
+        passed
     }
 
     /// The next entries, at least one, or `None` at the end.

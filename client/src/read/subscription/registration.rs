@@ -67,6 +67,10 @@ impl Registration {
         self.known.keys().chain(self.pending.keys()).copied()
     }
 
+    pub(super) fn stream_count(&self) -> usize {
+        self.known.len() + self.pending.len()
+    }
+
     pub(super) fn contains(&self, stream: StreamId) -> bool {
         self.known.contains_key(&stream) || self.pending.contains_key(&stream)
     }
@@ -91,7 +95,7 @@ impl Registration {
 
     /// True if starting over takes far fewer changes than are waiting.
     pub(super) fn has_excess_changes(&self) -> bool {
-        self.changes.len() > 2 * (self.known.len() + self.pending.len()) + PAGE_CHANGES
+        self.changes.len() > 2 * self.stream_count() + PAGE_CHANGES
     }
 
     /// The next request, and true if it has all changes.
@@ -176,6 +180,15 @@ impl Registration {
             .filter_map(|it| self.moves_of(it));
         let listed: Vec<Span> = moves.flat_map(|it| it.recent.within(needed)).collect();
         spans::union([&listed])
+    }
+
+    /// True if the user needs no positions of `stream` below `end` but those of `span`.
+    pub(super) fn has_only(&self, stream: StreamId, span: Span, end: Position) -> bool {
+        let needed = Span::new(self.needed_from.min(end), end);
+        let listed = self
+            .moves_of(stream)
+            .filter(|it| it.recent.from <= self.needed_from);
+        listed.is_some_and(|it| it.recent.within(needed).all(|unread| unread == span))
     }
 
     pub(super) fn moves_of(&self, stream: StreamId) -> Option<&StreamMoves> {

@@ -247,7 +247,8 @@ impl Watch {
                     let typed = state.typed::<RecordedMap>(stream);
                     let next = typed.and_then(|typed| typed.state.changes.front().cloned());
                     let stopped = typed.and_then(|typed| typed.stopped().cloned());
-                    let own = typed.map(|typed| (typed.changed, state.next_position(typed)));
+                    let own =
+                        typed.map(|typed| (typed.changed, state.next_position(stream, typed)));
                     (next, stopped, own)
                 };
 

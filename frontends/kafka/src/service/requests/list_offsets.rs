@@ -111,6 +111,7 @@ async fn open(
     leader_epoch: i32,
 ) -> Result<Arc<PartitionHandle>, KafkaError> {
     let partition = services.partitions.open(&topic, number).await?;
+    partition.view.catch_up().await?;
     check_leader_epoch(leader_epoch).map(|()| partition)
 }
 
