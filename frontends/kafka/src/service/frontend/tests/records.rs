@@ -4,6 +4,7 @@ use milonga_store::topics::batch::testing::gzipped;
 use milonga_store::topics::batch::{keyed_records, retain, unpack};
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use miniature::{Gate, once};
 
 use super::*;
 use crate::protocol::messages::offsets::{OffsetFetchGroup, OffsetFetchRequest};
@@ -13,6 +14,7 @@ use crate::protocol::messages::records::{
     ListOffsetsRequest, ProducePartition, ProduceRequest, ProducedPartition,
 };
 use crate::protocol::topic_id::KeyedPartitions;
+use crate::service::partitions::WRITING_PARTITIONS_MAX;
 use crate::service::requests::topic_keys::TopicTarget;
 
 fn id_of(front: &Frontend, topic: &str) -> TopicKey {
@@ -170,6 +172,100 @@ async fn the_small_batches_of_a_fetch_share_one_read_and_reach_their_own_partiti
             (&1_u64.to_be_bytes()[..], &sent[16..])
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_consumer_gets_small_batches_from_the_cache() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let (front, t, _) = two_topics(&cluster).await;
+    let first = fetch_one(&front, &t, wanted(0)).await;
+    cluster.forget();
+
+    let second = fetch_one(&front, &t, wanted(0)).await;
+
+    assert_eq!(cluster.seen("u-", "read"), 0);
+    assert_eq!(second.records.0.concat(), first.records.0.concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_fetch_that_reaches_the_end_asks_for_the_records_of_other_front_ends() {
+    for (partition_max_bytes, high_watermark) in [(1, 2), (i32::MAX, 3)] {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let other = front_end(&cluster, 2).await;
+        let (front, t, _) = two_topics(&cluster).await;
+        write(&other, "t", timed(&[1])).await.unwrap();
+        bounds(&front, "t").await;
+        front.namespace().clock().sleep(SECOND / 50).await;
+        write(&other, "t", timed(&[2])).await.unwrap();
+
+        let found = fetch_one(
+            &front,
+            &t,
+            FetchPartition {
+                partition_max_bytes,
+                ..wanted(0)
+            },
+        )
+        .await;
+
+        assert_eq!(found.high_watermark, high_watermark);
+    }
+}
+
+/// LAG-1, LAG-3. Regression: all requests waited for the bulk writes of their front end.
+#[tokio::test(start_paused = true)]
+async fn a_slow_write_delays_only_the_requests_for_its_own_partition() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let (front, t, u) = two_topics(&cluster).await;
+    let clock = front.namespace().clock();
+    let gate = Gate::new();
+    cluster.rule(once("u-00", "write", Fault::HoldReply(gate.clone())));
+
+    let others = async {
+        gate.arrived().await;
+        let produced = clock
+            .within(SECOND / 10, produce_to(&front, &u, timed(&[1])))
+            .await;
+        let end = clock.within(SECOND / 10, list_offset(&front, 10, -1)).await;
+        gate.open();
+        (produced.unwrap().base_offset, end.ok())
+    };
+    let (slow, others) =
+        futures_util::future::join(produce_to(&front, &t, timed(&[1])), others).await;
+
+    assert_eq!((slow.base_offset, others), (1, (1, None)));
+}
+
+/// Regression: a producer for 100,000 partitions overloaded the front ends until they gave up.
+#[tokio::test(start_paused = true)]
+async fn only_so_many_partitions_append_at_the_same_time() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let topics: Vec<_> = (0..WRITING_PARTITIONS_MAX + 20)
+        .map(|it| format!("t{it}"))
+        .collect();
+    for topic in &topics {
+        create(&front, topic).await;
+        bounds(&front, topic).await;
+    }
+    let gate = Gate::new();
+    let held = gate.clone();
+    cluster.rule(move |_, request| (request.verb() == "write").then(|| Fault::Hold(held.clone())));
+    cluster.forget();
+
+    let writes = topics.iter().map(|it| write(&front, it, timed(&[0])));
+    let count = async {
+        front.namespace().clock().sleep(SECOND / 10).await;
+        cluster.heal();
+        gate.open();
+        cluster.seen("q", "take tokens")
+    };
+    let (written, tokens) =
+        futures_util::future::join(futures_util::future::join_all(writes), count).await;
+
+    // A heartbeat may take one, too.
+    assert!(tokens.abs_diff(WRITING_PARTITIONS_MAX) <= 1, "{tokens}");
+    assert!(written.iter().all(|it| *it == Ok(0)));
 }
 
 /// KAFKA-32.
