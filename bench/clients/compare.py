@@ -194,7 +194,8 @@ def run_group(options, group, bed):
         if workload in CURVES:
             yield workload, trace_curves(options, bed, running, workload)
             continue
-        if group in FRONT_ENDS:
+        is_warm = workload.endswith("-cold") and workload.removesuffix("-cold") in options.workloads
+        if group in FRONT_ENDS and not is_warm:
             take_turn(options, bed, running, workload, 2 * options.seconds)
         seconds = options.seconds if group in FRONT_ENDS else options.seconds / 2
         turns = [take_turn(options, bed, running, workload, seconds) for _ in range(options.turns)]

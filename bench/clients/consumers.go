@@ -22,6 +22,15 @@ type backlog struct {
 	isUnbatched                          bool // Each record is a batch of its own.
 }
 
+var smallBatches = backlog{partitions: 16, recordsEach: 2000, recordBytes: 128, isUnbatched: true}
+
+// prepare fills the topic without reading it, so no server has it in a cache of its own.
+func (b backlog) prepare() {
+	start, _ := begin()
+	b.fill()
+	report(b.partitions*b.recordsEach, start, []time.Duration{time.Since(start)})
+}
+
 // fill writes the records, unless an earlier run has.
 func (b backlog) fill() {
 	create(b.partitions)

@@ -9,6 +9,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -46,7 +47,7 @@ var (
 
 func main() {
 	addresses, duration = strings.Split(os.Args[2], ","), must(time.ParseDuration(os.Args[3]+"s"))
-	topic = os.Args[1]
+	topic = cmp.Or(os.Getenv("LOAD_TOPIC"), os.Args[1])
 	for _, setting := range os.Args[4:] {
 		name, value, _ := strings.Cut(setting, "=")
 		settings[name] = &value
@@ -66,7 +67,9 @@ func main() {
 		"watch":          watch,
 		"update-64":      func() { updates(64) },
 		"list":           listPages,
-		"replay-small":   backlog{partitions: 16, recordsEach: 2000, recordBytes: 128, isUnbatched: true}.replay,
+		"replay-small":   smallBatches.replay,
+		"fill-small":     smallBatches.prepare,
+		"steady-1000":    func() { steady(1000) },
 		"replay-bulk":    backlog{partitions: 16, recordsEach: 20_000, recordBytes: 1024}.replay,
 		"replay-quiet":   backlog{partitions: 1, recordsEach: 200, recordBytes: 128, isUnbatched: true}.replay,
 		"tail-10-groups": func() { tailGroups(10) },
@@ -224,6 +227,23 @@ func bulk(partitions, size int) {
 	}
 	check(producer.Flush(ctx))
 	report(int(done.Load()), start, times)
+}
+
+// steady: each partition gets a record of 100 B twice a second, whatever the brokers could take.
+func steady(partitions int) {
+	create(partitions)
+	value, producer := random(100), client(kgo.ProducerLinger(5*time.Millisecond))
+	check(producer.ProduceSync(ctx, oneEach(partitions, value)...).FirstErr())
+
+	start, isRunning := begin()
+	sent := 0
+	for ; isRunning(); time.Sleep(20 * time.Millisecond) {
+		for due := int(time.Since(start).Seconds() * float64(2*partitions)); sent < due; sent++ {
+			producer.Produce(ctx, &kgo.Record{Partition: int32(sent % partitions), Value: value}, mustSucceed)
+		}
+	}
+	check(producer.Flush(ctx))
+	report(sent, start, []time.Duration{time.Since(start)})
 }
 
 // transaction: one record into each of 16 partitions, then a commit.

@@ -16,7 +16,7 @@ GROUPS = {
     "kafka": [
         *["produce-one", "produce-100", "end-to-end", "transaction", "commit-100", "produce-curve"],
         *["replay-small", "replay-small-cold", "replay-bulk", "replay-bulk-cold", "tail-10-groups", "share-50"],
-        *["bulk-16", "bulk-1000", "quiet-replay", "quiet-tail"],
+        *["bulk-16", "bulk-1000", "quiet-replay", "quiet-tail", "quiet-replay-saturated"],
     ],
     "disk": ["disk"],
     "etcd": ["put-one", "put-256", "put-100-conns", "get-256", "watch", "update-64", "list", "put-curve"],
@@ -30,8 +30,9 @@ GROUPS = {
 CURVES, CURVE_CLIENTS = {"produce-curve": "produce-n", "put-curve": "put-n"}, [1, 4, 16, 64, 256]
 # The measured workload, and the one that runs beside it.
 PAIRS = {
-    "quiet-replay": ("replay-quiet", "bulk-1000"),
-    "quiet-tail": ("end-to-end", "bulk-1000"),
+    "quiet-replay": ("replay-quiet", "steady-1000"),
+    "quiet-tail": ("end-to-end", "steady-1000"),
+    "quiet-replay-saturated": ("replay-quiet", "bulk-1000"),
     "put-beside-bulk": ("put-paced", "bulk-16"),
     "put-beside-cold-replay": ("put-paced", "replay-bulk-cold"),
     "commit-beside-bulk": ("commit-paced", "bulk-16"),
@@ -44,6 +45,8 @@ APPENDS = {"append-100-clients": ["-c", 100, "--clients", 100], "append-256": ["
 
 
 def is_supported(workload, name):
+    if name == "kafka-sync":  # It reads and commits offsets like the other.
+        return not workload.startswith(("replay-", "quiet-", "commit-"))
     return name != "postgres" or workload in [*POSTGRES_CONNECTIONS, "put-curve"]
 
 
@@ -54,8 +57,16 @@ def measure(program, workload, system, seconds, others=(), clients=1):
     before, start = sum(it.cpu_seconds() for it in idle), time.monotonic()
     if flags := APPENDS.get(workload.removeprefix("chain-")):
         result = append(system, flags, seconds)
+    elif workload == "quiet-replay":  # Its records then lie far apart in the log, and are in no front end's cache.
+        result = run_pair(program, *PAIRS[workload], system, ONE_PASS_SECONDS, topic=unused_topic())
     elif workload in PAIRS:
         result = run_pair(program, *PAIRS[workload], system, seconds)
+    elif workload == "replay-small-cold":  # Milonga's front ends cache the small batches that they have read.
+        topic = unused_topic()
+        run_clients(program, "fill-small", system, seconds, topic=topic)
+        os.sync()
+        evict(system.folder.rglob("*"))
+        result = run_clients(program, "replay-small", system, ONE_PASS_SECONDS, topic=topic)
     elif workload.endswith("-cold"):
         evict(system.folder.rglob("*"))
         result = run_clients(program, workload.removesuffix("-cold"), system, ONE_PASS_SECONDS)
@@ -65,23 +76,29 @@ def measure(program, workload, system, seconds, others=(), clients=1):
     return result | {"memory": system.memory_mb(), "idle": 100 * share}
 
 
-def run_clients(program, workload, system, seconds, clients=1):
+def unused_topic():
+    return f"unread-{time.time_ns()}"
+
+
+def run_clients(program, workload, system, seconds, clients=1, topic=""):
     protocol = "etcd" if workload in [*GROUPS["etcd"], "put-paced"] else "kafka"
     if "postgres" in system.ports:
         protocol, workload, clients = "postgres", "insert-n", POSTGRES_CONNECTIONS.get(workload, clients)
     workload, addresses = GENERATOR_NAMES.get(workload, workload), system.addresses(protocol)
-    with load(program, workload, addresses, seconds, settings=system.settings, clients=clients) as result:
+    with load(program, workload, addresses, seconds, settings=system.settings, clients=clients, topic=topic) as result:
         before = system.cpu_seconds()
     return result | {"cpu": (system.cpu_seconds() - before) * 1e6 / result["count"] if system.pids else None}
 
 
-def run_pair(program, workload, other, system, seconds):
+def run_pair(program, workload, other, system, seconds, topic=""):
     """Adds `other_rate`: the records a second of the workload that runs meanwhile."""
+    name = other.removesuffix("-cold")
+    busy = name.replace("steady", "bulk")  # Another thousand partitions would keep the brokers busy.
     with (
-        load(program, other.removesuffix("-cold"), system.addresses("kafka"), 0, settings=system.settings) as beside,
+        load(program, name, system.addresses("kafka"), 0, settings=system.settings, topic=busy) as beside,
         keep_cold(system.folder) if other.endswith("-cold") else contextlib.nullcontext(),
     ):
-        result = run_clients(program, workload, system, seconds)
+        result = run_clients(program, workload, system, seconds, topic=topic)
     return result | {"cpu": None, "other_rate": beside["rate"]}
 
 
