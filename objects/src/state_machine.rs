@@ -60,7 +60,8 @@ pub trait Object: Default + Send + 'static {
     /// Bytes of the largest update, as encoded. A type may only lower it.
     const UPDATE_BYTES_MAX: usize = crate::codec::UPDATE_BYTES_MAX;
 
-    /// Set this for a type that gets bulk data through [`View::update_batch`](crate::View::update_batch).
+    /// Set this for a type that gets bulk data through
+    /// [`View::update_batch`](crate::View::update_batch).
     ///
     /// A process replays all its objects in one order, so each read and update waits for the
     /// writes that the process has begun before it. With this set, the other objects go on while

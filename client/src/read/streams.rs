@@ -21,11 +21,11 @@ use milonga_wire::{Backpointers, Span, StreamId};
 
 pub(crate) use self::listed::StreamPart;
 pub use self::merge::{MergedEntry, MergedReader};
+pub use self::passed::PassedWrite;
 pub use self::reader::StreamReader;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::Entry;
-pub use passed::PassedWrite;
 
 impl Log {
     /// Reads the records of `stream` in `span`, batch by batch. Like [`Log::read_stream`], for
