@@ -154,7 +154,7 @@ impl Partitions {
 
     /// A partition that is in use at this front end. One that was removed starts over, as it does
     /// at the other front ends.
-    fn opened(&self, topic: &str, number: i32) -> Option<Arc<PartitionHandle>> {
+    pub(crate) fn opened(&self, topic: &str, number: i32) -> Option<Arc<PartitionHandle>> {
         let created = self.namespace.topic(topic, |topic| topic.created)?;
         let open = self.handles.lock().get(&(created, number)).cloned();
         open.filter(|open| !open.view.is_removed())

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use milonga_store::topics::catalog::PartitionName;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
@@ -25,8 +26,7 @@ pub(super) async fn list_offsets(
     let read_committed = request.isolation_level == READ_COMMITTED;
     let topics = std::mem::take(&mut request.topics);
     let names = entries_in(&topics).map(|(topic, it)| (topic, it.partition));
-    services.partitions.open_all(names).await;
-    let synced = sync(services).await;
+    let synced = open_and_sync(services, names.collect()).await;
 
     let mut searched = BTreeSet::new();
     let find = |topic: &str, asked: ListOffsetsPartition| {
@@ -69,8 +69,7 @@ pub(super) async fn find_epoch_ends(
 ) -> EpochEndsResponse {
     let services = context.services;
     let names = entries_in(&request.topics).map(|(topic, it)| (topic, it.partition));
-    services.partitions.open_all(names).await;
-    let synced = sync(services).await;
+    let synced = open_and_sync(services, names.collect()).await;
 
     let find = |topic: &str, asked: EpochEndPartition| {
         let name = (topic.to_owned(), asked.partition);
@@ -100,8 +99,20 @@ pub(super) async fn find_epoch_ends(
 }
 
 /// Makes every acknowledged record count, whichever front end wrote it.
-async fn sync(services: &Services) -> Result<(), KafkaError> {
+async fn open_and_sync(
+    services: &Services,
+    names: BTreeSet<(&str, i32)>,
+) -> Result<(), KafkaError> {
+    services.partitions.open_all(names.iter().copied()).await;
     services.namespace.catalog.sync().await?;
+
+    // LAG-3. One after the other, each busy partition would have begun a newer write.
+    let opened: Vec<_> = names
+        .into_iter()
+        .filter_map(|(topic, number)| services.partitions.opened(topic, number))
+        .collect();
+    let waits: Vec<_> = opened.iter().map(|it| it.view.catch_up()).collect();
+    try_join_all(waits).await?;
     Ok(())
 }
 
@@ -111,7 +122,6 @@ async fn open(
     leader_epoch: i32,
 ) -> Result<Arc<PartitionHandle>, KafkaError> {
     let partition = services.partitions.open(&topic, number).await?;
-    partition.view.catch_up().await?;
     check_leader_epoch(leader_epoch).map(|()| partition)
 }
 

@@ -236,6 +236,42 @@ async fn a_slow_write_delays_only_the_requests_for_its_own_partition() {
     assert_eq!((slow.base_offset, others), (1, (1, None)));
 }
 
+/// Regression: it waited for one partition after the other, and met a newer write at each.
+#[tokio::test(start_paused = true)]
+async fn a_list_of_offsets_waits_for_no_write_that_began_after_it() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let (front, ..) = two_topics(&cluster).await;
+    let clock = front.namespace().clock();
+    let hold_write = async |topic| {
+        let gate = Gate::new();
+        cluster.rule(once("u-00", "write", Fault::HoldReply(gate.clone())));
+        let written = clock.within(SECOND / 20, write(&front, topic, timed(&[1])));
+        assert!(written.await.is_err());
+        front.namespace().catalog.sync().await.unwrap();
+        gate
+    };
+    let topics = ["t", "u"].map(|name| TopicPartitions {
+        name: name.to_owned(),
+        partitions: vec![ListOffsetsPartition {
+            timestamp: -1,
+            ..Default::default()
+        }],
+    });
+    let request = ListOffsetsRequest {
+        topics: topics.into(),
+        ..Default::default()
+    };
+
+    let earlier = hold_write("t").await;
+    let mut listed = Box::pin(exchange(&front, 10, request));
+    assert!(clock.within(SECOND / 20, &mut listed).await.is_err());
+    let _later = hold_write("u").await;
+    earlier.open();
+
+    let topics = listed.await.topics;
+    assert_eq!([0, 1].map(|it| topics[it].partitions[0].offset), [2, 1]);
+}
+
 /// Regression: a producer for 100,000 partitions overloaded the front ends until they gave up.
 #[tokio::test(start_paused = true)]
 async fn only_so_many_partitions_append_at_the_same_time() {
