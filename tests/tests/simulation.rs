@@ -196,6 +196,17 @@ fn keys_records_and_offsets_agree_after_crashes_trims_restores_and_promotions() 
     );
 }
 
+/// LAG-1 to LAG-3; I29.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn replay_that_passes_own_writes_changes_no_state_and_no_outcome() {
+    hold_and_meet(
+        "passed_writes",
+        6,
+        &["list lagged", "call cancelled", "narrow copy", "wide copy"],
+    );
+}
+
 /// WIDE-1, WIDE-2; I22.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

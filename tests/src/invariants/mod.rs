@@ -44,6 +44,7 @@
 //! - I27 Within seconds, an ill machine delays no append on the others, and it returns once it is
 //!   well (`scenarios/machines/illness.rs`).
 //! - I28 etcd's keys, Kafka's records and the offsets of groups agree at every position ([`bank`]).
+//! - I29 Replay that passes own writes changes no state and no outcome ([`lists`]).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!
@@ -58,6 +59,7 @@ pub mod end;
 pub mod exactly_once;
 pub mod layouts;
 pub mod ledgers;
+pub mod lists;
 pub mod objects;
 pub mod order;
 pub mod prefix;

@@ -31,6 +31,7 @@ pub mod mirrored;
 pub mod moved_segments;
 mod observed_unit;
 pub mod outages;
+pub mod passed_writes;
 mod platform;
 pub mod rebooted_units;
 pub mod records;
@@ -49,7 +50,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 33] = [
+pub const ALL: [(&str, Scenario); 34] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -77,6 +78,7 @@ pub const ALL: [(&str, Scenario); 33] = [
     ("transactions", transactions::play),
     ("trimmed_objects", trimmed_objects::play),
     ("bank", bank::play),
+    ("passed_writes", passed_writes::play),
     ("from_backup", from_backup::play),
     ("backed_up_streams", backed_up_streams::play),
     ("backed_up_objects", trimmed_objects::play_with_backups),
