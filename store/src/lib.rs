@@ -33,6 +33,7 @@
 //!
 //! - [`keys`] has etcd's keyspace, its messages and the checks of requests.
 //! - [`topics`] has Kafka's catalogue, partitions, groups and transactions.
+//! - [`namespace`] creates and changes those topics and groups, for front ends and commands.
 //! - [`transaction`] runs one transaction over both.
 //! - [`feeds`] reads the changes of keys and maps for change feeds.
 
@@ -40,6 +41,7 @@ pub mod feeds;
 mod key_client;
 pub mod keys;
 pub mod level;
+pub mod namespace;
 pub mod restored_keys;
 mod store;
 pub mod topics;

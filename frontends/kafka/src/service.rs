@@ -12,7 +12,7 @@
 //! Partitions, Groups        the partitions that are open here; the groups coordinated here
 //! Membership                this front end among the others: its id, heartbeats, share of the work
 //! LogFollower               keeps the copies current, and knows of outages
-//! Namespace                 the copies of the catalogue and of the transaction table
+//! Namespace                 in the store: the copies of the catalogue and of the transaction table
 //! ```
 
 mod access;
@@ -30,7 +30,6 @@ mod guard;
 mod log_follower;
 pub(crate) mod membership;
 mod metrics;
-mod namespace;
 pub(crate) mod options;
 mod partitions;
 mod requests;

@@ -3,7 +3,6 @@
 pub(crate) mod acls;
 pub(crate) mod copied_records;
 pub(crate) mod fetch_sessions;
-pub(crate) mod replicas;
 pub(crate) mod retries;
 pub(crate) mod share;
 pub(crate) mod topic_rules;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, CatalogUpdate, SavedGeneration};
 use milonga_store::topics::consumer_group::deadlines::MemberDeadlines;
 use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
@@ -19,7 +20,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::service::access::Access;
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 
 /// Time after which patterns are matched against all topics again.
 const MATCHES_KEPT: Duration = Duration::from_secs(5);

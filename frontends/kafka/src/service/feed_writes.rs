@@ -5,6 +5,7 @@ use milonga_objects::users::Resource;
 use milonga_objects::{Transaction, View};
 use milonga_store::StoreError;
 use milonga_store::keys::keyspace::Keyspace;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch::{BatchHeader, BatchRules};
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::key_writes::{BatchSequence, KeyWriteError, KeyWrites};
@@ -16,7 +17,6 @@ use milonga_store::transaction::Transactor;
 use milonga_wire::Position;
 
 use crate::service::access::Access;
-use crate::service::namespace::Namespace;
 
 /// A batch that a producer has sent to a change feed.
 pub(crate) struct FeedBatch<'a> {

@@ -19,9 +19,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::FullDisk;
 use milonga_objects::{Cursors, Objects, UpdateError, Writes};
-use milonga_store::feeds::ChangeStream;
-use milonga_store::feeds::keys::open_keys;
-use milonga_store::feeds::maps::open_map;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch::{TopicRecord, of_records};
 use milonga_store::topics::catalog::{TopicEntry, object_of};
 use milonga_store::topics::error::KafkaError;
@@ -33,7 +31,6 @@ use milonga_wire::{Position, Refusal};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
 
 /// Pause after a failure, and longest wait for the source of a new topic.
@@ -132,38 +129,11 @@ impl Feeds {
     }
 
     /// Has the source of a new topic keep its changes (KAFKA-7): the feed starts a moment later.
-    pub(crate) async fn keep_changes(&self, name: &str, source: &str) {
-        let open = async {
-            let first = self
-                .partitions
-                .open(name, 0)
-                .await
-                .map_err(|error| format!("{error:?}"))?;
-            self.open_source(name, &first, source, None).await
-        };
+    pub(crate) async fn keep_changes(&self, name: &str, topic: &TopicEntry) {
+        let kept = self.namespace.keep_changes(name, topic, &self.maps);
         // A source retains changes before it loads, so a large one may time out here harmlessly.
-        if let Ok(Err(why)) = self.namespace.clock().within(PAUSE, open).await {
+        if let Ok(Err(why)) = self.namespace.clock().within(PAUSE, kept).await {
             tracing::info!(name, why, "changes may be kept only once the feed runs");
-        }
-    }
-
-    /// Opens the source of a topic, whose last change is `known`. Changes are kept for as long as
-    /// its `first` partition exists.
-    async fn open_source(
-        &self,
-        name: &str,
-        first: &PartitionHandle,
-        source: &str,
-        known: Option<u64>,
-    ) -> Result<ChangeStream, String> {
-        let (kind, source) = source.split_once(':').unwrap_or_default();
-        let source = source.to_owned();
-        let object = object_of(&self.namespace.name, name, 0, first.created);
-
-        match kind {
-            "map" => open_map(self.maps.clone(), source, object, known, first.created).await,
-            "etcd" => open_keys(first.view.objects().clone(), source, object, known).await,
-            _ => Err(format!("no change source `{kind}` here")),
         }
     }
 
@@ -307,7 +277,10 @@ async fn feed(
         .await
         .map_err(|error| error.to_string())?;
     let known = fed.map(|last| last.at);
-    let mut changes = opening.open_source(name, first, source, known).await?;
+    let mut changes = opening
+        .namespace
+        .open_source((name, first.created), source, known, &opening.maps)
+        .await?;
     drop(opening);
 
     let mut fed = align(&partitions).await.map_err(failed)?;

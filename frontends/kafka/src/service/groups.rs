@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::sync::Mutex;
 use milonga_objects::users::Operation;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{
     BrokerAddress, Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
 };
@@ -24,7 +25,6 @@ use crate::service::access::Access;
 use crate::service::consumer_groups::{ConsumerGroups, coordinator_key};
 use crate::service::group_handle::GroupHandle;
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 use crate::service::share_groups::ShareGroups;
 
 /// Longest polling interval for a group that clients wait for.

@@ -9,6 +9,7 @@ use milonga_frontend_server::login::Rights;
 use milonga_objects::users::Operation::{self, AlterConfigs, Read, Write};
 use milonga_objects::users::{Resource, ResourceKind};
 use milonga_store::feeds::may_read_source;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch::BatchHeader;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::TopicKey;
@@ -17,7 +18,6 @@ use milonga_wire::Position;
 
 use crate::protocol::messages::settings::{RESOURCE_GROUP, RESOURCE_TOPIC};
 use crate::service::access::{Access, Permission};
-use crate::service::namespace::Namespace;
 
 /// Checks permissions by this front end's copies, and notes if newer copies could matter.
 pub(crate) struct AccessGuard<'a> {

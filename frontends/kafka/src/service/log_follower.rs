@@ -6,11 +6,10 @@ use std::time::Duration;
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Moment, pause_while_quiet};
 use milonga_objects::{FollowGuard, PlayError};
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{BrokerAddress, Catalog};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-
-use crate::service::namespace::Namespace;
 
 /// Pause between two checks of the contact with the log.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -12,6 +12,7 @@ use milonga_client::control::membership::{MachineOutage, find_author_outage};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Moment, join_all};
 use milonga_objects::{OpenError, View};
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{
     BrokerAddress, Catalog, CatalogOutcome, CatalogUpdate, name_of,
 };
@@ -21,7 +22,6 @@ use milonga_wire::{FeatureLevel, Position, Role, Term};
 use tokio_util::sync::CancellationToken;
 
 use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
-use crate::service::namespace::Namespace;
 
 /// Heartbeat interval of a front end.
 const HEARTBEAT: Duration = Duration::from_secs(3);

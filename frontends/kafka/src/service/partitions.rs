@@ -11,6 +11,7 @@ use futures_util::{StreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
 use milonga_objects::{OpenError, View};
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::cache::SharedCache;
 use milonga_store::topics::catalog::{Catalog, PartitionName};
 use milonga_store::topics::error::KafkaError;
@@ -22,7 +23,6 @@ use milonga_wire::{Position, SpaceClass, StreamId};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 
 /// Number of neighbouring partitions that a write opens together.
 const BLOCK_PARTITIONS: i32 = 100;

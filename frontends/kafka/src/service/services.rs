@@ -8,6 +8,7 @@ use milonga_frontend_server::login::{Logins, ServedData};
 use milonga_host::pause_while_quiet;
 use milonga_host::sync::Mutex;
 use milonga_objects::{Objects, OpenError};
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::namespace_admin;
 
 use crate::service::cleaner::Cleaner;
@@ -15,7 +16,6 @@ use crate::service::feeds::Feeds;
 use crate::service::groups::Groups;
 use crate::service::log_follower::{LogFollower, QUIET_PAUSE};
 use crate::service::membership::{Membership, StartError};
-use crate::service::namespace::Namespace;
 use crate::service::options::{FrontendOptions, SaslOptions};
 use crate::service::partitions::Partitions;
 use crate::service::response_budget::ResponseBudget;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, CatalogUpdate};
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::share::group::{ShareGroup, ShareGroupChange, ShareHeartbeat};
 
 use crate::service::consumer_groups::coordinator_key;
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 
 /// The time of each member's last heartbeat, by the period between outages and the group. A new
 /// coordinator begins all timeouts again, and so does one after an outage.

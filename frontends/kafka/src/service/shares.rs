@@ -11,6 +11,7 @@ use futures_util::{StreamExt, stream};
 use milonga_host::sync::Mutex;
 use milonga_objects::directory::{DirectoryEntry, Folder};
 use milonga_objects::{Object, View};
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{ShareName, name_of, topic_id};
 use milonga_store::topics::consumer_group::PartitionId;
 use milonga_store::topics::error::KafkaError;
@@ -21,7 +22,6 @@ use milonga_store::topics::share::partition::SharePartition;
 
 use self::handle::ShareHandle;
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
 use crate::state::share::sessions::{OPENING, SessionStep, ShareClient, ShareSessions};
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::snapshot_plan::{SnapshotBalance, choose, stored_bytes};
 
-use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
 
 /// Interval at which all snapshots are written that are worth their size.

@@ -13,6 +13,7 @@ use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::users::Operation;
 use milonga_objects::{DecideError, TransactError, View, Writes};
+use milonga_store::namespace::Namespace;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use milonga_wire::{Position, StreamId};
 
@@ -31,7 +32,6 @@ use crate::service::feed_writes::commit_staged;
 use crate::service::groups::{Groups, MemberName};
 use crate::service::log_follower::LogFollower;
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
 
 /// Markers that fit into the record of a decision, beside the transactions, catalogue and keys.

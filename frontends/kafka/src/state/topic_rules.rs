@@ -1,60 +1,19 @@
 //! Checks of the requests that name or create topics. Pure.
 //!
-//! - KAFKA-46 No topic is created under the name of one of Kafka's internal topics. Tools would
-//!   take its records for offsets or transactions.
 //! - KAFKA-48 No topic is created with fewer copies than its request asks for.
 
 use std::collections::BTreeMap;
 
-use milonga_store::topics::catalog::{Catalog, TOPIC_BYTES_MAX, check_topic_name};
+use milonga_store::topics::catalog::check_topic_name;
 use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::replicas::ReplicaCounts;
 
 use crate::protocol::messages::topics::NewTopic;
-use crate::state::replicas::ReplicaCounts;
-
-const RESERVED_NAMES: [&str; 4] = [
-    "__cluster_metadata",
-    "__consumer_offsets",
-    "__share_group_state",
-    "__transaction_state",
-];
 
 /// The error for a name that no topic has.
 pub(crate) fn missing_topic(name: &str) -> KafkaError {
     let invalid = check_topic_name(name).err();
     invalid.unwrap_or(KafkaError::UnknownTopic)
-}
-
-/// Checks the name of a new topic (KAFKA-46).
-pub(crate) fn check_new_name(name: &str) -> Result<(), AdminError> {
-    check_topic_name(name).map_err(|error| {
-        error.because(format!(
-            "the name of a topic has 1 to {TOPIC_BYTES_MAX} ASCII letters, digits, `.`, `_` and \
-             `-`, and is neither `.` nor `..`"
-        ))
-    })?;
-    if RESERVED_NAMES.contains(&name) {
-        let why = format!("`{name}` is reserved: it is the name of an internal topic of Kafka");
-        return Err(KafkaError::InvalidTopic.because(why));
-    }
-    Ok(())
-}
-
-/// Checks that no other topic differs from `name` only in `.` and `_`. Kafka refuses such a pair,
-/// so it could not be mirrored there.
-pub(crate) fn check_collision(catalog: &Catalog, name: &str) -> Result<(), AdminError> {
-    let unify = |byte| if byte == b'.' { b'_' } else { byte };
-    let collides = |other: &&String| {
-        other.len() == name.len()
-            && *other != name
-            && other.bytes().map(unify).eq(name.bytes().map(unify))
-    };
-    match catalog.topics.keys().find(collides) {
-        Some(other) => Err(KafkaError::InvalidTopic.because(format!(
-            "`{name}` collides with the topic `{other}`: they differ only in `.` and `_`"
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Checks the replicas that a new topic asks for (KAFKA-48). Returns its number of partitions, or

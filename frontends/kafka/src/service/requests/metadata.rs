@@ -6,6 +6,7 @@ use milonga_store::topics::catalog::{BrokerAddress, Catalog, TopicEntry, name_of
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::leader_epoch::LEADER_EPOCH;
 use milonga_store::topics::names::{TopicId, TopicKey};
+use milonga_store::topics::replicas::ReplicaCounts;
 
 use crate::protocol::messages::cluster::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
@@ -17,7 +18,6 @@ use crate::service::access::Access;
 use crate::service::membership::Membership;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::replicas::ReplicaCounts;
 use crate::state::topic_rules::missing_topic;
 
 /// Partitions in one answer to `DescribeTopicPartitions`, as in Kafka.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use milonga_store::namespace::OtherSettings;
 use milonga_store::topics::catalog::CatalogUpdate;
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::settings::SettingChange;
@@ -14,7 +15,6 @@ use crate::protocol::messages::settings::{
 };
 use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
-use crate::service::topics::OtherSettings;
 use crate::state::copied_records::check_changes_by;
 use crate::state::topic_rules::count_each;
 
@@ -53,7 +53,7 @@ async fn alter(
     request: IncrementalAlterConfigsRequest,
     others: OtherSettings,
 ) -> AlterConfigsResponse {
-    let topics = &context.services.topics;
+    let namespace = &context.services.namespace;
     let mut response = AlterConfigsResponse::default();
     let key_of =
         |it: &IncrementalAlterConfigsResource| (it.resource_type, it.resource_name.clone());
@@ -73,8 +73,8 @@ async fn alter(
                 return configure_group(context, &name, changes, others, request.validate_only)
                     .await;
             }
-            topics
-                .configure(&name, changes, others, request.validate_only)
+            namespace
+                .configure_topic(&name, changes, others, request.validate_only)
                 .await
         };
 

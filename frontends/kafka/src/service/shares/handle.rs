@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
 use milonga_objects::View;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::ShareName;
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::group_settings::ShareSettings;
@@ -11,7 +12,6 @@ use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::share::partition::{SharePartition, ShareUpdate};
 
-use crate::service::namespace::Namespace;
 use crate::state::share::locks::{CurrentLocks, RecordLocks};
 
 pub(crate) struct ShareHandle {

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Network, Peer};
 use milonga_objects::{ImageWriter, View};
+use milonga_store::namespace::OtherSettings;
 use milonga_store::topics::batch::{BatchHeader, keyed_records, unpack};
 use milonga_store::topics::settings::SettingChange;
 use milonga_store::topics::share::group::ShareGroupChange;
@@ -13,7 +14,6 @@ use milonga_store::topics::transaction_table::TransactionUpdate;
 
 use super::interrupted::offset_of;
 use super::*;
-use crate::service::topics::OtherSettings;
 
 const FOREVER: (&str, &str) = ("retention.ms", "-1");
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
@@ -698,8 +698,8 @@ async fn deleted_records_are_released_within_half_a_minute_on_a_full_disk() {
     for (topic, name) in [("aged", "retention.ms"), ("sized", "retention.bytes")] {
         let changes = [(name.to_owned(), SettingChange::Set("2000".to_owned()))].into();
         front
-            .topics()
-            .configure(topic, changes, OtherSettings::Keep, false)
+            .namespace()
+            .configure_topic(topic, changes, OtherSettings::Keep, false)
             .await
             .unwrap();
     }

@@ -12,20 +12,22 @@ use milonga_wire::Layout;
 
 /// Copies of each new record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct ReplicaCounts {
-    pub(crate) wanted: usize,
-    pub(crate) in_sync: usize,
+pub struct ReplicaCounts {
+    /// Those that the log should make.
+    pub wanted: usize,
+    /// Those that it makes.
+    pub in_sync: usize,
 }
 
 impl ReplicaCounts {
     /// The counts to report while the layout is unknown.
-    pub(crate) const SINGLE: Self = Self {
+    pub const SINGLE: Self = Self {
         wanted: 1,
         in_sync: 1,
     };
 
     /// Every partition writes to all open chains, so the shortest one counts.
-    pub(crate) fn of(layout: &Layout) -> Self {
+    pub fn of(layout: &Layout) -> Self {
         let chains = layout.open_segment().chains.iter();
         let in_sync = chains.map(|chain| chain.units.len()).min().unwrap_or(1);
         let wanted = in_sync.max(layout.settings.replicas.into());
@@ -33,14 +35,14 @@ impl ReplicaCounts {
     }
 
     /// The replication factor of every topic.
-    pub(crate) fn factor(self) -> i16 {
+    pub fn factor(self) -> i16 {
         i16::try_from(self.wanted).unwrap_or(i16::MAX)
     }
 
     /// The replicas of a partition, and those in sync. Clients accept only ids of brokers there, so
     /// the live front ends stand for the copies. If they are too few, the leader stands for
     /// several. It comes first, so that the last id never repeats an earlier one (KAFKA-80).
-    pub(crate) fn list(self, leader: i32, brokers: &[i32]) -> (Vec<i32>, Vec<i32>) {
+    pub fn list(self, leader: i32, brokers: &[i32]) -> (Vec<i32>, Vec<i32>) {
         let higher = brokers.iter().filter(|id| **id > leader);
         let lower = brokers.iter().filter(|id| **id < leader);
         let others = higher.chain(lower);
