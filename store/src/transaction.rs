@@ -24,7 +24,8 @@
 pub(crate) mod error;
 pub mod json;
 pub(crate) mod outcome;
-mod plan;
+pub(crate) mod plan;
+pub(crate) mod records;
 pub(crate) mod request;
 pub mod steps;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use milonga_wire::Position;
 
 use super::error::{StoreError, shown};
 use super::outcome::{SentRecord, StoreOutcome};
+use super::records::{check_takes_records, pack, refused_by};
 use super::request::{AccessCheck, BranchCondition, BranchStep, SendStep, StoreTransaction};
 use super::steps::offset_as_key;
 use crate::keys::check;
@@ -18,14 +19,12 @@ use crate::keys::messages::{
     CompareTarget, KeyValue, OperationResult, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::topics::batch::{BatchRules, TopicRecord, of_records};
+use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::{Catalog, CatalogCondition, GroupPartition, TopicEntry};
-use crate::topics::error::KafkaError;
 use crate::topics::partitioner::partition_of;
-use crate::topics::settings::{CHANGES, batch_limits, replicas_min};
 
 /// Bytes of the longest name of a group that Kafka's protocol can carry.
-const GROUP_BYTES_MAX: usize = i16::MAX as usize;
+pub(crate) const GROUP_BYTES_MAX: usize = i16::MAX as usize;
 
 /// All that a plan depends on.
 pub(super) struct PlanInputs<'a> {
@@ -243,18 +242,11 @@ impl PlanInputs<'_> {
     }
 
     fn check_send(&self, send: &SendStep) -> Result<(), StoreError> {
-        let why = if self
-            .topic(&send.topic, send.partition)?
-            .settings
-            .contains_key(CHANGES)
-        {
-            "it is a change feed; change its source instead"
-        } else if send.record.time_ms < 0 {
-            "its time is negative"
-        } else {
-            return Ok(());
-        };
-        Err(refused_by(&send.topic, why))
+        check_takes_records(&send.topic, self.topic(&send.topic, send.partition)?)?;
+        if send.record.time_ms < 0 {
+            return Err(refused_by(&send.topic, "its time is negative"));
+        }
+        Ok(())
     }
 
     fn check_offset(&self, name: &GroupPartition) -> Result<(), StoreError> {
@@ -313,7 +305,6 @@ impl PlanInputs<'_> {
         }
     }
 
-    /// Applies the settings of a topic, as for a producer with `acks=all`.
     fn make_batch(
         &self,
         topic: String,
@@ -321,31 +312,7 @@ impl PlanInputs<'_> {
         records: &[TopicRecord],
     ) -> Result<PlannedBatch, StoreError> {
         let entry = self.topic(&topic, None)?;
-        if replicas_min(&entry.settings) > self.replicas.into() {
-            return Err(refused_by(
-                &topic,
-                "the log guarantees fewer copies than `min.insync.replicas`",
-            ));
-        }
-
-        let rules = BatchRules {
-            allows_transaction: false,
-            limits: batch_limits(&entry.settings),
-            now_ms: self.now_ms,
-        };
-        let batch = rules.prepare(&of_records(records)).map_err(|error| {
-            let why = match error {
-                KafkaError::BatchTooLarge => {
-                    "the records for one partition exceed `max.message.bytes`"
-                }
-                KafkaError::InvalidRecord => "a compacted topic needs a key",
-                KafkaError::InvalidTimestamp => {
-                    "its time is further from now than `message.timestamp.*.max.ms` allow"
-                }
-                _ => "it is malformed",
-            };
-            refused_by(&topic, why)
-        })?;
+        let batch = pack(&topic, entry, records, self.replicas, self.now_ms)?;
         Ok(PlannedBatch {
             created: entry.created,
             topic,
@@ -356,7 +323,7 @@ impl PlanInputs<'_> {
 }
 
 /// Finds a topic, and checks that it has `partition`.
-pub(super) fn find_topic<'a>(
+pub(crate) fn find_topic<'a>(
     catalog: &'a Catalog,
     name: &str,
     partition: Option<i32>,
@@ -455,8 +422,4 @@ fn answer_get(request: &RangeRequest, mut found: Option<KeyValue>) -> RangeRespo
         kvs: found.filter(|_| !request.count_only).into_iter().collect(),
         ..RangeResponse::default()
     }
-}
-
-fn refused_by(topic: &str, why: &str) -> StoreError {
-    StoreError::Invalid(format!("the topic `{topic}` refuses a record: {why}"))
 }

@@ -7,29 +7,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use milonga_host::sync::Mutex;
 use milonga_wire::Position;
 
 use super::Transactor;
 use crate::topics::DEFAULT_NAMESPACE;
-use crate::topics::batch::{self, BatchHeader, TopicRecord};
+use crate::topics::batch::TopicRecord;
 use crate::topics::cache::SharedCache;
 use crate::topics::catalog::Catalog;
-use crate::topics::error::KafkaError;
 use crate::topics::open::open_partition;
 use crate::topics::partition::Partition;
 use crate::topics::partition_handle::PartitionHandle;
 use crate::transaction::error::StoreError;
 use crate::transaction::outcome::StoreOutcome;
 use crate::transaction::plan::find_topic;
+use crate::transaction::records::read_committed;
 
 /// A partition is closed after one period without a use.
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
-
-/// Bytes of the batches that one read takes, unless the first is larger.
-const READ_BYTES: usize = 1 << 20;
 
 /// The open partitions, by the position that created their topic, and number.
 pub(super) type PartitionTable = Mutex<BTreeMap<(Position, i32), Arc<PartitionHandle>>>;
@@ -68,8 +64,6 @@ impl Transactor {
         number: i32,
         mut from: u64,
     ) -> Result<Vec<(i64, TopicRecord)>, StoreError> {
-        let unreadable =
-            |_: KafkaError| StoreError::Unavailable(format!("the topic `{topic}` cannot be read"));
         self.catalog_with(topic).await?.sync().await?;
         let partition = self.partition(topic, number).await?;
         let (start, end) = partition.view.read(Partition::bounds).await?;
@@ -80,40 +74,7 @@ impl Transactor {
         }
 
         from = from.max(start);
-        let mut records = vec![];
-        while records.is_empty() {
-            let found = partition.look_up(|it, pages| {
-                it.batches_from(from, it.last_stable_offset(), READ_BYTES, pages)
-            });
-            let page = found.await.and_then(|page| page).map_err(unreadable)?;
-            if page.batches.is_empty() {
-                break;
-            }
-
-            let mut bytes = 0;
-            for (entry, batch) in partition
-                .stored_batches(page.batches)
-                .await
-                .map_err(unreadable)?
-            {
-                if bytes >= READ_BYTES {
-                    break;
-                }
-                if !page.aborted.iter().any(|it| it.has(entry.offset, &batch)) {
-                    let mut unpacked = unpack(&batch, entry.offset).ok_or_else(|| {
-                        StoreError::Invalid(format!(
-                            "the batch at offset {} cannot be unpacked; use a Kafka client",
-                            entry.offset
-                        ))
-                    })?;
-                    unpacked.retain(|(offset, _)| offset.cast_unsigned() >= from);
-                    bytes += unpacked.iter().map(|(_, it)| it.bytes()).sum::<usize>();
-                    records.extend(unpacked);
-                }
-                from = entry.end();
-            }
-        }
-        Ok(records)
+        read_committed(&partition, &mut from, u64::MAX).await
     }
 
     /// The offset of the batch that a partition got at `position`.
@@ -182,32 +143,4 @@ impl Transactor {
             }
         });
     }
-}
-
-/// The records of a batch with their offsets. The marker of a transaction has none.
-fn unpack(batch: &[u8], first: u64) -> Option<Vec<(i64, TopicRecord)>> {
-    let header = BatchHeader::parse(batch)?;
-    if header.is_control() {
-        return Some(vec![]);
-    }
-
-    let plain = Bytes::from(batch::unpack(batch)?);
-    let records = batch::keyed_records(&header, &plain)?
-        .into_iter()
-        .map(|found| {
-            let headers = found.headers().map(|(name, value)| {
-                (
-                    String::from_utf8_lossy(name).into_owned(),
-                    plain.slice_ref(value.unwrap_or_default()),
-                )
-            });
-            let record = TopicRecord {
-                key: found.key.map(|it| plain.slice_ref(it)),
-                value: found.value.map(|it| plain.slice_ref(it)),
-                headers: headers.collect(),
-                time_ms: found.time_ms,
-            };
-            (first.cast_signed() + i64::from(found.number), record)
-        });
-    Some(records.collect())
 }
