@@ -193,13 +193,18 @@ impl Keyspace {
         let is_cut = order == SortOrder::None && (changed, created) == ((0, 0), (0, 0));
 
         let mut found = vec![];
-        for (key, version, content) in self.at(&range, revision) {
+        let mut keys = self.at(&range, revision);
+        for (key, version, content) in &mut keys {
             response.count += 1;
-            let is_wanted = within(version.revision, changed) && within(content.created, created);
-            if is_wanted && !(is_cut && found.len() > limit) {
+            if within(version.revision, changed) && within(content.created, created) {
                 found.push((key, version, content));
             }
+            if is_cut && found.len() > limit {
+                break;
+            }
         }
+        // A page of a long list spends most of its time on this.
+        response.count += counted(keys.count());
 
         sort(&mut found, target, order);
         response.more = found.len() > limit;
