@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use milonga_store::topics::consumer_group::patterns::compile_within;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::transaction_table::ProducerTransaction;
-use regex_lite::{Regex, RegexBuilder};
+use regex_lite::Regex;
 
 use crate::protocol::messages::producers::ListTransactionsRequest;
 
@@ -64,7 +65,7 @@ impl<'a> TransactionFilter<'a> {
             began_before_ms: duration_ms.map(|it| now_ms.saturating_sub(it)),
             pattern: pattern
                 .filter(|it| !it.is_empty())
-                .map(compile)
+                .map(|it| compile_within(it, PATTERN_BYTES_MAX, COMPILED_BYTES_MAX))
                 .transpose()?,
         })
     }
@@ -83,19 +84,4 @@ impl<'a> TransactionFilter<'a> {
     pub(crate) fn passes_id(&self, id: &str) -> bool {
         self.pattern.as_ref().is_none_or(|it| it.is_match(id))
     }
-}
-
-fn compile(pattern: &str) -> Result<Regex, KafkaError> {
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(KafkaError::InvalidRegularExpression);
-    }
-    let build = |text: &str| {
-        let built = RegexBuilder::new(text)
-            .size_limit(COMPILED_BYTES_MAX)
-            .build();
-        built.map_err(|_| KafkaError::InvalidRegularExpression)
-    };
-    // First alone: the brackets around it would make `a)|(b` valid.
-    build(pattern)?;
-    build(&format!("^(?:{pattern})$"))
 }

@@ -432,3 +432,21 @@ fn no_partition_has_two_consumers_and_each_has_one_once_the_faults_end() {
         assert_eq!(run.check_exclusive(), all.collect());
     }
 }
+
+/// Regression: Java's `Pattern.quote` writes these, and their refusal ended the consumer.
+#[test]
+fn quoted_text_in_a_pattern_matches_only_itself() {
+    for (pattern, matching, other) in [
+        (r"^\Qorders-\E.*", "orders-eu", "orders"),
+        (r"\Qa.b\E|\Q(c", "a.b", "axb"),
+        (r"\Qab\E+", "abb", "abab"),
+        (r"\Qa\E\\E\Qb\E", r"a\Eb", "ab"),
+        (r"\\Q.", r"\Qx", r"\."),
+    ] {
+        let whole = compile_pattern(pattern).unwrap();
+        assert!(
+            whole.is_match(matching) && !whole.is_match(other),
+            "{pattern}"
+        );
+    }
+}

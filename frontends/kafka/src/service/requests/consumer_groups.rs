@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_store::topics::catalog::Catalog;
 use milonga_store::topics::consumer_group::assignors::Assignor;
 use milonga_store::topics::consumer_group::heartbeat::Heartbeat;
+use milonga_store::topics::consumer_group::patterns::escape_quoted;
 use milonga_store::topics::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::{TopicId, TopicKey};
@@ -129,7 +130,8 @@ fn parse_heartbeat(
         host: context.host.to_owned(),
         rebalance_ms,
         names: request.subscribed_topic_names.map(BTreeSet::from_iter),
-        pattern: request.subscribed_topic_regex,
+        // It is stored, and the next coordinator may be of a release without `\Q`.
+        pattern: request.subscribed_topic_regex.as_deref().map(escape_quoted),
         assignor: request.server_assignor.map(find_assignor).transpose()?,
         owned: request
             .topic_partitions
