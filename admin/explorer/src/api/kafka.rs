@@ -187,7 +187,7 @@ pub struct GroupsQuery {
     pub namespace: Option<String>,
     /// A part of the name.
     pub filter: Option<String>,
-    /// A topic in which they must have an offset.
+    /// A topic in which they must have an offset, or a partition.
     pub topic: Option<String>,
     /// Shows the state just after this position, instead of the present.
     pub at: Option<u64>,
@@ -280,6 +280,6 @@ pub struct OffsetRow {
     pub offset: Option<i64>,
     /// The offset of the partition's next record.
     pub end: u64,
-    /// The offsets that the group has yet to consume.
+    /// The offsets that the group has yet to consume. Before its first commit, all that are kept.
     pub lag: Option<u64>,
 }

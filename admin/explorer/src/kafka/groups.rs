@@ -153,6 +153,8 @@ impl OpenNamespace<'_> {
                 // A later reset may have removed the progress of that time.
                 (offset, lag) = (None, None);
             }
+        } else if offset.is_none() {
+            lag = Some(kept.end - kept.start);
         }
 
         Ok(OffsetRow {

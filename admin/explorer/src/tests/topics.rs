@@ -223,7 +223,7 @@ async fn old_records_keep_their_offsets_in_the_timeline() {
     );
 }
 
-/// The three kinds are stored in three forms.
+/// The three kinds are stored in three forms. Regression: a member without a commit had no lag.
 #[tokio::test(start_paused = true)]
 async fn groups_of_all_kinds_have_members_and_lag() {
     let (world, mut kafka) = with_topic(1).await;
@@ -248,7 +248,7 @@ async fn groups_of_all_kinds_have_members_and_lag() {
         [
             ("classic", 1, 2),
             ("share", 1, 0),
-            ("consumer", 1, 0),
+            ("consumer", 1, 3),
             ("classic", 0, 1)
         ]
     );
@@ -266,5 +266,5 @@ async fn groups_of_all_kinds_have_members_and_lag() {
             ("app", "t", 1)
         );
     }
-    assert_eq!(list!(world, groups, {"topic": "t"}).len(), 2);
+    assert_eq!(list!(world, groups, {"topic": "t"}).len(), 3);
 }

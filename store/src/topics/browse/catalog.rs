@@ -1,6 +1,6 @@
 //! The topics and groups of a catalogue, with the three kinds of groups in one form. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 
 use milonga_objects::inspect::ObjectCopy;
@@ -8,7 +8,9 @@ use milonga_objects::users::{Operation, Resource};
 use milonga_wire::Position;
 
 use crate::feeds::may_read_source;
-use crate::topics::catalog::{Catalog, SavedGeneration, ShareName, folder_of, object_of};
+use crate::topics::catalog::{
+    Catalog, PartitionName, SavedGeneration, ShareName, folder_of, object_of,
+};
 use crate::topics::consumer_group::ConsumerMember;
 use crate::topics::consumer_protocol::ConsumerAssignment;
 use crate::topics::group_state::GroupState;
@@ -104,7 +106,7 @@ impl OffsetInfo {
 
 /// A catalogue at one position.
 #[derive(Clone, Copy)]
-pub struct CatalogReader<'a>(&'a Catalog);
+pub struct CatalogReader<'a>(pub(crate) &'a Catalog);
 
 impl<'a> CatalogReader<'a> {
     /// The names of the topics from `first` on.
@@ -196,24 +198,33 @@ impl<'a> CatalogReader<'a> {
         }
     }
 
-    /// The offsets of a group, from a topic and a partition on.
+    /// The offsets of a group, from a topic and a partition on. A partition that is assigned to a
+    /// member is listed even before its first commit.
     pub fn offsets(self, group: &'a str, first: (String, i32)) -> impl Iterator<Item = OffsetInfo> {
-        let saved = self
+        let committed = self
             .0
             .groups
             .get(group)
             .map(|it| it.offsets.range(first.clone()..));
-        let saved = saved
+        let mut committed = committed
             .into_iter()
             .flatten()
-            .filter_map(move |((topic, partition), it)| {
-                Some(OffsetInfo {
-                    topic: self.topic(topic)?,
-                    partition: *partition,
-                    offset: Some(it.offset),
-                    share: None,
-                })
-            });
+            .map(|(name, it)| (name.clone(), Some(it.offset)))
+            .peekable();
+        let mut uncommitted = self.uncommitted(group).split_off(&first);
+        let merged = std::iter::from_fn(move || {
+            let lower =
+                committed.next_if(|(name, _)| uncommitted.first().is_none_or(|it| name < it));
+            lower.or_else(|| Some((uncommitted.pop_first()?, None)))
+        });
+        let saved = merged.filter_map(move |((topic, partition), offset)| {
+            Some(OffsetInfo {
+                topic: self.topic(&topic)?,
+                partition,
+                offset,
+                share: None,
+            })
+        });
 
         let topics = self
             .0
@@ -237,6 +248,29 @@ impl<'a> CatalogReader<'a> {
         });
 
         saved.chain(shared)
+    }
+
+    /// The assigned partitions in which a classic or `consumer` group has no offset.
+    fn uncommitted(self, group: &str) -> BTreeSet<PartitionName> {
+        let Some(saved) = self.0.groups.get(group) else {
+            return BTreeSet::new();
+        };
+
+        let mut found = BTreeSet::new();
+        for (topic, numbers) in self
+            .members(group, "", usize::MAX)
+            .into_iter()
+            .flat_map(|it| it.assignment)
+        {
+            // The leader of a classic group may assign anything.
+            let existing = 0..self.0.topics.get(&topic).map_or(0, |it| it.partitions);
+            let names = numbers
+                .into_iter()
+                .filter(|it| existing.contains(it))
+                .map(|it| (topic.clone(), it));
+            found.extend(names.filter(|it| !saved.offsets.contains_key(it)));
+        }
+        found
     }
 
     fn consumer(self, id: &'a str, member: &'a ConsumerMember) -> MemberInfo<'a> {
