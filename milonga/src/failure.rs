@@ -306,7 +306,9 @@ impl From<OpenError> for Failure {
             OpenError::OtherKind { name, asked, found } => {
                 let advice = match found.as_str() {
                     "etcd" => "use an etcd client such as `etcdctl` for its keys, or another name",
-                    "kafka" => "use a Kafka client for its topics, or another name",
+                    "kafka" => {
+                        "use `milonga topic` or a Kafka client for its topics, or another name"
+                    }
                     _ => "use another name",
                 };
                 Self::conflict(format!(

@@ -46,6 +46,7 @@ mod stale_clients;
 mod store;
 mod support;
 mod threats;
+mod topics;
 mod upgrade;
 mod users;
 mod verify;

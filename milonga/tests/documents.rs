@@ -45,6 +45,11 @@ fn the_tour() {
 }
 
 #[test]
+fn topics_and_groups() {
+    run("docs/topics.md", None, "milonga dev");
+}
+
+#[test]
 fn the_two_write_modes() {
     run("docs/write-modes.md", None, "");
 }

@@ -2,14 +2,22 @@
 //!
 //! Front ends and commands change it by the same code. That checks no grants.
 
+mod groups;
+mod offsets;
+mod reader;
 mod topics;
+mod writer;
 
 use milonga_client::Log;
 use milonga_host::Clock;
 use milonga_objects::{Objects, OpenError, PlayError, View};
 use milonga_wire::Position;
 
+pub use self::groups::OffsetReset;
+pub use self::offsets::OffsetChoice;
+pub use self::reader::{PartitionRecords, TopicReader};
 pub use self::topics::OtherSettings;
+pub use self::writer::{PackedRecords, TopicWriter, WriteFailure};
 use crate::keys::DEFAULT_KEYSPACE;
 use crate::topics::catalog::{Catalog, CatalogOutcome, CatalogUpdate, TopicEntry};
 use crate::topics::error::KafkaError;

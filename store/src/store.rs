@@ -93,7 +93,7 @@ impl Store {
         KeyClient::open(&self.objects, DEFAULT_KEYSPACE).await
     }
 
-    /// Opens a topic of the default namespace; `None` if no Kafka client has created it.
+    /// Opens a topic of the default namespace; `None` if there is none.
     /// [`Topic::open`] opens those of others.
     ///
     /// # Errors

@@ -354,6 +354,7 @@ for naming in incrementing pooling; do
 done
 limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
+try_client topic_commands "$python $here/topic_commands.py $MILONGA" harness_packages
 try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafka-tools $WORK/franz_login/franz_login" \
     kafka_logins_packages
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages

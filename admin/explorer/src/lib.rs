@@ -20,6 +20,7 @@ mod kafka;
 mod keys;
 mod names;
 mod paging;
+mod report;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -44,3 +45,4 @@ pub use api::timeline::{
 };
 pub use decode::requests::RequestDecoder;
 pub use explorer::Explorer;
+pub use report::NamespaceReport;

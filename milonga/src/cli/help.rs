@@ -14,7 +14,7 @@ const MILONGA: &CommandGroups = &[
     (
         "Read and write",
         &[
-            "txn", "log", "stream", "kv", "lock", "queue", "cursor", "object",
+            "topic", "group", "txn", "log", "stream", "kv", "lock", "queue", "cursor", "object",
         ],
     ),
     ("Serve other clients", &["etcd", "kafka", "http", "user"]),

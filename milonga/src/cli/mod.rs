@@ -16,6 +16,7 @@ mod encoding;
 mod explain;
 mod front_ends;
 mod genesis;
+mod group;
 mod help;
 #[cfg(test)]
 mod help_tests;
@@ -28,6 +29,7 @@ mod lock;
 mod log;
 mod man;
 mod mirror;
+mod namespace;
 mod node;
 mod object;
 mod printed_layout;
@@ -39,6 +41,7 @@ mod retain;
 mod servers;
 mod status;
 mod stream;
+mod topic;
 mod txn;
 mod upgrade;
 mod user;
@@ -233,6 +236,10 @@ enum Command {
   milonga queue done mails 4711"
     )]
     Queue(queue::QueueCommand),
+    /// Creates, changes, writes and reads Kafka's topics.
+    Topic(topic::TopicArguments),
+    /// Shows Kafka's groups with their lag, resets and deletes them.
+    Group(group::GroupArguments),
     /// Changes etcd's keys, sends records and commits offsets, all or nothing.
     Txn(txn::TxnCommand),
     /// Reads and writes a replicated map.
@@ -352,6 +359,8 @@ fn run(cli: Cli) -> Outcome {
         Command::Cursor(cursor) => block_on(&context, cursor.run(&context)),
         Command::Lock(lock) => block_on(&context, lock.run(&context)),
         Command::Queue(queue) => block_on(&context, queue.run(&context)),
+        Command::Topic(topic) => block_on(&context, Box::pin(topic.run(&context))),
+        Command::Group(group) => block_on(&context, Box::pin(group.run(&context))),
         Command::Txn(txn) => block_on(&context, txn.run(&context)),
         Command::Kv(kv) => block_on(&context, kv.run(&context)),
         Command::Object(object) => block_on(&context, object.run(&context)),

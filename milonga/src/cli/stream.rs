@@ -177,7 +177,7 @@ impl RetentionArguments {
         let found = find(streams, &self.stream)?;
         if let Some(part) = found.filter(|it| it.parent.is_some() && !self.default) {
             return Err(Failure::conflict(format!(
-                "`{}` belongs to another object; nothing was changed; for a Kafka topic, set `retention.ms` or `retention.bytes` with a Kafka client",
+                "`{}` belongs to another object; nothing was changed; for a Kafka topic, set `retention.ms` or `retention.bytes` with `milonga topic set`",
                 part.label()
             )));
         }

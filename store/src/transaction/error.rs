@@ -15,7 +15,7 @@ pub enum StoreError {
     #[error("{0}")]
     Invalid(String),
     /// A step names this topic, which does not exist. Transactions create none.
-    #[error("there is no topic `{0}`; create it with a Kafka client")]
+    #[error("there is no topic `{0}`; create it with `milonga topic create`")]
     UnknownTopic(String),
     /// The user lacks a grant. The text names the action and its subject.
     #[error("the user may not {0}; see `milonga user grant`")]

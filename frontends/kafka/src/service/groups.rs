@@ -405,11 +405,7 @@ impl Groups {
         if self.has_classic_members(name) {
             return Err(KafkaError::NonEmptyGroup);
         }
-        let delete = CatalogUpdate::DeleteGroup {
-            group: name.to_owned(),
-            unchanged_since: None,
-        };
-        self.namespace.change(&delete).await.map(drop)
+        self.namespace.delete_group(name).await
     }
 
     /// Expires members of this coordinator's groups, and saves and closes empty groups.

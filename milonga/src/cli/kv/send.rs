@@ -15,7 +15,8 @@ impl SendTarget {
         let topic = Topic::open(objects, DEFAULT_NAMESPACE, name)
             .await?
             .ok_or_else(|| {
-                let text = format!("there is no topic `{name}`; create it with a Kafka client");
+                let text =
+                    format!("there is no topic `{name}`; create it with `milonga topic create`");
                 Failure::not_found(text)
             })?;
         if topic.is_change_feed() {
