@@ -1,5 +1,5 @@
 #!/bin/sh
-# Measures clusters of `milonga start` beside those of separate servers, and beside etcd: see docs/performance.md.
+# Measures clusters of `milonga start` beside those of separate servers, and beside etcd: see docs/benchmarks.md.
 # Needs root, iproute2, python3 with venv, Go (or --etcd), and 6 GB in TMPDIR (default: /var/tmp), on a disk.
 #
 #   bench/machines.sh --before OLD/milonga --after target/dist/milonga
