@@ -173,14 +173,10 @@ async fn show(context: &CommandContext, flag: &NamespaceFlag, name: &str) -> Out
     let (members, offsets) = (&members.items, &offsets.items);
 
     let GroupRow {
-        kind,
-        state,
-        epoch,
-        lag,
-        ..
+        kind, state, lag, ..
     } = group;
     context.output.one(
-        &printed! { name, kind, state, epoch, lag, members, offsets },
+        &printed! { name, kind, state, lag, members, offsets },
         || {
             let rows = offsets.iter().map(|it| {
                 vec![

@@ -106,11 +106,7 @@ impl Namespace {
                 },
             }
         } else {
-            let committed = |offset: u64| CommittedOffset {
-                offset: offset.cast_signed(),
-                leader_epoch: -1,
-                metadata: String::new(),
-            };
+            let committed = |offset: u64| CommittedOffset::bare(offset.cast_signed());
             CatalogUpdate::Commit {
                 broker: NO_BROKER,
                 received: self.catalog.played(),

@@ -74,12 +74,7 @@ impl Catalog {
     }
 
     pub(super) fn set_offset(&mut self, at: Position, name: GroupPartition, offset: i64) {
-        let offset = CommittedOffset {
-            offset,
-            leader_epoch: -1,
-            metadata: String::new(),
-        };
-
+        let offset = CommittedOffset::bare(offset);
         let saved = self.groups.entry(name.group).or_default();
         saved.set_offset(at, (name.topic, name.partition), offset);
         saved.changed = at;

@@ -37,6 +37,17 @@ pub struct PendingOffset {
     pub offset: CommittedOffset,
 }
 
+impl CommittedOffset {
+    /// An offset without a leader epoch and without metadata.
+    pub(crate) fn bare(offset: i64) -> Self {
+        Self {
+            offset,
+            leader_epoch: -1,
+            metadata: String::new(),
+        }
+    }
+}
+
 impl SavedGroup {
     /// Sets an offset that the log got at a position, unless a later request has set it.
     pub(super) fn set_offset(
