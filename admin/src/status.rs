@@ -333,6 +333,40 @@ impl ClusterStatus {
         })
     }
 
+    /// Advice about a topic whose `min.insync.replicas` is `demanded`, if records have fewer copies.
+    pub fn topic_advice(&self, topic: &str, demanded: u32) -> Option<ClusterIssue> {
+        let wanted = usize::from(self.replicas?);
+        let chains = self.segments.iter().flat_map(|it| &it.chains);
+        let copies = chains.map(Vec::len).min()?.max(self.min_replicas?.into());
+        if copies >= demanded as usize {
+            return None;
+        }
+
+        let (effect, fix) = if copies < wanted {
+            (
+                "and refuses writes with acks=all",
+                "wait for the missing copies, or lower it with `milonga topic set NAME min.insync.replicas=N`",
+            )
+        } else if self.machines.is_empty() {
+            (
+                "which is capped",
+                "for more copies, add log units, and run `milonga cluster set replicas=N`",
+            )
+        } else {
+            (
+                "which is capped",
+                "for more copies, add machines with `milonga node token`, or run `milonga cluster set replicas=N`",
+            )
+        };
+        let text = format!("has min.insync.replicas={demanded}, {effect}: the log makes {copies}");
+        Some(issue(
+            "topic-copies",
+            format!("the topic {topic}"),
+            text,
+            fix,
+        ))
+    }
+
     /// The status after a read of the layout has run out of time, with its `last` error.
     async fn without_majority(log: &Log, last: String) -> Self {
         if let Some(addresses) = caretaking::moved_layout_servers(log).await {

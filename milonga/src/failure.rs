@@ -282,6 +282,7 @@ impl From<milonga_store::StoreError> for Failure {
         use milonga_store::StoreError;
 
         match error {
+            StoreError::UnderReplicated(_) => Self::new(FailureKind::Unknown, error),
             _ if error.is_unknown() => Self::new(FailureKind::Unknown, StoreError::UNKNOWN_ADVICE),
             StoreError::Invalid(_) | StoreError::Denied(_) | StoreError::Keys(_) => {
                 Self::failed(error)

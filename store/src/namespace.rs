@@ -21,7 +21,7 @@ pub use self::writer::{PackedRecords, TopicWriter, WriteFailure};
 use crate::keys::DEFAULT_KEYSPACE;
 use crate::topics::catalog::{Catalog, CatalogOutcome, CatalogUpdate, TopicEntry};
 use crate::topics::error::KafkaError;
-use crate::topics::replicas::ReplicaCounts;
+use crate::topics::replicas::{AssuredCopies, ReplicaCounts};
 use crate::topics::transaction_table::TransactionTable;
 use crate::transaction::{Transactor, TransactorLifetime};
 
@@ -128,13 +128,13 @@ impl Namespace {
         Ok((at, outcome?))
     }
 
-    /// The number of copies that the log guarantees for each acknowledged record.
+    /// The copies that records have under the newest layout that this process knows.
     ///
     /// # Errors
     /// [`KafkaError::NotReadable`].
-    pub async fn log_replicas(&self) -> Result<u16, KafkaError> {
+    pub async fn assured_copies(&self) -> Result<AssuredCopies, KafkaError> {
         let decided = self.log().layout().await.map_err(PlayError::from)?;
-        Ok(decided.layout.settings.needed())
+        Ok(AssuredCopies::of(&decided.layout))
     }
 
     /// The copies that the log should make of each new record, and those that it makes.

@@ -64,6 +64,7 @@ impl KafkaServer {
             let frontend = self.frontend;
             let listed = keep_listed(frontend.objects().clone(), || FrontEndRow {
                 lag: largest_lags(frontend.group_lag()),
+                strictest_topic: frontend.strictest_topic(),
                 ..FrontEndRow::new("kafka", &self.address)
             });
             let ended = CancellationToken::new();

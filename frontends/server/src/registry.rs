@@ -30,6 +30,9 @@ pub struct FrontEndRow {
     /// The highest feature level that its program supports.
     #[serde(default)]
     pub feature_level: FeatureLevel,
+    /// The topic with the highest `min.insync.replicas`, and that value, if it is above 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strictest_topic: Option<(String, u32)>,
 }
 
 impl FrontEndRow {
@@ -40,6 +43,7 @@ impl FrontEndRow {
             address: address.to_owned(),
             lag: BTreeMap::new(),
             feature_level: FeatureLevel::NEWEST,
+            strictest_topic: None,
         }
     }
 }

@@ -53,6 +53,11 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
                 front_ends = rows.unwrap_or_default();
                 status.advice.extend(space);
 
+                let demands = front_ends.iter().flat_map(|it| &it.strictest_topic);
+                if let Some((topic, copies)) = demands.max_by_key(|(_, copies)| copies) {
+                    status.advice.extend(status.topic_advice(topic, *copies));
+                }
+
                 let obstacles = find_obstacles(&log, &front_ends).await?;
                 status.advice.extend(status.upgrade_advice(&obstacles));
             }

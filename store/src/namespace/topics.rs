@@ -160,7 +160,7 @@ impl Namespace {
             }
         }
 
-        let after = apply_changes(before.clone(), changes, self.log_replicas().await?)?;
+        let after = apply_changes(before.clone(), changes)?;
         if after.get(CHANGES) != before.get(CHANGES) {
             return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
         }
@@ -203,7 +203,7 @@ impl Namespace {
         let changes = settings
             .into_iter()
             .map(|(name, value)| (name, SettingChange::Set(value)));
-        let settings = apply_changes(TopicSettings::new(), changes, self.log_replicas().await?)?;
+        let settings = apply_changes(TopicSettings::new(), changes)?;
 
         self.check_level(&settings).await?;
         if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))

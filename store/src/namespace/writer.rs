@@ -17,7 +17,7 @@ use crate::topics::partitioner::partition_of;
 use crate::topics::producers::SendOrder;
 use crate::topics::settings::batch_limits;
 use crate::transaction::error::StoreError;
-use crate::transaction::records::{check_takes_records, pack, unreadable_topic};
+use crate::transaction::records::{check_takes_records, confirm_copies, pack, unreadable_topic};
 
 /// Bytes of a batch with several records, unless its topic allows fewer.
 const BATCH_BYTES: usize = 256 << 10;
@@ -80,9 +80,9 @@ impl<'a> TopicWriter<'a> {
     pub async fn pack(&mut self, records: Vec<TopicRecord>) -> Result<PackedRecords, StoreError> {
         let (name, created) = self.topic;
         let entry = self.namespace.same_topic(name, created).await?;
-        let replicas = self
+        let copies = self
             .namespace
-            .log_replicas()
+            .assured_copies()
             .await
             .map_err(|_| unreadable_topic(name))?;
         let time_ms = self.namespace.clock().wall_ms().cast_signed();
@@ -102,7 +102,7 @@ impl<'a> TopicWriter<'a> {
         let mut packed = vec![];
         for (number, records) in by_partition {
             let batches = split_batches(&records, bytes_max)
-                .map(|it| pack(name, &entry, it, replicas, time_ms));
+                .map(|it| pack(name, &entry, it, copies, time_ms));
             packed.push((number, batches.collect::<Result<_, _>>()?));
         }
         Ok(PackedRecords(packed))
@@ -113,6 +113,9 @@ impl<'a> TopicWriter<'a> {
     /// # Errors
     /// [`WriteFailure`].
     pub async fn write(&self, records: PackedRecords) -> Result<(), WriteFailure> {
+        let known = self.namespace.log().layout().await;
+        let since = known.map_or(Position::FIRST, |it| it.layout.open_segment().start);
+
         let has_written = AtomicBool::new(false);
         for some in records.0.chunks(CONCURRENT_PARTITIONS_MAX) {
             let writes = some
@@ -128,7 +131,9 @@ impl<'a> TopicWriter<'a> {
                 None => {}
             }
         }
-        Ok(())
+
+        let confirmed = confirm_copies(&self.namespace.catalog, &[self.topic.0], since).await;
+        confirmed.map_err(WriteFailure::Partial)
     }
 
     async fn append(

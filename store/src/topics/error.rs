@@ -87,7 +87,7 @@ pub enum KafkaError {
     InvalidTransactionTimeout = 50,
     /// Nothing was written, since the disk of a log unit is full. Clients repeat the request.
     DiskFull = 56,
-    /// Nothing was written, since the log guarantees fewer copies than the topic demands.
+    /// Nothing was written, since the log makes fewer copies than the topic demands.
     NotEnoughReplicas = 19,
     /// The time of a record is further from the present than its topic allows.
     InvalidTimestamp = 32,
@@ -162,6 +162,8 @@ pub enum KafkaError {
     /// Kafka's `UNKNOWN_PRODUCER_ID`. A client that does not know [`Self::TransactionAbortable`]
     /// aborts after this error of a commit, and goes on with its next epoch.
     ProducerStateLost = 59,
+    /// The batch was written, but has fewer copies than its topic demands. Clients repeat it.
+    NotEnoughReplicasAfterAppend = 20,
 }
 
 /// A refusal with a message, which clients and admin tools show.

@@ -5,10 +5,13 @@
 //!   with each other, and with `min.insync.replicas`.
 //! - KAFKA-80 With two front ends or more, a missing copy leaves an id among the replicas that is
 //!   not among those in sync. Some tools compare the lists as sets.
+//! - KAFKA-91 A write with `acks=all` is acknowledged only with `min.insync.replicas` copies, or
+//!   with all that the log should make, if those are fewer. Source: Kafka 4.4.0 caps the setting at
+//!   the replicas of the topic.
 
 use std::iter;
 
-use milonga_wire::Layout;
+use milonga_wire::{Layout, Position};
 
 /// Copies of each new record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -50,6 +53,41 @@ impl ReplicaCounts {
         let ids = iter::repeat_n(&leader, leader_copies).chain(others);
         let first = |count| ids.clone().take(count).copied().collect();
         (first(self.wanted), first(self.in_sync))
+    }
+}
+
+/// The highest `min.insync.replicas` that a layout meets (KAFKA-91).
+///
+/// Check it before a write, and again afterwards: a chain may have lost a unit in between.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct AssuredCopies(u32);
+
+impl AssuredCopies {
+    /// The log makes all the copies that it should, which meets any setting.
+    pub const ALL: Self = Self(u32::MAX);
+
+    /// The copies that a new record will get.
+    pub fn of(layout: &Layout) -> Self {
+        Self::since(layout, layout.open_segment().start)
+    }
+
+    /// The copies that all records have from `position` on.
+    pub fn since(layout: &Layout, position: Position) -> Self {
+        let segments = layout.segments.iter();
+        let later = segments.filter(|it| it.end.is_none_or(|end| end > position));
+        let chains = later.flat_map(|it| &it.chains);
+        let shortest = chains.map(|chain| chain.units.len()).min().unwrap_or(0);
+        let copies = shortest.max(layout.settings.needed().into());
+
+        if copies >= layout.settings.replicas.into() {
+            return Self::ALL;
+        }
+        Self(copies as u32)
+    }
+
+    /// True if a topic whose `min.insync.replicas` is `demanded` takes writes.
+    pub fn meets(self, demanded: u32) -> bool {
+        demanded <= self.0
     }
 }
 

@@ -81,17 +81,14 @@ pub(super) const SETTINGS: [SettingRow; 37] = [
 /// The settings that were given to a topic, by name, as [`apply_changes`] returns them.
 pub type TopicSettings = BTreeMap<String, String>;
 
-/// Checks changes of settings, and returns all settings after them. `log_replicas` is the number of
-/// copies that the log guarantees for each acknowledged record.
+/// Checks changes of settings, and returns all settings after them.
 ///
 /// # Errors
 /// [`AdminError`] names a setting that is unknown, or whose value is refused.
 pub fn apply_changes(
     mut settings: TopicSettings,
     changes: impl IntoIterator<Item = (String, SettingChange)>,
-    log_replicas: u16,
 ) -> Result<TopicSettings, AdminError> {
-    let replicas_before = replicas_min(&settings);
     for (name, change) in changes {
         let own = settings.remove(&name);
         let Some(value) = change.applied_to(&SETTINGS, &name, own.as_deref())? else {
@@ -108,14 +105,6 @@ pub fn apply_changes(
     if lag_min_ms > number(&settings, "max.compaction.lag.ms") {
         let why = "must not exceed `max.compaction.lag.ms`";
         return Err(refuse("min.compaction.lag.ms", why));
-    }
-
-    if replicas_min(&settings) > replicas_before.max(log_replicas.into()) {
-        let why = format!(
-            "must not exceed {log_replicas}, the copies that the log guarantees; \
-             raise those with `milonga cluster set min-replicas=N`"
-        );
-        return Err(refuse("min.insync.replicas", &why));
     }
     Ok(settings)
 }

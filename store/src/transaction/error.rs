@@ -44,6 +44,10 @@ pub enum StoreError {
     /// The log has failed. [`StoreError::is_unknown`] tells if the transaction may take place.
     #[error(transparent)]
     Write(#[from] DecideError),
+    /// It took place, but has fewer copies than `min.insync.replicas` of this topic demands, since
+    /// a log unit failed meanwhile. Treat it like an unknown outcome.
+    #[error("the records for `{0}` were written with fewer copies than `min.insync.replicas`")]
+    UnderReplicated(String),
 }
 
 impl StoreError {
@@ -58,7 +62,7 @@ impl StoreError {
             Self::Write(
                 DecideError::Undecided { .. }
                     | DecideError::Update(UpdateError::Unknown { .. } | UpdateError::Unresolved(_))
-            )
+            ) | Self::UnderReplicated(_)
         )
     }
 }

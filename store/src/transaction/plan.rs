@@ -22,6 +22,7 @@ use crate::keys::messages::{
 use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::{Catalog, CatalogCondition, GroupPartition, TopicEntry};
 use crate::topics::partitioner::partition_of;
+use crate::topics::replicas::AssuredCopies;
 
 /// Bytes of the longest name of a group that Kafka's protocol can carry.
 pub(crate) const GROUP_BYTES_MAX: usize = i16::MAX as usize;
@@ -32,8 +33,7 @@ pub(super) struct PlanInputs<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) allows: AccessCheck<'a>,
     pub(super) now_ms: i64,
-    /// The copies that the log guarantees for each acknowledged record.
-    pub(super) replicas: u16,
+    pub(super) copies: AssuredCopies,
 }
 
 #[derive(Default)]
@@ -312,7 +312,7 @@ impl PlanInputs<'_> {
         records: &[TopicRecord],
     ) -> Result<PlannedBatch, StoreError> {
         let entry = self.topic(&topic, None)?;
-        let batch = pack(&topic, entry, records, self.replicas, self.now_ms)?;
+        let batch = pack(&topic, entry, records, self.copies, self.now_ms)?;
         Ok(PlannedBatch {
             created: entry.created,
             topic,

@@ -1,12 +1,15 @@
 //! Packs and reads records for programs, as Kafka's clients do for themselves.
 
 use bytes::Bytes;
+use milonga_objects::View;
+use milonga_wire::Position;
 
 use super::error::StoreError;
 use crate::topics::batch::{self, BatchHeader, BatchRules, TopicRecord, of_records};
-use crate::topics::catalog::TopicEntry;
+use crate::topics::catalog::{Catalog, TopicEntry};
 use crate::topics::error::KafkaError;
 use crate::topics::partition_handle::PartitionHandle;
+use crate::topics::replicas::AssuredCopies;
 use crate::topics::settings::{CHANGES, batch_limits, replicas_min};
 
 /// Bytes of the batches that one read takes, unless the first is larger.
@@ -23,19 +26,17 @@ pub(crate) fn check_takes_records(topic: &str, entry: &TopicEntry) -> Result<(),
 }
 
 /// Makes one batch, and applies the settings of its topic as for a producer with `acks=all`.
-/// `replicas` is the number of copies that the log guarantees.
 pub(crate) fn pack(
     topic: &str,
     entry: &TopicEntry,
     records: &[TopicRecord],
-    replicas: u16,
+    copies: AssuredCopies,
     now_ms: i64,
 ) -> Result<Bytes, StoreError> {
-    if replicas_min(&entry.settings) > replicas.into() {
-        return Err(refused_by(
-            topic,
-            "the log guarantees fewer copies than `min.insync.replicas`",
-        ));
+    if !copies.meets(replicas_min(&entry.settings)) {
+        return Err(StoreError::Unavailable(format!(
+            "the log has fewer copies than `min.insync.replicas` of the topic `{topic}` demands"
+        )));
     }
 
     let rules = BatchRules {
@@ -54,6 +55,33 @@ pub(crate) fn pack(
         };
         refused_by(topic, why)
     })
+}
+
+/// Checks that the records for `topics`, which were written at or after a position, have the copies
+/// that those demand (KAFKA-91).
+pub(crate) async fn confirm_copies(
+    catalog: &View<Catalog>,
+    topics: &[&str],
+    since: Position,
+) -> Result<(), StoreError> {
+    let decided = catalog.log().layout().await;
+    let copies = decided
+        .ok()
+        .map(|it| AssuredCopies::since(&it.layout, since));
+    if copies == Some(AssuredCopies::ALL) {
+        return Ok(());
+    }
+
+    let lacking = catalog.read_stale(|catalog| {
+        topics.iter().copied().find(|name| {
+            let demanded = catalog
+                .topics
+                .get(*name)
+                .map(|it| replicas_min(&it.settings));
+            demanded.is_some_and(|it| !copies.is_some_and(|copies| copies.meets(it)))
+        })
+    });
+    lacking.map_or(Ok(()), |it| Err(StoreError::UnderReplicated(it.to_owned())))
 }
 
 pub(super) fn refused_by(topic: &str, why: &str) -> StoreError {

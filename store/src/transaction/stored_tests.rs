@@ -39,7 +39,7 @@ fn conditions_receipts_and_times_keep_their_bytes() {
         catalog: &catalog,
         allows: &|_, _| true,
         now_ms: 1,
-        replicas: 1,
+        copies: crate::topics::replicas::AssuredCopies::ALL,
     };
 
     let plan = TransactionPlan::new(&transaction, &inputs).unwrap();

@@ -15,6 +15,7 @@ use self::partitions::PartitionTable;
 use super::error::{StoreError, shown};
 use super::outcome::StoreOutcome;
 use super::plan::{self, PlanInputs, PlannedBatch, TransactionPlan};
+use super::records::confirm_copies;
 use super::request::{AccessCheck, StoreTransaction, require};
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{
@@ -27,6 +28,7 @@ use crate::topics::key_writes::KeyWrites;
 use crate::topics::open::open_partition;
 use crate::topics::partition::{Partition, PartitionUpdate};
 use crate::topics::producers::SendOrder;
+use crate::topics::replicas::AssuredCopies;
 use crate::topics::transaction_table::TransactionTable;
 use crate::topics::{DEFAULT_NAMESPACE, namespace_admin};
 
@@ -60,7 +62,7 @@ struct AttemptContext<'a> {
     keyspace: &'a View<Keyspace>,
     catalog: Option<&'a View<Catalog>>,
     allows: AccessCheck<'a>,
-    replicas: u16,
+    copies: AssuredCopies,
 }
 
 enum AttemptResult {
@@ -160,24 +162,33 @@ impl Transactor {
             // Objects that are loaded together decide each other's transactions.
             Box::pin(self.objects.sync()).await?;
         }
+        let decided = log.layout().await.map_err(PlayError::from)?;
         let context = AttemptContext {
             keyspace,
             catalog: catalog.as_ref(),
             allows,
-            replicas: log
-                .layout()
-                .await
-                .map_err(PlayError::from)?
-                .layout
-                .settings
-                .needed(),
+            copies: AssuredCopies::of(&decided.layout),
         };
 
+        let outcome = self.attempt_until_decided(transaction, &context).await?;
+        if let Some(catalog) = &catalog {
+            let topics: Vec<_> = outcome.records.iter().map(|it| &*it.topic).collect();
+            confirm_copies(catalog, &topics).await?;
+        }
+        Ok(outcome)
+    }
+
+    async fn attempt_until_decided(
+        &self,
+        transaction: &StoreTransaction,
+        context: &AttemptContext<'_>,
+    ) -> Result<StoreOutcome, StoreError> {
+        let keyspace = context.keyspace;
         for _ in 0..OPENINGS_MAX {
             let waiter = keyspace.expect_outcome();
             let done = self
                 .builder()
-                .run(|write| self.attempt(write, transaction, &context))
+                .run(|write| self.attempt(write, transaction, context))
                 .await?;
             let (mut outcome, has_update) = match done.value {
                 AttemptResult::Answered(outcome) => return Ok(outcome),
@@ -292,7 +303,7 @@ impl Transactor {
                 .map_or(Ok(&no_topics), |it| write.state_of(it))?,
             allows: context.allows,
             now_ms: self.objects.log().host().clock.wall_ms().cast_signed(),
-            replicas: context.replicas,
+            copies: context.copies,
         };
         let mut plan = TransactionPlan::new(transaction, &inputs)?;
         if plan.is_read_only() {

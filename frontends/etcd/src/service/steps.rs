@@ -98,6 +98,7 @@ fn etcd_error(error: StoreError) -> EtcdError {
             metrics::counter!(PROPOSALS_FAILED).increment(1);
             outcome(error)
         }
+        StoreError::UnderReplicated(_) => EtcdError::TimedOut,
         StoreError::Open(OpenError::Play(error)) => unavailable(&error),
         StoreError::Open(_) | StoreError::Unavailable(_) => {
             EtcdError::Unavailable(format!("etcdserver: not written: {error}"))

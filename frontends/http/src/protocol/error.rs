@@ -219,6 +219,7 @@ fn status_of_transaction(error: &StoreError) -> StatusCode {
             StatusCode::CONFLICT
         }
         StoreError::Write(error) => status_of_update(error),
+        StoreError::UnderReplicated(_) => StatusCode::GATEWAY_TIMEOUT,
     }
 }
 

@@ -182,6 +182,7 @@ fn refusal(error: StoreError) -> AdminError {
     let code = match error {
         StoreError::Write(error) => return KafkaError::from(error).into(),
         StoreError::Open(_) | StoreError::Unavailable(_) => KafkaError::NotWritten,
+        StoreError::UnderReplicated(_) => KafkaError::NotEnoughReplicasAfterAppend,
         StoreError::Denied(_) => KafkaError::TopicForbidden,
         StoreError::UnknownTopic(_) => KafkaError::UnknownTopic,
         StoreError::Invalid(_) | StoreError::OtherRevision(_) => KafkaError::InvalidRecord,

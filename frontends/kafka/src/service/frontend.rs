@@ -10,6 +10,7 @@ use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::users::UsersState;
 use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::settings::replicas_min;
 use milonga_store::topics::share::partition::SharePartition;
 use milonga_store::topics::transaction_table::TransactionTable;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -116,6 +117,16 @@ impl Frontend {
     /// The objects that this front end has open.
     pub fn objects(&self) -> &Objects {
         self.services.namespace.objects()
+    }
+
+    /// The topic with the highest `min.insync.replicas`, and that value, if it is above 1.
+    pub(crate) fn strictest_topic(&self) -> Option<(String, u32)> {
+        self.services.namespace.read_stale(|catalog| {
+            let topics = catalog.topics.iter();
+            let demands = topics.map(|(name, topic)| (replicas_min(&topic.settings), name));
+            let (copies, name) = demands.max().filter(|(copies, _)| *copies > 1)?;
+            Some((name.clone(), copies))
+        })
     }
 
     /// Records that each consumer group has not read, in the partitions that this front end serves.

@@ -12,7 +12,9 @@ use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::ByTopic;
 use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
 use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::replicas::AssuredCopies;
 use milonga_store::topics::settings::{CHANGES, batch_limits, replicas_min};
+use milonga_wire::Position;
 use tokio::sync::oneshot;
 
 use crate::protocol::messages::records::{
@@ -39,6 +41,8 @@ struct PendingBatch {
     offset: oneshot::Receiver<AppendResult>,
     /// The time that it was given, if its topic has `LogAppendTime`.
     append_ms: Option<i64>,
+    /// The copies that it needs before it is acknowledged.
+    copies_min: u32,
 }
 
 /// A batch that is on all replicas.
@@ -188,9 +192,14 @@ async fn await_stored(
         partition,
         offset,
         mut append_ms,
+        copies_min,
     } = pending?;
     // A write that was cut off may have taken place.
     let offset = offset.await.unwrap_or(Err(KafkaError::TimedOut))?;
+
+    if copies_min > 1 {
+        confirm_copies(&partition, offset, copies_min).await?;
+    }
 
     // A retry gets the time of its original, as long as that is there.
     if append_ms.is_some()
@@ -207,6 +216,27 @@ async fn await_stored(
         append_ms,
         log_start,
     })
+}
+
+/// Checks that the batch at `offset` has so many copies (KAFKA-91). The answer to a retry
+/// acknowledges the original, which may lie in an older part of the log.
+async fn confirm_copies(
+    partition: &PartitionHandle,
+    offset: u64,
+    copies_min: u32,
+) -> Result<(), KafkaError> {
+    let lacking = KafkaError::NotEnoughReplicasAfterAppend;
+    let known = partition.view.log().layout().await.or(Err(lacking))?;
+    let are_enough_since = |at| AssuredCopies::since(&known.layout, at).meets(copies_min);
+    if are_enough_since(Position::FIRST) {
+        return Ok(());
+    }
+
+    let stored = Box::pin(partition.look_up(|it, loaded| it.batch_at(offset, loaded))).await;
+    let position = stored.or(Err(lacking))?.map(|it| it.place.position);
+    // Retention may have removed it. A write to a change feed has no batch of its own.
+    let position = position.unwrap_or(known.layout.open_segment().start);
+    are_enough_since(position).then_some(()).ok_or(lacking)
 }
 
 /// Checks a batch, and queues it.
@@ -230,16 +260,24 @@ async fn write(
 
     // First, since this may bring the topic into this copy of the catalogue.
     let partition = target.open(services, &topic, number).await?;
-    let log_replicas = services.namespace.log_replicas().await?;
-    let limits = services
+    let copies = services.namespace.assured_copies().await?;
+    let found = services
         .namespace
         .topic(&topic, |TopicEntry { settings, .. }| {
-            if options.acks == ACKS_ALL && replicas_min(settings) > log_replicas.into() {
-                return Err(KafkaError::NotEnoughReplicas);
-            }
-            Ok((batch_limits(settings), settings.contains_key(CHANGES)))
+            let is_feed = settings.contains_key(CHANGES);
+            (batch_limits(settings), is_feed, replicas_min(settings))
         });
-    let (limits, is_feed) = limits.ok_or(KafkaError::UnknownTopic)??;
+    let (limits, is_feed, demanded) = found.ok_or(KafkaError::UnknownTopic)?;
+
+    let copies_min = if options.acks == ACKS_ALL {
+        demanded
+    } else {
+        1
+    };
+    if !copies.meets(copies_min) {
+        return Err(KafkaError::NotEnoughReplicas.into());
+    }
+
     let rules = BatchRules {
         allows_transaction: options.is_transactional,
         limits,
@@ -266,6 +304,7 @@ async fn write(
             partition,
             offset,
             append_ms: None,
+            copies_min,
         });
     }
 
@@ -283,6 +322,7 @@ async fn write(
         partition,
         offset,
         append_ms,
+        copies_min,
     })
 }
 

@@ -275,27 +275,37 @@ async fn a_compressed_record_above_the_size_limit_of_its_topic_is_refused() {
     }
 }
 
-/// KAFKA-11: the log may acknowledge with as few copies as its own `min-replicas`.
+/// KAFKA-91. Regression: after a restore on one machine, such topics took no writes.
 #[tokio::test(start_paused = true)]
-async fn a_topic_is_promised_no_more_copies_than_the_log_guarantees() {
+async fn a_topic_that_demands_more_copies_than_the_log_should_make_takes_writes() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+
+    let created = request_topic(&front, &[("min.insync.replicas", "2")]).await;
+
+    created.unwrap();
+    let sent = batch(PLAIN, 0, &["a"]);
+    assert_eq!(send_batch(&mut connection_to(&front), &sent).await, (0, 0));
+}
+
+/// KAFKA-91. The log itself would acknowledge two copies.
+#[tokio::test(start_paused = true)]
+async fn no_write_is_acknowledged_with_fewer_copies_than_its_topic_demands() {
     let cluster = Cluster::new(1, 3, 8, 1);
     let admin = connect_as(&cluster, Role::Admin);
-    let guarantee = async |copies| {
-        let request = ChangeRequest::MinReplicas(copies);
-        admin.control().apply(&request, "test").await.unwrap();
-    };
-    guarantee(2).await;
     let front = front_end(&cluster, 1).await;
-    let ask = async |copies| request_topic(&front, &[("min.insync.replicas", copies)]).await;
-    assert!(ask("3").await.unwrap_err().contains("min-replicas"));
-    ask("2").await.unwrap();
+    let created = request_topic(&front, &[("min.insync.replicas", "3")]).await;
+    created.unwrap();
     let mut client = connection_to(&front);
     let sent = batch(PLAIN, 0, &["a"]);
     assert_eq!(send_batch(&mut client, &sent).await, (0, 0));
 
-    guarantee(1).await;
-    front.objects().sync().await.unwrap();
+    let layout = admin.newest_layout().await.unwrap();
+    let unit = layout.layout.units[2].name.to_string();
+    let removal = ChangeRequest::RemoveUnit { unit };
+    admin.control().apply(&removal, "test").await.unwrap();
 
+    // The front end learns of the new layout only by this write.
+    assert_eq!(send_batch(&mut client, &sent).await, (20, -1));
     assert_eq!(send_batch(&mut client, &sent).await, (19, -1));
 }
 
