@@ -6,6 +6,7 @@ use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
 use crate::keys::check;
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
+use crate::keys::limits::REQUEST_BYTES_MAX;
 use crate::keys::messages::{
     DeleteRangeRequest, KeyValue, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -102,7 +103,7 @@ impl KeyClient {
             }],
             ..TxnRequest::default()
         };
-        check::size(&request)?;
+        check::size(&request, REQUEST_BYTES_MAX)?;
 
         let (_, outcome) = self.view.update(&KeyspaceUpdate::Txn(request)).await?;
         outcome.result?;

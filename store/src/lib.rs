@@ -35,6 +35,7 @@
 //! - [`topics`] has Kafka's catalogue, partitions, groups and transactions.
 //! - [`namespace`] creates and changes those topics and groups, for front ends and commands.
 //! - [`transaction`] runs one transaction over both.
+//! - [`settings`] has the values that all front ends share.
 //! - [`feeds`] reads the changes of keys and maps for change feeds.
 
 pub mod feeds;
@@ -43,6 +44,7 @@ pub mod keys;
 pub mod level;
 pub mod namespace;
 pub mod restored_keys;
+pub mod settings;
 mod store;
 pub mod topics;
 pub mod transaction;

@@ -30,8 +30,11 @@ impl FeatureLevel {
     pub const EJECTIONS: Self = Self(2);
 
     /// Transactions have conditions, and cover etcd's keys, Kafka's records and offsets. A keyspace
-    /// stores its quota, idempotency keys and the times of its changes.
+    /// stores its idempotency keys and the times of its changes.
     pub const STORE_TRANSACTIONS: Self = Self(2);
+    /// Keyspaces and Kafka's catalogues store the settings that their front ends share.
+    pub const STORED_SETTINGS: Self = Self(2);
+
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

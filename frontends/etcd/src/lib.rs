@@ -16,7 +16,7 @@ mod state;
 
 pub use listener::{EtcdServer, KeyspaceRemoved};
 pub use protocol::bolt::BoltError;
-pub use service::config::{FrontendInfo, FrontendLimits};
+pub use service::config::FrontendInfo;
 pub use service::frontend::Frontend;
 pub use service::routes::EtcdRoutes;
 pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};

@@ -16,7 +16,7 @@ use axum::http::Request;
 use axum::response::Response;
 use futures_util::StreamExt;
 use milonga_client::{Log, Options};
-use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
+use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo};
 use milonga_host::Random;
 use milonga_wire::Role;
 use miniature::{Cluster, Fault};
@@ -440,7 +440,7 @@ async fn frontend(cluster: &Cluster) -> EtcdRoutes {
         client_urls: vec![],
         stale_max: None,
         history_max: None,
-        limits: FrontendLimits::default(),
+        settings: [].into(),
     };
     Frontend::open(&log, "etcd", info)
         .await

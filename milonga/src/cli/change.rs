@@ -12,6 +12,7 @@ use milonga_wire::{Layout, Position, ServerEntry, Span, WriteMode};
 
 use super::context::CommandContext;
 use super::printed_layout::printed_layout;
+use super::settings::{SettingScope, parse_update};
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed, progress, table};
 
@@ -69,8 +70,16 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
   sequencer=STANDBY             Standby that becomes the sequencer
   layout-servers=A,B,C          All layout servers, those that stay and new ones, by name or address
 
+Settings of the front ends, which `milonga cluster settings` shows:
+  auto-create-topics=true|false  Kafka creates a missing topic when a client asks for it
+  partitions=N                   Partitions of a topic whose creator names no number
+  quota=SIZE                     Size of etcd's keys and history above which puts are refused
+  max-request-bytes=SIZE         Size of etcd's largest request, up to 10MiB
+  max-txn-ops=N                  Operations in a branch of one of etcd's transactions
+
 Example:
   milonga cluster set writes=chain
+  milonga cluster set auto-create-topics=false
   milonga cluster set replicas=3 --wait
   milonga cluster set sequencer=sequencer-2          # a standby
   milonga cluster set layout-servers=layout-1,layout-2,10.0.0.9:7001    # replaces layout-3
@@ -82,6 +91,8 @@ to their successors while they run.")]
         /// One of the settings below.
         #[arg(value_name = "KEY=VALUE")]
         setting: String,
+        #[command(flatten)]
+        scope: SettingScope,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -289,8 +300,8 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         _ => {
             return Err(Failure::usage(format!(
                 "`{text}` is not a setting; expected `replicas=N`, `min-replicas=N`, \
-                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=always|never`, `spread=region=N`, `rebuild-after=TIME`, `sequencer=STANDBY` or \
-                 `layout-servers=A,B,C`"
+                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=always|never`, `spread=region=N`, `rebuild-after=TIME`, `sequencer=STANDBY`, \
+                 `layout-servers=A,B,C`, or one of those in `milonga cluster settings`"
             )));
         }
     })
@@ -318,6 +329,16 @@ fn parse_span(text: &str) -> Result<Span, String> {
 
 impl ChangeCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
+        if let Self::Set {
+            setting,
+            scope,
+            options,
+        } = &self
+            && let Some(update) = parse_update(setting)?
+        {
+            return Box::pin(scope.change(context, update, options.plan)).await;
+        }
+
         let spare = match &self {
             Self::Remove {
                 part: RemovedPart::Spare { name },
@@ -348,7 +369,9 @@ impl ChangeCommand {
                 let request = ChangeRequest::Replace { old, new, force };
                 (with_end(loss.end, request), options)
             }
-            Self::Set { setting, options } => (parse_setting(&setting)?, options),
+            Self::Set {
+                setting, options, ..
+            } => (parse_setting(&setting)?, options),
             Self::Heal {
                 trust_restarted: true,
                 options,

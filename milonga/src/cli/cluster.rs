@@ -12,6 +12,7 @@ use milonga_wire::Address;
 use super::change::{ChangeCommand, ChangeOptions, connect_for_change};
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
+use super::settings::SettingScope;
 use super::{backup, latency, mirror, status, upgrade, verify};
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, notice, printed};
@@ -48,6 +49,10 @@ The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`
     #[command(after_help = "Example:
   milonga cluster layouts")]
     Layouts,
+    /// Shows the settings that all front ends share. `milonga cluster set` changes them.
+    #[command(after_help = "Example:
+  milonga cluster settings -o json")]
+    Settings(SettingScope),
     #[command(flatten)]
     Change(ChangeCommand),
     /// Raises the feature level after all programs were upgraded, or names those that are too old.
@@ -156,6 +161,7 @@ impl ClusterCommand {
             Self::Status { wait } => status::run(context, wait).await,
             Self::Upgrade(options) => upgrade::run(context, &options).await,
             Self::Latency => latency::run(context).await,
+            Self::Settings(scope) => Box::pin(scope.list(context)).await,
             Self::Layouts => print_layouts(context).await,
             Self::Verify(verify) => verify.run(context).await,
             Self::Repair(repair) => repair.run(context).await,

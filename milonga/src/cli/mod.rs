@@ -39,6 +39,7 @@ mod ready;
 mod reference_tests;
 mod retain;
 mod servers;
+mod settings;
 mod status;
 mod stream;
 mod topic;

@@ -10,6 +10,7 @@ use indicatif::BinaryBytes;
 use milonga_explorer::TopicPage;
 use milonga_objects::Objects;
 use milonga_store::namespace::OtherSettings;
+use milonga_store::settings::{Configurable, StoreSetting};
 use milonga_store::topics::catalog::folder_of;
 use milonga_store::topics::namespace_admin;
 use milonga_store::topics::new_names::check_new_name;
@@ -77,9 +78,9 @@ enum TopicCommand {
 struct CreateArguments {
     /// Name of the topic.
     name: String,
-    /// Number of partitions.
-    #[arg(short, long, value_name = "N", default_value_t = 1)]
-    partitions: i32,
+    /// Number of partitions [default: see `milonga cluster settings`; at first 1].
+    #[arg(short, long, value_name = "N")]
+    partitions: Option<i32>,
     /// One of Kafka's settings of topics. May be repeated.
     #[arg(short = 'c', long = "set", value_name = "NAME=VALUE", value_parser = parse_pair)]
     settings: Vec<(String, String)>,
@@ -125,13 +126,16 @@ impl TopicArguments {
 
 impl CreateArguments {
     async fn run(self, context: &CommandContext, flag: &NamespaceFlag) -> Outcome {
-        let (name, partitions) = (&self.name, self.partitions);
+        let name = &self.name;
         let source = self.changes.map(|it| (CHANGES.to_owned(), it));
         let settings = by_name(self.settings.into_iter().chain(source))?;
 
         let objects = Objects::new(&context.cluster.connect()?);
         let namespace = flag.open_or_create(&objects).await?;
         check_primary(&namespace)?;
+
+        let usual = namespace.read_stale(|it| it.settings().value(StoreSetting::Partitions));
+        let partitions = self.partitions.unwrap_or(usual as i32);
         let topic = match namespace.create_topic(name, partitions, settings).await {
             Ok(topic) => topic,
             Err(refusal) => {

@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{KeyRange, Keyspace};
-use crate::keys::limits::{DecodeLimits, REQUEST_BYTES_MAX};
+use crate::keys::limits::items_max;
 use crate::keys::messages::{
     DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget,
     TxnRequest,
@@ -107,7 +107,7 @@ pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError>
 /// The part of [`txn`] that also applies to steps.
 pub(crate) fn shape(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
     operations(request, operations_max)?;
-    if count_nested(request) > DecodeLimits::new(operations_max).items_max {
+    if count_nested(request) > items_max(operations_max) {
         return Err(EtcdError::TooManyOperations);
     }
     Ok(())
@@ -234,9 +234,9 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
 /// Checks the encoded size of a request.
 ///
 /// # Errors
-/// [`EtcdError::RequestTooLarge`] beyond [`REQUEST_BYTES_MAX`].
-pub fn size(request: &impl Message) -> Result<(), EtcdError> {
-    if request.encoded_len() > REQUEST_BYTES_MAX {
+/// [`EtcdError::RequestTooLarge`] beyond `bytes_max`.
+pub fn size(request: &impl Message, bytes_max: usize) -> Result<(), EtcdError> {
+    if request.encoded_len() > bytes_max {
         return Err(EtcdError::RequestTooLarge);
     }
     Ok(())

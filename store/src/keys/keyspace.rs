@@ -47,6 +47,7 @@ use self::receipts::ReceiptTable;
 use self::version::{existing, newest_content};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::KeyValue;
+use crate::settings::{Configurable, SettingTable, SettingUpdate};
 
 pub(crate) use self::condition::KeyCondition;
 pub use self::copy::{KeyspaceCopy, StoredKeyspace};
@@ -68,9 +69,6 @@ pub use self::version::{KeyContent, KeyVersion};
 /// Keys or changes that a snapshot encodes between two requests, in about a millisecond.
 const SNAPSHOT_STEP_ITEMS: usize = 2 << 10;
 
-/// The default quota, as in etcd.
-pub const QUOTA_BYTES: u64 = 2 << 30;
-
 /// The state at one revision, and the changes before it that clients may need.
 #[derive(Debug)]
 pub struct Keyspace {
@@ -90,12 +88,21 @@ pub struct Keyspace {
     pub bytes: usize,
     /// The import that has begun and not ended.
     import: Option<u64>,
-    /// The quota that transactions of the store observe, wherever they run.
-    pub quota_bytes: u64,
+    settings: SettingTable,
     receipts: ReceiptTable,
     times: ChangeTimes,
     /// Replaced whenever versions are removed, so that a snapshot in steps notices that.
     generation: Arc<()>,
+}
+
+impl Configurable for Keyspace {
+    fn settings(&self) -> &SettingTable {
+        &self.settings
+    }
+
+    fn update_for(update: SettingUpdate) -> KeyspaceUpdate {
+        KeyspaceUpdate::Configure(update)
+    }
 }
 
 impl Default for Keyspace {
@@ -110,7 +117,7 @@ impl Default for Keyspace {
             leases: BTreeMap::new(),
             bytes: 0,
             import: None,
-            quota_bytes: QUOTA_BYTES,
+            settings: SettingTable::EMPTY,
             receipts: ReceiptTable::default(),
             times: ChangeTimes::default(),
             generation: Arc::default(),
@@ -328,8 +335,8 @@ impl Keyspace {
                 self.times.keep_for(object, self.revision + 1);
                 Ok(UpdateEffect::Done)
             }
-            KeyspaceUpdate::SetQuota { bytes } => {
-                self.quota_bytes = bytes;
+            KeyspaceUpdate::Configure(update) => {
+                self.settings.apply(update);
                 Ok(UpdateEffect::Done)
             }
             _ if self.import.is_some() => Err(EtcdError::Importing),
@@ -429,7 +436,7 @@ impl Object for Keyspace {
             | KeyspaceUpdate::Expire { .. }
             | KeyspaceUpdate::Planned { .. }
             | KeyspaceUpdate::KeepTimes { .. }
-            | KeyspaceUpdate::SetQuota { .. }
+            | KeyspaceUpdate::Configure(_)
             | KeyspaceUpdate::Join { .. } => SpaceClass::Essential,
             KeyspaceUpdate::Txn(_)
             | KeyspaceUpdate::RaiseRevision { .. }

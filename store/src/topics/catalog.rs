@@ -6,6 +6,7 @@ mod condition;
 mod consumers;
 mod group_settings;
 mod groups;
+mod image;
 mod offsets;
 mod saved_group;
 mod shares;
@@ -19,7 +20,6 @@ use std::sync::Arc;
 
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion};
 use milonga_wire::{ClusterId, Position, SpaceClass};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::brokers::{BrokerAddress, BrokerEntry, InvalidAddress};
@@ -34,7 +34,8 @@ pub use self::topics::{
     PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, folder_of, name_of,
     object_of,
 };
-use crate::topics::consumer_group::{ConsumerGroup, GroupChange};
+use crate::settings::{Configurable, SettingTable, SettingUpdate};
+use crate::topics::consumer_group::GroupChange;
 use crate::topics::error::KafkaError;
 use crate::topics::group_settings::GivenSettings;
 use crate::topics::names::TopicId;
@@ -211,6 +212,8 @@ pub enum CatalogUpdate {
     /// Commits an offset within a transaction of the store, also while the group has members. Needs
     /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
     SetOffset(GroupPartition, i64),
+    /// Stores a setting for all front ends.
+    ConfigureNamespace(SettingUpdate),
 }
 
 impl CatalogUpdate {
@@ -248,22 +251,6 @@ struct OwningCluster {
     since: Position,
 }
 
-/// The first item of a snapshot.
-#[derive(Serialize, Deserialize)]
-enum CatalogSnapshot {
-    /// Followed by so many topics, refused topics, settings of groups and share groups, then by
-    /// each other group with its offsets.
-    V1 {
-        owner: Option<OwningCluster>,
-        brokers: Vec<BrokerEntry>,
-        topics: u64,
-        refused: u64,
-        configured_groups: u64,
-        share_groups: u64,
-        times: TimeMarks,
-    },
-}
-
 /// The topics, front ends and groups of a namespace.
 #[derive(Debug, Default, Eq, PartialEq)]
 pub struct Catalog {
@@ -285,6 +272,7 @@ pub struct Catalog {
     pub configured_groups: BTreeMap<String, GivenSettings>,
     /// The times at which the log had reached some positions.
     pub times: TimeMarks,
+    settings: SettingTable,
 }
 
 impl Catalog {
@@ -376,6 +364,16 @@ impl Catalog {
                 group.revision = Some(at);
             }
         }
+    }
+}
+
+impl Configurable for Catalog {
+    fn settings(&self) -> &SettingTable {
+        &self.settings
+    }
+
+    fn update_for(update: SettingUpdate) -> CatalogUpdate {
+        CatalogUpdate::ConfigureNamespace(update)
     }
 }
 
@@ -481,6 +479,7 @@ impl Object for Catalog {
                 with_shares,
             } => self.expire_groups(unchanged_since, with_shares)?,
             CatalogUpdate::SetOffset(name, offset) => self.set_offset(at, name, offset),
+            CatalogUpdate::ConfigureNamespace(update) => self.settings.apply(update),
         }
         Ok(CatalogOutcome::Applied)
     }
@@ -528,85 +527,10 @@ impl Object for Catalog {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&CatalogSnapshot::V1 {
-            owner: self.owner,
-            times: self.times.clone(),
-            brokers: self.brokers.clone(),
-            topics: self.topics.len() as u64,
-            refused: self.refused.len() as u64,
-            configured_groups: self.configured_groups.len() as u64,
-            share_groups: self.shares.all().len() as u64,
-        });
-
-        self.topics.iter().for_each(|topic| to.write(&topic));
-        self.refused.iter().for_each(|topic| to.write(&topic));
-        self.configured_groups.iter().for_each(|it| to.write(&it));
-        self.shares.all().iter().for_each(|it| to.write(&it));
-
-        for (name, group) in &self.groups {
-            to.write(&(
-                name,
-                (group.changed, group.revision),
-                &group.generation,
-                group.consumers.as_deref(),
-                (group.offsets.len() as u64, group.orders.len() as u64),
-            ));
-            group.offsets.iter().for_each(|offset| to.write(&offset));
-            group.orders.iter().for_each(|order| to.write(&order));
-        }
+        self.write_image(to);
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let CatalogSnapshot::V1 {
-            owner,
-            times,
-            brokers,
-            topics,
-            refused,
-            configured_groups,
-            share_groups,
-        } = from.read_required()?;
-
-        let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
-        let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
-        let mut restored = Self {
-            owner,
-            times,
-            brokers,
-            names_by_id: ids.collect(),
-            topics,
-            refused: read_entries(from, refused)?,
-            configured_groups: read_entries(from, configured_groups)?,
-            groups: BTreeMap::new(),
-            shares: ShareGroupTable::default(),
-        };
-
-        for (name, group) in read_entries(from, share_groups)? {
-            restored.shares.insert(name, group);
-        }
-
-        while let Some((name, (changed, revision), generation, consumers, (offsets, orders))) =
-            from.read::<(String, _, _, Option<ConsumerGroup>, _)>()?
-        {
-            let group = SavedGroup {
-                changed,
-                revision,
-                generation,
-                consumer_bytes: consumers.as_ref().map_or(0, ConsumerGroup::bytes),
-                consumers: consumers.map(Arc::new),
-                offsets: read_entries(from, offsets)?,
-                orders: read_entries(from, orders)?,
-            };
-            restored.groups.insert(name, group);
-        }
-        Ok(restored)
+        Self::read_image(from)
     }
-}
-
-/// Reads so many items of a snapshot, each a key and its value.
-fn read_entries<K: DeserializeOwned + Ord, V: DeserializeOwned>(
-    from: &mut ImageReader,
-    count: u64,
-) -> Result<BTreeMap<K, V>, ImageError> {
-    (0..count).map(|_| from.read_required()).collect()
 }

@@ -12,6 +12,7 @@ use super::error::{StoreError, shown};
 use super::request::{BranchCondition, BranchStep, SendStep, StoreTransaction};
 use crate::keys::check::{self, is_step};
 use crate::keys::error::EtcdError;
+use crate::keys::limits::RequestLimits;
 use crate::keys::messages::{
     Compare, CompareTarget, KeyValue, Operand, Operation, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
@@ -47,9 +48,9 @@ pub fn names_offset(key: &[u8], range_end: &[u8]) -> bool {
 ///
 /// # Errors
 /// [`StoreError::Invalid`] names a malformed step. [`StoreError::Keys`] has etcd's own refusals.
-pub fn decode(request: TxnRequest, operations_max: usize) -> Result<StoreTransaction, StoreError> {
-    check::size(&request)?;
-    check::shape(&request, operations_max)?;
+pub fn decode(request: TxnRequest, limits: RequestLimits) -> Result<StoreTransaction, StoreError> {
+    check::size(&request, limits.bytes_max)?;
+    check::shape(&request, limits.operations_max)?;
 
     let transaction = decode_branches(request)?;
     check::distinct_writes(&transaction.key_request())?;

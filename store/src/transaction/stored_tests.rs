@@ -6,6 +6,7 @@ use milonga_wire::{Position, StreamId};
 
 use super::plan::{PlanInputs, TransactionPlan};
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
+use crate::settings::{SettingSource, SettingUpdate, StoreSetting};
 use crate::topics::batch::BatchHeader;
 use crate::topics::batch::testing::keyed;
 use crate::topics::catalog::{Catalog, CatalogUpdate};
@@ -45,7 +46,11 @@ fn conditions_receipts_and_times_keep_their_bytes() {
     let plan = TransactionPlan::new(&transaction, &inputs).unwrap();
 
     let updates = vec![
-        KeyspaceUpdate::SetQuota { bytes: 7 },
+        KeyspaceUpdate::Configure(SettingUpdate {
+            setting: StoreSetting::QuotaBytes,
+            value: 7,
+            source: SettingSource::Admin,
+        }),
         KeyspaceUpdate::KeepTimes { object: "f".into() },
         KeyspaceUpdate::Planned {
             request: plan.keys,

@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use super::{Transactor, TransactorLifetime, json, steps};
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
+use crate::keys::limits::RequestLimits;
 use crate::keys::messages::{Operation, TxnRequest};
+use crate::settings::{SettingSource, SettingUpdate, StoreSetting};
 use crate::topics::catalog::{Catalog, CatalogUpdate};
 use crate::{
     DEFAULT_KEYSPACE, EtcdError, GroupPartition, Store, StoreError, StoreOutcome, StoreTransaction,
@@ -86,7 +88,9 @@ impl Shop {
             success: puts.iter().map(put).collect(),
             ..TxnRequest::default()
         };
-        self.store.transact(&steps::decode(request, 128)?).await
+        self.store
+            .transact(&steps::decode(request, RequestLimits::default())?)
+            .await
     }
 
     /// The records of a partition, as a new process reads them.
@@ -566,7 +570,11 @@ async fn one_wrong_step_refuses_all_and_is_named() {
 async fn the_quota_refuses_puts_and_neither_records_nor_deletions() {
     let shop = Shop::new().await;
     shop.keyspace
-        .update(&KeyspaceUpdate::SetQuota { bytes: 10 })
+        .update(&KeyspaceUpdate::Configure(SettingUpdate {
+            setting: StoreSetting::QuotaBytes,
+            value: 10,
+            source: SettingSource::Admin,
+        }))
         .await
         .unwrap();
     shop.run(sale("a")).await;

@@ -23,6 +23,7 @@ use crate::keys::keyspace::{
 };
 use crate::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
 use crate::level::has_transactions;
+use crate::settings::{Configurable, StoreSetting};
 use crate::topics::catalog::{Catalog, CatalogUpdate, GroupPartition, object_of};
 use crate::topics::key_writes::KeyWrites;
 use crate::topics::open::open_partition;
@@ -171,9 +172,9 @@ impl Transactor {
         };
 
         let outcome = self.attempt_until_decided(transaction, &context).await?;
-        if let Some(catalog) = &catalog {
+        if let (Some(catalog), Some(position)) = (&catalog, outcome.position) {
             let topics: Vec<_> = outcome.records.iter().map(|it| &*it.topic).collect();
-            confirm_copies(catalog, &topics).await?;
+            confirm_copies(catalog, &topics, position).await?;
         }
         Ok(outcome)
     }
@@ -352,10 +353,10 @@ impl Transactor {
     /// As at etcd's front ends, transactions in flight may exceed the quota.
     fn check_quota(&self, keyspace: &Keyspace, request: &TxnRequest) -> Result<(), EtcdError> {
         if has_put(request)
-            && self
-                .compacted_bytes
-                .lock()
-                .exceeds(keyspace, keyspace.quota_bytes)
+            && self.compacted_bytes.lock().exceeds(
+                keyspace,
+                keyspace.settings().value(StoreSetting::QuotaBytes),
+            )
         {
             return Err(EtcdError::NoSpace);
         }

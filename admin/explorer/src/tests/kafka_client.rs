@@ -54,13 +54,12 @@ pub(super) struct KafkaClient {
 impl KafkaClient {
     pub(super) async fn start(log: &Log) -> Self {
         let options = FrontendOptions {
-            creates_on_use: true,
             name: "kafka".to_owned(),
             address: BrokerAddress {
                 host: "localhost".to_owned(),
                 port: 1,
             },
-            partitions: 1,
+            settings: [].into(),
             cache_bytes: 0,
             response_bytes: 256 << 20,
             client_bytes_per_second: None,

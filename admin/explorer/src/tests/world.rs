@@ -7,10 +7,8 @@ use axum::http::Request;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use milonga_client::{Log, Options};
-use milonga_etcd::{Frontend, FrontendInfo, FrontendLimits};
-use milonga_frontend_server::login::{
-    Client, LoginOptions, Logins, Peer, Principal, Rights, ServedData,
-};
+use milonga_etcd::{Frontend, FrontendInfo};
+use milonga_frontend_server::login::{LoginOptions, Logins, Peer, Principal, Rights, ServedData};
 use milonga_objects::Objects;
 use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PolicyChange, ResourceKind, Users, UsersUpdate,
@@ -70,10 +68,7 @@ impl World {
                 .unwrap();
         }
         let logins = Logins::new(&self.objects, ServedData::Streams, LoginOptions::default());
-        let client = Client {
-            principal: logins.admit_name(name).await.unwrap(),
-            address: Peer::LOCAL.address,
-        };
+        let client = Peer::LOCAL.client(logins.admit_name(name).await.unwrap());
         logins.current_rights(&client).await.unwrap()
     }
 
@@ -83,7 +78,7 @@ impl World {
             client_urls: vec![],
             stale_max: None,
             history_max: None,
-            limits: FrontendLimits::default(),
+            settings: [].into(),
         };
         EtcdClient(Frontend::open(&self.log, "etcd", info).await.unwrap())
     }
@@ -95,10 +90,7 @@ impl World {
 }
 
 pub(super) fn rights_of(principal: Principal, requires_login: bool) -> Rights {
-    let client = Client {
-        principal,
-        address: Peer::LOCAL.address,
-    };
+    let client = Peer::LOCAL.client(principal);
     Rights::new(
         Arc::default(),
         client,

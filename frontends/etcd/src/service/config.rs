@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_store::keys::keyspace::QUOTA_BYTES;
+use milonga_store::settings::GivenFlags;
 
 /// Name and addresses of a front end, as it reports them, and what it promises to its clients.
 #[derive(Clone, Debug)]
@@ -18,24 +18,6 @@ pub struct FrontendInfo {
     pub stale_max: Option<Duration>,
     /// Age at which revisions are compacted. `None`: only clients compact.
     pub history_max: Option<Duration>,
-    /// Its quota, and the size of transactions.
-    pub limits: FrontendLimits,
-}
-
-/// Limits of a front end. The defaults are etcd's.
-#[derive(Clone, Copy, Debug)]
-pub struct FrontendLimits {
-    /// Bytes of the keys and their uncompacted history above which puts and new leases are refused.
-    pub quota_bytes: u64,
-    /// Most conditions, and most operations of a branch, in a transaction.
-    pub operations_max: usize,
-}
-
-impl Default for FrontendLimits {
-    fn default() -> Self {
-        Self {
-            quota_bytes: QUOTA_BYTES,
-            operations_max: 128,
-        }
-    }
+    /// The settings of the keyspace that its flags name. They then hold for all front ends.
+    pub settings: GivenFlags,
 }

@@ -12,7 +12,6 @@ use milonga_objects::OpenError;
 use milonga_objects::retention::RetentionTask;
 use milonga_store::DEFAULT_NAMESPACE;
 use milonga_store::keys::keyspace::Keyspace;
-use milonga_store::keys::limits::DecodeLimits;
 use milonga_store::transaction::Transactor;
 use tokio_util::sync::CancellationToken;
 
@@ -55,7 +54,6 @@ pub struct Frontend {
     auth: Arc<Auth>,
     keyspace: Arc<str>,
     request_memory: RequestMemory,
-    limits: DecodeLimits,
     /// Cancelled by [`Frontend::end_waiting_calls`].
     stopping: CancellationToken,
 }
@@ -94,8 +92,8 @@ impl Frontend {
             let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
             logins.policy().await?;
 
-            let quota = Quota::new(&replica, info.limits.quota_bytes);
-            let keys = Keys::new(&replica, &quota, name, info.limits.operations_max);
+            let quota = Quota::new(&replica);
+            let keys = Keys::new(&replica, &quota, name);
             let members = Members::new(&replica, &info);
             let leases = Leases::new(&replica, &quota, &members);
             let health = Health::new(&replica, &quota);
@@ -109,7 +107,6 @@ impl Frontend {
                 logins,
                 keyspace: name.into(),
                 request_memory: RequestMemory::new(request_bytes, &log.host().clock),
-                limits: DecodeLimits::new(info.limits.operations_max),
                 replica,
                 quota,
                 keys,
@@ -161,7 +158,6 @@ impl Frontend {
             logins: Arc::clone(&self.logins),
             replica: Arc::clone(&self.replica),
             memory: self.request_memory.clone(),
-            limits: self.limits,
             stopping: self.stopping.clone(),
         });
         self.add_methods(&mut methods);
@@ -277,14 +273,15 @@ impl Frontend {
     }
 }
 
-/// Renews the membership, reports the quota and ends leases, until the services are dropped.
+/// Renews the membership, stores the flags, reports the quota and ends leases, until the services
+/// are dropped.
 async fn run_periodic_checks(host: Host, leases: Weak<Leases>, quota: Weak<Quota>) {
     let mut joined: Option<Moment> = None;
     while let Some((leases, quota)) = leases.upgrade().zip(quota.upgrade()) {
         if joined.is_none_or(|at| host.clock.now().since(at) >= JOIN_EVERY) {
             joined = leases.renew_membership().await.then(|| host.clock.now());
         }
-        quota.publish().await;
+        quota.replica.store_flags().await;
         quota.report_usage();
         leases.expire_leases().await;
         drop((leases, quota));

@@ -25,21 +25,14 @@ pub(super) struct Keys {
     pub(super) replica: Arc<Replica>,
     pub(super) steps: StepRunner,
     quota: Arc<Quota>,
-    operations_max: usize,
 }
 
 impl Keys {
-    pub(super) fn new(
-        replica: &Arc<Replica>,
-        quota: &Arc<Quota>,
-        keyspace: &str,
-        operations_max: usize,
-    ) -> Arc<Self> {
+    pub(super) fn new(replica: &Arc<Replica>, quota: &Arc<Quota>, keyspace: &str) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
             steps: StepRunner::new(replica, keyspace),
             quota: Arc::clone(quota),
-            operations_max,
         })
     }
 
@@ -157,7 +150,10 @@ impl Keys {
             if self.replica.read_local(check::has_steps) == Ok(true)
                 || self.replica.read(check::has_steps).await?
             {
-                return self.steps.run(&access, request, self.operations_max).await;
+                return self
+                    .steps
+                    .run(&access, request, self.replica.request_limits())
+                    .await;
             }
 
             let needed = rules::txn(&request);
@@ -169,8 +165,9 @@ impl Keys {
     }
 
     async fn run_on_keys(&self, access: Access, request: TxnRequest) -> Answer<TxnResponse> {
-        check::size(&request)?;
-        check::txn(&request, self.operations_max)?;
+        let limits = self.replica.request_limits();
+        check::size(&request, limits.bytes_max)?;
+        check::txn(&request, limits.operations_max)?;
 
         let mut ranges = vec![];
         check::collect_ranges(&request, &mut ranges);
@@ -201,7 +198,7 @@ impl Keys {
     }
 
     async fn append(&self, access: Access, request: TxnRequest) -> Answer<TxnResponse> {
-        check::size(&request)?;
+        check::size(&request, self.replica.request_limits().bytes_max)?;
         if has_put(&request) {
             self.quota.check().await?;
         }

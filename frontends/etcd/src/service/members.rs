@@ -86,7 +86,6 @@ mod tests {
 
     use super::*;
     use crate::Frontend;
-    use crate::FrontendLimits;
     use crate::service::access::Access::Full;
 
     /// Regression: clients that follow the list left a promoted mirror for its source.
@@ -104,7 +103,7 @@ mod tests {
                 client_urls: vec![name.to_owned()],
                 stale_max: None,
                 history_max: None,
-                limits: FrontendLimits::default(),
+                settings: [].into(),
             };
             let front = Frontend::open(log, "etcd", info).await.unwrap();
             assert!(front.leases.renew_membership().await);

@@ -9,33 +9,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
 use milonga_store::keys::error::EtcdError;
-use milonga_store::keys::keyspace::{CompactedBytes, Keyspace, KeyspaceUpdate};
-use milonga_wire::FeatureLevel;
+use milonga_store::keys::keyspace::{CompactedBytes, Keyspace};
+use milonga_store::settings::StoreSetting;
 
 use super::replica::Replica;
 
 /// The size of the keyspace, and its limit.
 pub(super) struct Quota {
-    replica: Arc<Replica>,
-    bytes_max: u64,
+    pub(super) replica: Arc<Replica>,
     compacted_bytes: Mutex<CompactedBytes>,
     is_nearly_full: AtomicBool,
-    is_published: AtomicBool,
 }
 
 impl Quota {
-    pub(super) fn new(replica: &Arc<Replica>, bytes_max: u64) -> Arc<Self> {
+    pub(super) fn new(replica: &Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
-            bytes_max,
             compacted_bytes: Mutex::default(),
             is_nearly_full: AtomicBool::new(false),
-            is_published: AtomicBool::new(false),
         })
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
-        self.bytes_max
+        let read = |keyspace: &Keyspace| self.replica.setting(keyspace, StoreSetting::QuotaBytes);
+        self.replica.view().read_stale(read)
     }
 
     /// Bytes that count for the quota.
@@ -51,9 +48,8 @@ impl Quota {
     }
 
     fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
-        self.compacted_bytes
-            .lock()
-            .exceeds(keyspace, self.bytes_max)
+        let bytes_max = self.replica.setting(keyspace, StoreSetting::QuotaBytes);
+        self.compacted_bytes.lock().exceeds(keyspace, bytes_max)
     }
 
     /// Checks that the keyspace may grow.
@@ -66,29 +62,10 @@ impl Quota {
         Ok(())
     }
 
-    /// Stores the quota in the keyspace, for transactions at other front ends. It does so once, so
-    /// the front end that has started last decides.
-    pub(super) async fn publish(&self) {
-        let view = self.replica.view();
-        if self.is_published.load(Ordering::Relaxed) || view.log().is_mirror() {
-            return;
-        }
-
-        let bytes = self.bytes_max;
-        let decided = view.log().layout().await;
-        let is_stored = view.read_stale(|keyspace| keyspace.quota_bytes == bytes)
-            || decided.is_ok_and(|it| it.layout.level >= FeatureLevel::STORE_TRANSACTIONS)
-                && view
-                    .update(&KeyspaceUpdate::SetQuota { bytes })
-                    .await
-                    .is_ok();
-        self.is_published.store(is_stored, Ordering::Relaxed);
-    }
-
     /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
     pub(super) fn report_usage(&self) {
         let view = self.replica.view();
-        let quota_bytes = self.bytes_max;
+        let quota_bytes = self.bytes_max();
         let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
         #[allow(clippy::cast_precision_loss, reason = "a ratio")]
         let used = bytes as f64 / quota_bytes as f64;
@@ -101,7 +78,7 @@ impl Quota {
                 bytes,
                 quota_bytes,
                 feeds = (!feeds.is_empty()).then(|| tracing::field::debug(feeds)),
-                "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or raise --quota"
+                "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or run `milonga cluster set quota=SIZE`"
             );
         }
     }
@@ -117,7 +94,6 @@ mod tests {
 
     use super::*;
     use crate::Frontend;
-    use crate::FrontendLimits;
     use crate::protocol::{
         AlarmRequest, CompactionRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest,
         LeaseRequest, Operation, PutRequest, RequestOp, TxnRequest,
@@ -126,10 +102,10 @@ mod tests {
     use crate::service::kv::revision_of;
     use crate::service::testing::frontend;
 
-    async fn limited(cluster: &Cluster, limits: FrontendLimits) -> Frontend {
+    async fn limited(cluster: &Cluster, limits: (StoreSetting, u64)) -> Frontend {
         let plain = frontend(cluster).await;
         let mut info = crate::service::testing::info();
-        info.limits = limits;
+        info.settings = [limits].into();
         let opened = Frontend::open(plain.replica.view().log(), "etcd", info).await;
         opened.unwrap()
     }
@@ -154,10 +130,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_keyspace_refuses_growth_until_it_is_compacted() {
         let cluster = Cluster::new(1, 1, 8, 1);
-        let limits = FrontendLimits {
-            quota_bytes: 10_000,
-            ..FrontendLimits::default()
-        };
+        let limits = (StoreSetting::QuotaBytes, 10_000);
         let front = limited(&cluster, limits).await;
         let other = frontend(&cluster).await;
         let grant = |id| {
@@ -249,10 +222,7 @@ mod tests {
     /// ETCD-10.
     #[tokio::test(start_paused = true)]
     async fn history_counts_until_its_change_feed_has_it_or_is_deleted() {
-        let limits = FrontendLimits {
-            quota_bytes: 10_000,
-            ..FrontendLimits::default()
-        };
+        let limits = (StoreSetting::QuotaBytes, 10_000);
         let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
         let objects = front.replica.view().objects();
         Map::open(objects, "topic").await.unwrap();
@@ -291,12 +261,27 @@ mod tests {
         front.quota.check().await.unwrap();
     }
 
+    /// The second front end has no flag, as if it had been forgotten.
+    #[tokio::test(start_paused = true)]
+    async fn the_size_of_requests_that_one_front_end_is_given_holds_at_all() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = limited(&cluster, (StoreSetting::RequestBytesMax, 2 << 20)).await;
+        let other = frontend(&cluster).await;
+        let large = |bytes| PutRequest {
+            value: vec![0; bytes].into(),
+            ..put(0)
+        };
+
+        for keys in [front.keys, other.keys] {
+            assert!(keys.clone().put(Full, large(1_700_000)).await.is_ok());
+            let refused = keys.put(Full, large(2 << 20)).await;
+            assert_eq!(refused, Err(EtcdError::RequestTooLarge));
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn transactions_may_have_as_many_operations_as_configured() {
-        let limits = FrontendLimits {
-            operations_max: 2_000,
-            ..FrontendLimits::default()
-        };
+        let limits = (StoreSetting::TxnOperationsMax, 2_000);
         let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
         let short = |key| PutRequest {
             value: "".into(),

@@ -12,6 +12,8 @@ use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, UpdateError, View};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
+use milonga_store::keys::limits::RequestLimits;
+use milonga_store::settings::{Configurable, SettingFlags, StoreSetting};
 use milonga_store::topics::namespace_admin;
 use milonga_wire::Refusal;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -50,6 +52,7 @@ pub(super) struct Replica {
     term: AtomicU64,
     /// See [`FrontendInfo::stale_max`].
     stale_max: Option<Duration>,
+    flags: SettingFlags,
     /// The last sync was fast.
     is_near: AtomicBool,
     sync_time: Mutex<Duration>,
@@ -82,11 +85,14 @@ impl Replica {
             member_id: member_id(cluster_id, &info.client_urls),
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
             stale_max: info.stale_max,
+            flags: SettingFlags::new(info.settings.clone()),
             is_near: AtomicBool::new(false),
             sync_time: Mutex::default(),
             waiters: Arc::default(),
             _until_dropped: dropped.clone().drop_guard(),
         });
+
+        replica.store_flags().await;
 
         let tasks = &log.host().tasks;
         tasks.spawn_essential("replica", keep_contact(Arc::downgrade(&replica)));
@@ -99,6 +105,23 @@ impl Replica {
 
     pub(super) fn view(&self) -> &View<Keyspace> {
         &self.view
+    }
+
+    /// The value of a setting that applies here, given this copy of the `keyspace`.
+    pub(super) fn setting(&self, keyspace: &Keyspace, setting: StoreSetting) -> u64 {
+        self.flags.value(keyspace.settings(), setting)
+    }
+
+    pub(super) fn request_limits(&self) -> RequestLimits {
+        self.view.read_stale(|keyspace| RequestLimits {
+            bytes_max: self.setting(keyspace, StoreSetting::RequestBytesMax) as usize,
+            operations_max: self.setting(keyspace, StoreSetting::TxnOperationsMax) as usize,
+        })
+    }
+
+    /// Makes this front end's flags the settings of the keyspace, unless that was done.
+    pub(super) async fn store_flags(&self) {
+        self.flags.store(&self.view).await;
     }
 
     pub(super) fn cluster_id(&self) -> u64 {

@@ -677,7 +677,14 @@ mod tests {
 
         assert!(serde_json::from_slice::<Value>(&json).unwrap() == json!(expected));
         let memory = front.request_memory();
-        let read = unary::read_message::<RangeResponse>(memory, grpc.into(), DecodeLimits::new(1));
+        let read = unary::read_message::<RangeResponse>(
+            memory,
+            grpc.into(),
+            DecodeLimits {
+                message_bytes_max: 2 << 20,
+                items_max: 1_024,
+            },
+        );
         assert!(read.await.unwrap().0 == expected);
     }
 

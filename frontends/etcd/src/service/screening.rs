@@ -36,8 +36,13 @@ pub(super) struct CallContext {
     pub(super) replica: Arc<Replica>,
     pub(super) logins: Arc<Logins>,
     pub(super) memory: RequestMemory,
-    pub(super) limits: DecodeLimits,
     pub(super) stopping: CancellationToken,
+}
+
+impl CallContext {
+    fn limits(&self) -> DecodeLimits {
+        DecodeLimits::new(self.replica.request_limits())
+    }
 }
 
 /// The way in which a method treats clients without a login.
@@ -122,7 +127,7 @@ impl IncomingCall {
         match login {
             Ok(admission) => Ok(ScreenedCall {
                 body: self.body,
-                limits: context.limits,
+                limits: context.limits(),
                 admission,
                 unauthenticated: None,
             }),
@@ -145,7 +150,7 @@ impl IncomingCall {
             body: with_deadline(self.body, clock.clone(), deadline),
             limits: DecodeLimits {
                 message_bytes_max: UNAUTHENTICATED_BYTES_MAX,
-                ..context.limits
+                ..context.limits()
             },
             admission: Admission::default(),
             unauthenticated: Some(Box::new(UnauthenticatedCall {

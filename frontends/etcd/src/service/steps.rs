@@ -11,6 +11,7 @@ use milonga_objects::OpenError;
 use milonga_objects::users::Resource;
 use milonga_store::StoreError;
 use milonga_store::keys::error::EtcdError;
+use milonga_store::keys::limits::RequestLimits;
 use milonga_store::transaction::{Transactor, TransactorLifetime, steps};
 
 use super::access::Access;
@@ -39,9 +40,9 @@ impl StepRunner {
         &self,
         access: &Access,
         request: TxnRequest,
-        operations_max: usize,
+        limits: RequestLimits,
     ) -> Answer<TxnResponse> {
-        let transaction = steps::decode(request, operations_max).map_err(etcd_error)?;
+        let transaction = steps::decode(request, limits).map_err(etcd_error)?;
         let check =
             |rights: &Rights| transaction.check_rights(&|action, it| rights.allows(action, it));
 

@@ -7,7 +7,7 @@ use miniature::Cluster;
 use super::access::Access::Full;
 use super::kv::revision_of;
 use crate::protocol::PutRequest;
-use crate::{Frontend, FrontendInfo, FrontendLimits};
+use crate::{Frontend, FrontendInfo};
 
 pub(super) fn info() -> FrontendInfo {
     FrontendInfo {
@@ -15,7 +15,7 @@ pub(super) fn info() -> FrontendInfo {
         client_urls: vec![],
         stale_max: None,
         history_max: None,
-        limits: FrontendLimits::default(),
+        settings: [].into(),
     }
 }
 

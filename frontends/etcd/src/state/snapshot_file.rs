@@ -13,7 +13,6 @@ use milonga_store::keys::keyspace::{
 };
 use milonga_store::keys::limits::REQUEST_BYTES_MAX;
 use milonga_store::keys::revision_jump::revision_after_restore;
-use milonga_wire::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
 
@@ -26,8 +25,8 @@ use crate::state::stored_users::StoredUsers;
 const BLOB_BYTES: usize = 64 << 10;
 /// Bytes of keys and values in one record of an import, about.
 const RECORD_BYTES: usize = 256 << 10;
-/// Largest key with its value that fits into two records.
-pub(crate) const PAIR_BYTES_MAX: usize = 2 * (ENTRY_BYTES_MAX - 256);
+/// Largest key with its value: that of the largest request which a cluster can allow.
+pub(crate) const PAIR_BYTES_MAX: usize = 10 << 20;
 /// The size of a database is a multiple of this.
 const SECTOR: usize = 512;
 
@@ -246,7 +245,7 @@ fn detach_missing_leases(stored: &mut StoredKeyspace) {
     }
 }
 
-/// An etcd with `--max-request-bytes` may hold values that can be imported, but not put.
+/// An etcd with `--max-request-bytes` may hold values above the default limit.
 fn warn_of_large_value(stored: &StoredKeyspace) -> Option<String> {
     let (key, _) = stored
         .versions
@@ -254,7 +253,7 @@ fn warn_of_large_value(stored: &StoredKeyspace) -> Option<String> {
         .rfind(|(key, version)| key.len() + version.value_len() > REQUEST_BYTES_MAX)?;
     let key = key.escape_ascii();
     Some(format!(
-        "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size will be refused"
+        "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size need `milonga cluster set max-request-bytes=SIZE`"
     ))
 }
 

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, Request, Version};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use milonga_client::{Log, Options};
-use milonga_etcd::{EtcdRoutes, EtcdSnapshot, Frontend, FrontendInfo, FrontendLimits};
+use milonga_etcd::{EtcdRoutes, EtcdSnapshot, Frontend, FrontendInfo};
 use milonga_frontend_server::login::{CertifiedName, Peer};
 use milonga_host::Clock;
 use milonga_wire::{Caller, Role};
@@ -122,7 +122,7 @@ impl Harness {
             client_urls: vec![],
             stale_max: None,
             history_max: None,
-            limits: FrontendLimits::default(),
+            settings: [].into(),
         };
         let routes = runtime
             .block_on(Frontend::open(&log, "etcd", info))

@@ -23,7 +23,7 @@ pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
     let copies = services.namespace.replica_counts().await.factor();
     #[rustfmt::skip] // One row for each.
     let mut all = vec![
-        fixed("auto.create.topics.enable", TYPE_BOOLEAN, &services.topics.creates_on_use,
+        fixed("auto.create.topics.enable", TYPE_BOOLEAN, &services.topics.creates_on_use(),
             "A topic is created on first use, unless a request for it was refused."),
         fixed("broker.id", TYPE_INT, &id, "The id of this front end."),
         fixed("connections.max.idle.ms", TYPE_LONG, &IDLE_TIMEOUT.as_millis(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_frontend_server::login::LoginOptions;
+use milonga_store::settings::GivenFlags;
 use milonga_store::topics::catalog::BrokerAddress;
 
 use crate::service::token_issuer::TokenIssuer;
@@ -18,10 +19,8 @@ pub struct FrontendOptions {
     pub name: String,
     /// The advertised address, which clients use after bootstrapping.
     pub address: BrokerAddress,
-    /// Default number of partitions of a topic.
-    pub partitions: u16,
-    /// Creates a missing topic when a client asks for it.
-    pub creates_on_use: bool,
+    /// The settings of the namespace that its flags name. They then hold for all front ends.
+    pub settings: GivenFlags,
     /// Memory for all caches together: new batches, pages of the index, and values of maps.
     pub cache_bytes: u64,
     /// Memory for the batches in all responses. Beyond that, responses are small.

@@ -104,12 +104,8 @@ impl Services {
             membership.clone(),
             partitions.clone(),
         ));
-        let topics = Topics::new(
-            namespace.clone(),
-            feeds.clone(),
-            options.partitions,
-            options.creates_on_use,
-        );
+        let topics = Topics::new(namespace.clone(), feeds.clone(), options.settings);
+        topics.store_flags().await;
         let cleaner = Cleaner::new(
             namespace.clone(),
             membership.clone(),
@@ -151,6 +147,7 @@ impl Services {
             services.groups.maintain().await;
             services.transactions.abort_timed_out().await;
             services.feeds.update();
+            services.topics.store_flags().await;
         });
         self.repeat_while_used(PAUSE, QUIET_PAUSE, |services| async move {
             services.namespace.reload_transactions().await;

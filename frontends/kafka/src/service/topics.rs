@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use milonga_objects::users::Operation;
 use milonga_store::namespace::Namespace;
+use milonga_store::settings::{Configurable, GivenFlags, SettingFlags, StoreSetting};
 use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, PartitionName, TopicEntry, folder_of,
 };
@@ -16,33 +17,40 @@ use milonga_store::topics::settings::{CHANGES, TopicSettings};
 use crate::service::access::Access;
 use crate::service::feeds::Feeds;
 
-/// The administration of topics, with this front end's defaults and its clients' grants.
+/// The administration of topics, with the defaults of the namespace and the grants of clients.
 pub(crate) struct Topics {
     namespace: Arc<Namespace>,
     feeds: Arc<Feeds>,
-    default_partitions: u16,
-    /// True if a client that asks for a missing topic may create it.
-    pub(crate) creates_on_use: bool,
+    flags: SettingFlags,
 }
 
 impl Topics {
-    pub(crate) fn new(
-        namespace: Arc<Namespace>,
-        feeds: Arc<Feeds>,
-        default_partitions: u16,
-        creates_on_use: bool,
-    ) -> Self {
+    pub(crate) fn new(namespace: Arc<Namespace>, feeds: Arc<Feeds>, flags: GivenFlags) -> Self {
         Self {
             namespace,
             feeds,
-            default_partitions,
-            creates_on_use,
+            flags: SettingFlags::new(flags),
         }
+    }
+
+    /// Makes this front end's flags the settings of the namespace, unless that was done.
+    pub(crate) async fn store_flags(&self) {
+        self.flags.store(&self.namespace.catalog).await;
     }
 
     /// The number of partitions of a topic whose creator names none.
     pub(crate) fn default_partitions(&self) -> u16 {
-        self.default_partitions
+        self.setting(StoreSetting::Partitions) as u16
+    }
+
+    /// True if a client that asks for a missing topic may create it.
+    pub(crate) fn creates_on_use(&self) -> bool {
+        self.setting(StoreSetting::AutoCreateTopics) == 1
+    }
+
+    fn setting(&self, setting: StoreSetting) -> u64 {
+        self.namespace
+            .read_stale(|catalog| self.flags.value(catalog.settings(), setting))
     }
 
     /// Creates a topic. `None` gives it the default number of partitions.
@@ -52,7 +60,7 @@ impl Topics {
         partitions: Option<i32>,
         settings: TopicSettings,
     ) -> Result<TopicEntry, AdminError> {
-        let partitions = partitions.unwrap_or(self.default_partitions.into());
+        let partitions = partitions.unwrap_or(self.default_partitions().into());
         let topic = self
             .namespace
             .create_topic(name, partitions, settings)
@@ -70,7 +78,7 @@ impl Topics {
         partitions: Option<i32>,
         settings: TopicSettings,
     ) -> Result<(i32, TopicSettings), AdminError> {
-        let partitions = partitions.unwrap_or(self.default_partitions.into());
+        let partitions = partitions.unwrap_or(self.default_partitions().into());
         let settings = self
             .namespace
             .check_new_topic(name, partitions, settings)
@@ -90,7 +98,7 @@ impl Topics {
         // The catalogue decides. This spares the log a record for each request of a waiting client.
         self.namespace
             .read_stale(|catalog| catalog.check_not_refused(name))?;
-        let partitions = self.default_partitions.into();
+        let partitions = self.default_partitions().into();
         let checked = self
             .namespace
             .check_new_topic(name, partitions, TopicSettings::new())

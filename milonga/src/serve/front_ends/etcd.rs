@@ -11,20 +11,21 @@ use clap::{CommandFactory, FromArgMatches};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::{Log, SpaceClass};
-use milonga_etcd::{EtcdServer, EtcdSnapshot, Frontend, FrontendInfo, FrontendLimits};
+use milonga_etcd::{EtcdServer, EtcdSnapshot, Frontend, FrontendInfo};
 use milonga_frontend_server::listener::ClientListener;
 use milonga_http::log_routes;
 use milonga_objects::Objects;
 use milonga_store::DEFAULT_KEYSPACE;
+use milonga_store::settings::StoreSetting;
 use serde_json::json;
 
 use super::port::{PortOptions, check_advertised, parse_url};
 use super::role::{FrontendKind, FrontendRole, OpenFrontend};
+use super::store_settings::value_of;
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::local_path::local_path;
-use crate::serve::size::parse_size;
 
 pub(super) const KIND: FrontendKind = FrontendKind {
     name: "etcd",
@@ -61,12 +62,16 @@ struct EtcdOptions {
     #[arg(long, value_name = "AGE", value_parser = parse_history_age)]
     keep_history: Option<Duration>,
     /// Refuses puts while the keys and their history are larger, like etcd's
-    /// `--quota-backend-bytes`. Memory can reach several times as much.
-    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = parse_size)]
-    quota: u64,
-    /// Most operations in a branch of a transaction.
-    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    max_txn_ops: u16,
+    /// `--quota-backend-bytes`. Memory can reach several times as much. It then holds for all front
+    /// ends [default: see `milonga cluster settings`; at first 2GiB].
+    #[arg(long, value_name = "SIZE", value_parser = value_of(StoreSetting::QuotaBytes))]
+    quota: Option<(StoreSetting, u64)>,
+    /// Most operations in a branch of a transaction, for all front ends [default: at first 128].
+    #[arg(long, value_name = "N", value_parser = value_of(StoreSetting::TxnOperationsMax))]
+    max_txn_ops: Option<(StoreSetting, u64)>,
+    /// Size of the largest request, up to 10MiB, for all front ends [default: at first 1536KiB].
+    #[arg(long, value_name = "SIZE", value_parser = value_of(StoreSetting::RequestBytesMax))]
+    max_request_bytes: Option<(StoreSetting, u64)>,
     /// First imports an `etcdctl` snapshot into a new keyspace. Its users and roles become those
     /// of the cluster.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
@@ -177,15 +182,13 @@ impl EtcdOptions {
     fn info(&self, listener: &ClientListener) -> FrontendInfo {
         let url = self.advertise.clone().unwrap_or_else(|| listener.url());
         let (_, place) = url.split_once("://").unwrap_or_default();
+        let settings = [self.quota, self.max_txn_ops, self.max_request_bytes];
         FrontendInfo {
             name: format!("milonga-{}", place.trim_end_matches('/')),
             client_urls: vec![url],
             stale_max: self.stale,
             history_max: self.keep_history,
-            limits: FrontendLimits {
-                quota_bytes: self.quota,
-                operations_max: self.max_txn_ops.into(),
-            },
+            settings: settings.into_iter().flatten().collect(),
         }
     }
 

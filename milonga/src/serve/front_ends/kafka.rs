@@ -12,11 +12,13 @@ use milonga_frontend_server::listener::ClientListener;
 use milonga_kafka::{Frontend, FrontendOptions, KafkaServer, StartError};
 use milonga_objects::Objects;
 use milonga_store::DEFAULT_NAMESPACE;
+use milonga_store::settings::StoreSetting;
 use serde_json::json;
 
 use super::port::{PortOptions, check_advertised};
 use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use super::sasl::SaslFlags;
+use super::store_settings::value_of;
 use crate::failure::{Failure, Outcome};
 use crate::serve::size::parse_size;
 
@@ -45,13 +47,14 @@ struct KafkaOptions {
     /// Namespace: front ends with the same name serve the same topics.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE, value_parser = NonEmptyStringValueParser::new())]
     name: String,
-    /// Partitions of auto-created topics.
-    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    partitions: u16,
-    /// Creates a missing topic when a client asks for it. With `false`, a consumer that starts
-    /// early cannot take the name of a change feed.
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
-    auto_create_topics: bool,
+    /// Partitions of a topic whose creator names no number. It then holds for all front ends
+    /// [default: see `milonga cluster settings`; at first 1].
+    #[arg(long, value_name = "N", value_parser = value_of(StoreSetting::Partitions))]
+    partitions: Option<(StoreSetting, u64)>,
+    /// Creates a missing topic when a client asks for it. It then holds for all front ends
+    /// [default: see `milonga cluster settings`; at first true].
+    #[arg(long, value_name = "BOOL", value_parser = value_of(StoreSetting::AutoCreateTopics))]
+    auto_create_topics: Option<(StoreSetting, u64)>,
     /// Memory for the caches of all partitions together.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_size)]
     cache_size: u64,
@@ -136,8 +139,10 @@ impl KafkaOptions {
         Ok(FrontendOptions {
             name: self.name.clone(),
             address: address.parse().map_err(Failure::usage)?,
-            partitions: self.partitions,
-            creates_on_use: self.auto_create_topics,
+            settings: [self.partitions, self.auto_create_topics]
+                .into_iter()
+                .flatten()
+                .collect(),
             cache_bytes: self.cache_size,
             response_bytes: listener.message_bytes(),
             logins: listener.login_options().clone(),

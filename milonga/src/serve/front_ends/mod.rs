@@ -17,5 +17,6 @@ pub(crate) mod restore;
 pub(crate) mod role;
 #[cfg(feature = "kafka")]
 mod sasl;
+pub(crate) mod store_settings;
 pub(crate) mod table;
 pub(crate) mod thread;

@@ -33,9 +33,7 @@ impl Inspect for Keyspace {
                 up_to("drop history", revision).housekeeping()
             }
             KeyspaceUpdate::KeepTimes { .. } => Effect::whole("keep times").housekeeping(),
-            KeyspaceUpdate::SetQuota { bytes } => Effect::whole("set quota")
-                .with_detail(format!("{bytes} bytes"))
-                .housekeeping(),
+            KeyspaceUpdate::Configure(update) => update.describe(),
             KeyspaceUpdate::Import { .. } => Effect::whole("import"),
             KeyspaceUpdate::Join { member, .. } => Effect::whole("heartbeat")
                 .with_detail(member.name)

@@ -16,7 +16,8 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, Sn
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::{KeyVersion, Keyspace, Lease, MemberInfo, QUOTA_BYTES};
+use super::{KeyVersion, Keyspace, Lease, MemberInfo};
+use crate::settings::SettingTable;
 
 /// Usual bytes of a lease or a version in a snapshot, without key and value.
 const ITEM_BYTES: usize = 24;
@@ -36,7 +37,7 @@ enum SnapshotHead {
 
 #[derive(PartialEq, Serialize, Deserialize)]
 struct HeadAdditions {
-    quota_bytes: u64,
+    settings: SettingTable,
     time_readers: BTreeMap<String, i64>,
     receipt_count: usize,
     mark_count: usize,
@@ -44,7 +45,7 @@ struct HeadAdditions {
 
 impl HeadAdditions {
     const NONE: Self = Self {
-        quota_bytes: QUOTA_BYTES,
+        settings: SettingTable::EMPTY,
         time_readers: BTreeMap::new(),
         receipt_count: 0,
         mark_count: 0,
@@ -164,7 +165,7 @@ impl Keyspace {
             lease_count: self.leases.len(),
         };
         let additions = HeadAdditions {
-            quota_bytes: self.quota_bytes,
+            settings: self.settings.clone(),
             time_readers: self.times.readers.clone(),
             receipt_count: self.receipts.all.len(),
             mark_count: self.times.marks.len(),
@@ -228,7 +229,7 @@ impl Keyspace {
             dropped: head.dropped,
             retained: head.retained,
             import: head.import,
-            quota_bytes: additions.quota_bytes,
+            settings: additions.settings,
             ..Self::default()
         };
 

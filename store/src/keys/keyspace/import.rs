@@ -27,7 +27,7 @@ impl Keyspace {
                 leases,
                 retained: std::mem::take(&mut self.retained),
                 import: Some(id),
-                quota_bytes: self.quota_bytes,
+                settings: self.settings.clone(),
                 receipts: std::mem::take(&mut self.receipts),
                 times: std::mem::take(&mut self.times),
                 ..Self::default()

@@ -13,6 +13,7 @@ use super::receipts::TransactionReceipt;
 use super::version::KeyVersion;
 use crate::keys::error::EtcdError;
 use crate::keys::messages::{Operation, TxnRequest, TxnResponse};
+use crate::settings::SettingUpdate;
 
 /// A change of the keyspace, as stored in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -108,11 +109,8 @@ pub enum KeyspaceUpdate {
         /// The name of the object that gets the changes.
         object: String,
     },
-    /// Stores the quota of etcd's front ends, for other writers of keys.
-    SetQuota {
-        /// Bytes of the keys and their history above which puts are refused.
-        bytes: u64,
-    },
+    /// Stores a setting for all front ends, and for other writers of keys.
+    Configure(SettingUpdate),
 }
 
 /// The updates of a client that concern all keys of a lease.

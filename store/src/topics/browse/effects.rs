@@ -236,6 +236,7 @@ impl Inspect for Catalog {
                 of_group("announce offsets", group).housekeeping()
             }
             CatalogUpdate::ExpireGroups { .. } => Effect::whole("expire groups"),
+            CatalogUpdate::ConfigureNamespace(update) => update.describe(),
             CatalogUpdate::Join { .. } => Effect::whole("heartbeat").housekeeping(),
             CatalogUpdate::Leave { .. } => Effect::whole("report stopped front end").housekeeping(),
             CatalogUpdate::Adopt { .. } => Effect::whole("adopt namespace").housekeeping(),

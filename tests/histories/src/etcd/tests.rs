@@ -9,7 +9,7 @@ use axum::body::Body as HttpBody;
 use axum::http::Request as HttpRequest;
 use futures_util::stream::{self, StreamExt};
 use milonga_client::Log;
-use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
+use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo};
 use milonga_host::BoxFuture;
 use serde_json::Value;
 use tests::scenarios::three_machines::{SimulatedFrontend, ThreeMachines};
@@ -32,7 +32,7 @@ impl SimulatedFrontend for EtcdOnMachine {
             client_urls: vec![format!("http://127.0.0.1:{number}")],
             stale_max: None,
             history_max: None,
-            limits: FrontendLimits::default(),
+            settings: [].into(),
         };
         Box::pin(async move {
             let opened = Frontend::open(log, "etcd", info).await?;

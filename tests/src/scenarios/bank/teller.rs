@@ -9,6 +9,7 @@ use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError, PlayError};
+use milonga_store::keys::limits::RequestLimits;
 use milonga_store::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
 use milonga_store::topics::key_writes::REVISION_HEADER;
 use milonga_store::transaction::{Transactor, TransactorLifetime, json, steps};
@@ -371,7 +372,7 @@ fn by_steps(postings: [Posting; 2], number: usize) -> Result<StoreTransaction, S
         format!("milonga:send/{TOPIC}/{number}"),
         number.to_string(),
     ));
-    steps::decode(request, 128)
+    steps::decode(request, RequestLimits::default())
 }
 
 fn in_json(postings: &[Posting; 2], number: usize) -> Result<StoreTransaction, StoreError> {

@@ -167,13 +167,12 @@ fn connect_as(cluster: &Cluster, role: Role) -> Log {
 
 fn options(port: u16, client_bytes_per_second: Option<u64>) -> FrontendOptions {
     FrontendOptions {
-        creates_on_use: true,
         name: "kafka".to_owned(),
         address: BrokerAddress {
             host: "here".to_owned(),
             port,
         },
-        partitions: 1,
+        settings: [].into(),
         cache_bytes: 1 << 20,
         response_bytes: 256 << 20,
         client_bytes_per_second,

@@ -60,7 +60,7 @@ pub(super) async fn list(
     let access = &context.latest_access();
     let context = RequestContext { access, ..context };
     hide_topics(access, keys.as_ref(), &mut found);
-    if request.allow_auto_topic_creation && services.topics.creates_on_use {
+    if request.allow_auto_topic_creation && services.topics.creates_on_use() {
         for lookup in &mut found {
             if let Err((TopicKey::Name(name), KafkaError::UnknownTopic)) = lookup {
                 *lookup = create_on_use(context, name.clone()).await;

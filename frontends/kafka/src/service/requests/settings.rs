@@ -132,8 +132,8 @@ pub(super) fn check_group_name(name: &str) -> Result<(), AdminError> {
 fn refuse_resource(resource_type: i8) -> AdminError {
     let why = match resource_type {
         RESOURCE_BROKER => {
-            "the settings of a front end are read-only; change those of a topic, or the flags of \
-             `milonga kafka`"
+            "the settings of a front end are read-only; change those of a topic, or see \
+             `milonga cluster settings`"
         }
         RESOURCE_BROKER_LOGGER => "the log level of a front end is set when it starts",
         _ => "only the settings of topics and groups can be changed",

@@ -94,17 +94,21 @@ async fn pages_of_any_size_have_each_partition_once() {
     }
 }
 
+/// The other front end has no flag, as if it had been forgotten.
 #[tokio::test(start_paused = true)]
-async fn creation_on_first_use_can_be_turned_off() {
+async fn creation_on_first_use_is_turned_off_at_all_front_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
+    let other = front_end(&cluster, 2).await;
     let options = FrontendOptions {
-        creates_on_use: false,
+        settings: [(StoreSetting::AutoCreateTopics, 0)].into(),
         ..options(1, None)
     };
     let front = Frontend::open(&connect(&cluster), options).await.unwrap();
 
-    let early = look_up(&front, "t", TopicId::default()).await;
+    for front in [&front, &other] {
+        let early = look_up(front, "t", TopicId::default()).await;
+        assert_eq!(early.error_code, KafkaError::UnknownTopic.code());
+    }
 
-    assert_eq!(early.error_code, KafkaError::UnknownTopic.code());
     create(&front, "t").await;
 }

@@ -1,6 +1,7 @@
 //! TXN-5: records that write etcd's keys. Also the times and the names of change feeds.
 
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate};
+use milonga_store::settings::{SettingSource, SettingUpdate, StoreSetting};
 use milonga_store::topics::batch::testing::keyed;
 use milonga_store::topics::key_writes::REVISION_HEADER;
 use milonga_store::topics::settings::{CHANGES, WRITABLE};
@@ -266,7 +267,11 @@ async fn a_transaction_is_limited_by_its_size_and_by_the_quota() {
         .await
         .unwrap();
     keyspace
-        .update(&KeyspaceUpdate::SetQuota { bytes: 7_900_000 })
+        .update(&KeyspaceUpdate::Configure(SettingUpdate {
+            setting: StoreSetting::QuotaBytes,
+            value: 7_900_000,
+            source: SettingSource::Admin,
+        }))
         .await
         .unwrap();
 
