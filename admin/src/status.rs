@@ -1,5 +1,6 @@
 //! Cluster status: the newest layout, the state of each server, and a fix for each issue.
 
+mod front_ends;
 mod histories;
 mod issues;
 mod machines;
@@ -17,6 +18,7 @@ use milonga_wire::{
 };
 use serde::Serialize;
 
+use self::front_ends::FrontendSurvey;
 use self::histories::{find_dissent_issues, find_history_issues};
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
 use self::issues::{
@@ -214,7 +216,7 @@ impl ClusterStatus {
 
         let layout = &decided.layout;
         let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
-        let (machines, probe, removed, metrics, end, watermark, alone, histories) = tokio::join!(
+        let (machines, probe, removed, metrics, end, watermark, alone, histories, front_ends) = tokio::join!(
             biased;
             machine_rows(log, layout),
             ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
@@ -223,7 +225,8 @@ impl ClusterStatus {
             quick.end(),
             quick.watermark(),
             caretaking::find_sole_copies(&quick, ANSWER_TIMEOUT),
-            find_history_issues(log, layout)
+            find_history_issues(log, layout),
+            FrontendSurvey::of(log, layout)
         );
 
         let mut issues = find_issues(layout, &probe);
@@ -262,6 +265,13 @@ impl ClusterStatus {
         if layout.has_machines() {
             explain_by_machines(layout, &machines, &mut issues);
         }
+
+        // Any other issue may be the cause, and a mirror runs only some front ends.
+        if issues.is_empty() && !layout.settings.is_mirror() {
+            issues.extend(front_ends.failures());
+        }
+        issues.extend(front_ends.mismatches("kafka"));
+
         // The issue of a machine that is down covers its units, which return by themselves.
         let is_on_machine = |unit: &&ProbedServer| layout.machines.host_of(&unit.listed).is_some();
         let removed = removed.iter().filter(|unit| !is_on_machine(unit));
@@ -305,6 +315,8 @@ impl ClusterStatus {
                 .chain(expiring_certificates(&probe))
                 .chain(failing_caretakers(&probe))
                 .chain(wasteful_writers(&probe))
+                // etcd's clients choose their endpoints, so a difference may be meant.
+                .chain(front_ends.mismatches("etcd"))
                 .collect(),
             metrics,
         })

@@ -49,6 +49,14 @@ pub enum FailureKind {
     Damage = 10,
 }
 
+/// The message of an error of clap as one line, without its usage and its hints.
+pub(crate) fn first_paragraph(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let lines = text.lines().map(str::trim);
+    let lines: Vec<_> = lines.take_while(|it| !it.is_empty()).collect();
+    lines.join(" ").replacen("error: ", "", 1)
+}
+
 impl From<FailureKind> for ExitCode {
     fn from(code: FailureKind) -> Self {
         Self::from(code as u8)

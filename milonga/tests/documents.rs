@@ -133,6 +133,7 @@ fn failures_and_their_fixes() {
     let page = std::fs::read_to_string(page).unwrap();
     let status = concat!(
         include_str!("../../admin/src/status.rs"),
+        include_str!("../../admin/src/status/front_ends.rs"),
         include_str!("../../admin/src/status/issues.rs"),
         include_str!("../../admin/src/status/machines.rs")
     );

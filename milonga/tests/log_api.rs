@@ -138,6 +138,7 @@ fn the_api_runs_alone_and_is_listed_in_the_status() {
     let own = json!({
         "protocol": "http",
         "address": format!("http://{}", front.address),
+        "listeners": [],
         "lag": {},
         "feature_level": FeatureLevel::NEWEST,
     });

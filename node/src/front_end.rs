@@ -13,6 +13,7 @@ use std::time::Duration;
 use milonga_client::Unavailable;
 use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Host, Tasks, run_blocking};
+use milonga_wire::{FrontendCondition, FrontendDescription, FrontendReport};
 
 use crate::budget::FrontendBudget;
 use crate::error::NodeError;
@@ -33,6 +34,9 @@ pub type ServingCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 pub trait Frontend: Send + Sync + 'static {
     /// Its name in messages, such as `etcd`.
     fn name(&self) -> &'static str;
+
+    /// Its protocol and its listeners, for other machines and the status.
+    fn describe(&self) -> FrontendDescription;
 
     /// Reads its state from the log, reports to `run` that it serves, and serves until that tells
     /// it to stop. No task, port or connection of it may outlive the result.
@@ -160,6 +164,7 @@ impl FrontendState {
 /// A front end that is kept running. A drop tells it to stop.
 pub struct SupervisedFrontend {
     name: &'static str,
+    description: FrontendDescription,
     /// Closed once the last run has ended.
     state: watch::Receiver<FrontendState>,
     order: watch::Sender<FrontendOrder>,
@@ -184,7 +189,7 @@ impl SupervisedFrontend {
         clock: &Clock,
         tasks: &Tasks,
     ) -> Self {
-        let name = front_end.name();
+        let (name, description) = (front_end.name(), front_end.describe());
         let (reported, state) = watch::channel(FrontendState::Starting);
         let (order, ordered) = watch::channel(FrontendOrder::Serve);
 
@@ -192,7 +197,12 @@ impl SupervisedFrontend {
             "supervision",
             keep_serving(front_end, budget, local, clock.clone(), reported, ordered),
         );
-        Self { name, state, order }
+        Self {
+            name,
+            description,
+            state,
+            order,
+        }
     }
 
     /// Waits until its first run serves, or has failed.
@@ -242,6 +252,24 @@ impl SupervisedFrontend {
             },
         };
         Err(format!("the front end for {} {trouble}", self.name))
+    }
+
+    /// Its description and its state, for other machines and the status.
+    pub(crate) fn report(&self) -> FrontendReport {
+        let condition = match &*self.state.borrow() {
+            FrontendState::Starting => FrontendCondition::Starting,
+            FrontendState::Serving(_) => FrontendCondition::Serving,
+            FrontendState::Waiting(failure)
+            | FrontendState::Failed(failure)
+            | FrontendState::Restarting(failure) => {
+                FrontendCondition::Down(failure.error.to_string())
+            }
+        };
+
+        FrontendReport {
+            description: self.description.clone(),
+            condition,
+        }
     }
 
     /// Keeps it closed for as long as there is an `obstacle` (NODE-3).

@@ -14,8 +14,8 @@ mod servers;
 mod service;
 pub(crate) mod token;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use milonga_client::control::caretaking::NotReady;
@@ -62,8 +62,6 @@ pub(crate) struct Machine {
     port: Arc<dyn Service>,
     /// The share of each front end.
     budget: FrontendBudget,
-    /// Set once the machine has entered its cluster.
-    front_ends: OnceLock<Vec<SupervisedFrontend>>,
     /// Set once the machine has held its share, since this start.
     has_caught_up: AtomicBool,
     /// Polls during ejections since the last one that found a link broken.
@@ -96,7 +94,6 @@ impl Machine {
             log,
             servers,
             service,
-            front_ends: OnceLock::new(),
             has_caught_up: false.into(),
             good_link_polls: 0.into(),
         })
@@ -119,7 +116,7 @@ impl Machine {
         self.enter_cluster().await?;
 
         let Host { clock, tasks, .. } = self.log.host();
-        self.front_ends.get_or_init(|| {
+        self.service.front_ends.get_or_init(|| {
             let local = self.servers.for_front_ends(&self.config.address);
             let planned = self.config.front_ends.iter().cloned();
             planned
@@ -302,7 +299,7 @@ impl Machine {
     }
 
     fn front_ends(&self) -> impl Iterator<Item = &SupervisedFrontend> {
-        self.front_ends.get().map_or(&[][..], Vec::as_slice).iter()
+        self.service.front_ends.get().into_iter().flatten()
     }
 
     async fn check_caught_up(&self) -> Result<(), Waiting> {

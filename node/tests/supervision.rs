@@ -13,6 +13,7 @@ use milonga_node::{
     CaretakerFactory, Ending, Frontend, FrontendFailure, FrontendFault, FrontendRun, Node,
     Platform, PlatformError, ProcessLimits, Roles, RunningCaretaker, SupervisedFrontend,
 };
+use milonga_wire::FrontendDescription;
 use milonga_wire::{Role, ServerName};
 
 struct OneDisk(MemoryDisk);
@@ -79,6 +80,14 @@ struct ScriptedFrontend {
 impl Frontend for ScriptedFrontend {
     fn name(&self) -> &'static str {
         "scripts"
+    }
+
+    fn describe(&self) -> FrontendDescription {
+        FrontendDescription {
+            protocol: self.name().to_owned(),
+            serves: None,
+            listeners: vec![],
+        }
     }
 
     fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {

@@ -61,6 +61,8 @@ pub enum RequiredRole {
     AdminOrMachine,
     /// The holder of a join token.
     Token,
+    /// Any member of the cluster, or the holder of a join token.
+    AnyoneOrToken,
 }
 
 impl RequiredRole {
@@ -149,6 +151,7 @@ impl RequiredRole {
             },
             Request::Machine(request) => match request {
                 MachineRequest::Describe | MachineRequest::FindSetAside => Self::Anyone,
+                MachineRequest::ListFrontEnds => Self::AnyoneOrToken,
                 MachineRequest::OpenUnit { .. } => Self::AtLeast(Role::Control),
                 MachineRequest::IssueToken { .. } => Self::AtLeast(Role::Admin),
                 MachineRequest::Join(_) => Self::Token,
@@ -184,12 +187,13 @@ impl RequiredRole {
             Self::ServerOf(kind) => role.may_serve(kind),
             Self::AdminOrMachine => matches!(role, Role::Admin | Role::Machine),
             Self::Token => role == Role::Token,
+            Self::AnyoneOrToken => true,
         }
     }
 
     fn needs(self) -> Role {
         match self {
-            Self::Anyone => Role::Reader,
+            Self::Anyone | Self::AnyoneOrToken => Role::Reader,
             Self::Server | Self::ServerOf(_) => Role::Server,
             Self::AdminOrMachine => Role::Admin,
             Self::Token => Role::Token,

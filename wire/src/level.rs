@@ -34,6 +34,8 @@ impl FeatureLevel {
     pub const STORE_TRANSACTIONS: Self = Self(2);
     /// Keyspaces and Kafka's catalogues store the settings that their front ends share.
     pub const STORED_SETTINGS: Self = Self(2);
+    /// Kafka's catalogues store the listeners and the rack of each front end.
+    pub const NAMED_LISTENERS: Self = Self(2);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;

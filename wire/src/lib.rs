@@ -19,6 +19,7 @@ mod identity;
 mod layout;
 mod level;
 pub mod limits;
+mod listener;
 mod machine;
 mod message;
 mod place;
@@ -48,6 +49,10 @@ pub use layout::{
     Layout, LayoutOrigin, Rank, Segment, ServerEntry, TermCause, WriteMode,
 };
 pub use level::FeatureLevel;
+pub use listener::{
+    DEFAULT_LISTENER, FrontendCondition, FrontendDescription, FrontendReport, Listener,
+    ListenerProfile, ListenerSecurity,
+};
 pub use machine::{MachineEntry, MachineState, MachineTable, UsedToken};
 pub use message::layout::{
     Divergence, Findings, HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress,

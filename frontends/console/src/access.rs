@@ -204,9 +204,6 @@ impl ViewerProofs {
     }
 
     fn client(&self, principal: Principal) -> Client {
-        Client {
-            principal,
-            address: self.peer.address,
-        }
+        self.peer.client(principal)
     }
 }

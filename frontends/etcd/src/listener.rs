@@ -9,6 +9,7 @@ use milonga_frontend_server::listener::ClientListener;
 use milonga_frontend_server::registry::{FrontEndRow, keep_listed};
 use milonga_host::BoxFuture;
 use milonga_objects::{Objects, OpenError};
+use milonga_wire::Listener;
 
 use self::authority_mask::with_masked_authority;
 use crate::{Frontend, FrontendInfo};
@@ -20,6 +21,7 @@ pub struct EtcdServer {
     keyspace: String,
     listener: ClientListener,
     url: String,
+    listeners: Vec<Listener>,
 }
 
 /// The keyspace no longer exists, so its front end has stopped.
@@ -41,7 +43,8 @@ impl EtcdServer {
         info: FrontendInfo,
     ) -> Result<Self, OpenError> {
         let logins = listener.login_options().clone();
-        let advertised = info.client_urls.first().cloned();
+        let listeners = info.listeners.clone();
+        let advertised = info.client_urls().pop();
         Ok(Self {
             log: log.clone(),
             frontend: Frontend::open_for_port(
@@ -55,6 +58,7 @@ impl EtcdServer {
             keyspace: keyspace.to_owned(),
             url: advertised.unwrap_or_else(|| listener.url()),
             listener,
+            listeners,
         })
     }
 
@@ -79,8 +83,9 @@ impl EtcdServer {
         stop: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<(), KeyspaceRemoved>> {
         Box::pin(async move {
-            let listed = keep_listed(Objects::new(&self.log), || {
-                FrontEndRow::new("etcd", &self.url)
+            let listed = keep_listed(Objects::new(&self.log), || FrontEndRow {
+                listeners: self.listeners.clone(),
+                ..FrontEndRow::new("etcd", &self.url)
             });
             let mut routes = self.frontend.routes(others);
             routes.others = http::for_local_names(routes.others, &self.listener);

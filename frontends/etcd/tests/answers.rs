@@ -437,7 +437,7 @@ async fn frontend(cluster: &Cluster) -> EtcdRoutes {
     let log = Log::new(host, caller, vec![cluster.address()], Options::default());
     let info = FrontendInfo {
         name: "test".to_owned(),
-        client_urls: vec![],
+        listeners: vec![],
         stale_max: None,
         history_max: None,
         settings: [].into(),

@@ -21,7 +21,7 @@ mod service;
 mod state;
 
 pub use listener::{KafkaServer, NamespaceRemoved};
-pub use milonga_store::topics::catalog::{BrokerAddress, InvalidAddress};
+pub use milonga_store::topics::catalog::{BrokerAddress, BrokerListener, InvalidAddress};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use protocol::fuzzing;
 pub use protocol::sasl::jwt::ExpectedClaims;

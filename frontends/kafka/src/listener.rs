@@ -4,15 +4,17 @@ use milonga_client::Log;
 use milonga_frontend_server::listener::{ClientListener, serve_while_trusted};
 use milonga_frontend_server::registry::{FrontEndRow, keep_listed, largest_lags};
 use milonga_host::BoxFuture;
+use milonga_wire::Listener;
 use tokio_util::sync::CancellationToken;
 
-use crate::{BrokerAddress, Frontend, FrontendOptions, StartError};
+use crate::{Frontend, FrontendOptions, StartError};
 
 /// A [`Frontend`] with its port. Clients that connect wait until it runs.
 pub struct KafkaServer {
     frontend: Frontend,
     listener: ClientListener,
     address: String,
+    listeners: Vec<Listener>,
 }
 
 /// The namespace no longer exists, so its front end has stopped and closed all connections.
@@ -34,8 +36,16 @@ impl KafkaServer {
         mut options: FrontendOptions,
     ) -> Result<Self, StartError> {
         options.logins.requires_login |= listener.login_options().requires_login;
+
+        let all = std::iter::once(&options.listener).chain(&options.named_listeners);
+        let listeners = all.map(|it| Listener {
+            name: it.name.clone(),
+            address: it.address.to_string(),
+            security: it.security,
+        });
         Ok(Self {
-            address: format_address(&options.address),
+            address: options.listener.address.to_string(),
+            listeners: listeners.collect(),
             frontend: Frontend::open(log, options).await?,
             listener,
         })
@@ -63,6 +73,7 @@ impl KafkaServer {
         Box::pin(async move {
             let frontend = self.frontend;
             let listed = keep_listed(frontend.objects().clone(), || FrontEndRow {
+                listeners: self.listeners.clone(),
                 lag: largest_lags(frontend.group_lag()),
                 strictest_topic: frontend.strictest_topic(),
                 ..FrontEndRow::new("kafka", &self.address)
@@ -109,23 +120,15 @@ pub(crate) async fn serve(
     }
 }
 
-fn format_address(BrokerAddress { host, port }: &BrokerAddress) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::BrokerAddress;
 
     #[test]
     fn an_address_has_a_host_and_a_port() {
         for (address, expected) in [("db-1:9092", "db-1"), ("[::1]:9092", "::1")] {
-            let parsed = address.parse().unwrap();
-            assert_eq!(format_address(&parsed), address);
+            let parsed: BrokerAddress = address.parse().unwrap();
+            assert_eq!(parsed.to_string(), address);
             assert_eq!((parsed.host.as_str(), parsed.port), (expected, 9092));
         }
         for invalid in ["db-1", "db-1:", ":9092", "db-1:0", "db-1:99999"] {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -26,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::{Service, ServiceExt};
 
 use crate::listener::{ClientListener, ClientStream, serve_while_trusted};
-use crate::login::TokenCache;
+use crate::login::{Peer, TokenCache};
 use crate::unauthenticated::{LOGIN_TIMEOUT, UnauthenticatedCalls};
 
 /// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
@@ -148,13 +149,25 @@ async fn confined(serving: impl Future<Output = ()> + Send + 'static) {
     }
 }
 
-/// Makes `routes` refuse other names for this machine, if `listener` trusts clients for being
-/// local. A website could let its own name resolve to it, and read through the user's browser.
+/// Makes `routes` refuse other names for this machine, at the listeners that trust clients for
+/// being local. A website could let its own name resolve to it, and read through the browser.
 pub fn for_local_names(routes: Router, listener: &ClientListener) -> Router {
-    if listener.is_encrypted() || !listener.address().ip().is_loopback() {
+    let local: Arc<[_]> = listener.local_listeners().into();
+    if local.is_empty() {
         return routes;
     }
-    routes.layer(from_fn(refuse_other_names))
+
+    routes.layer(from_fn(move |request: Request, next: Next| {
+        let peer = request.extensions().get::<Arc<Peer>>();
+        let is_local = peer.is_none_or(|it| local.contains(&it.listener));
+        async move {
+            if is_local {
+                refuse_other_names(request, next).await
+            } else {
+                next.run(request).await
+            }
+        }
+    }))
 }
 
 /// Browsers use plain HTTP/1.1; etcd clients send odd names with HTTP/2.

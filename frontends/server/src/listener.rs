@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::serve::Listener;
-use futures_util::future::{BoxFuture, pending};
+use futures_util::future::{BoxFuture, pending, select_all};
 use milonga_client::Log;
 use milonga_wire::{Caller, Role, ServerName};
 use tokio::net::{TcpListener, TcpStream};
@@ -57,14 +57,24 @@ pub struct PortSecurity {
     pub allows_plain_secrets: bool,
 }
 
-/// The port of a front end. It accepts as many clients as its descriptors allow.
+/// The ports of a front end: that of its listener `default`, and those of named ones.
 pub struct ClientListener {
+    /// Never empty. The first is `default`.
+    ports: Vec<Port>,
+    /// The port that is asked first for a client. They take turns, so that none starves another.
+    next: usize,
+    message_bytes: usize,
+    logins: LoginOptions,
+}
+
+/// One listener. It accepts as many clients as its descriptors allow.
+struct Port {
+    name: Option<Arc<str>>,
     address: SocketAddr,
     /// Clients without encryption, or with TLS.
     incoming: Either<TcpListener, TlsListener>,
     limit: ConnectionLimit,
-    message_bytes: usize,
-    logins: LoginOptions,
+    must_log_in: bool,
     allows_plain_secrets: bool,
 }
 
@@ -169,9 +179,102 @@ impl ClientListener {
             return Err(ListenError::NotTrusted);
         }
 
+        let mut logins = security.logins.clone();
+        let port = Port::bind(None, asked, security, descriptors, log).await?;
+        logins.requires_login = port.must_log_in;
+        Ok(Self {
+            ports: vec![port],
+            next: 0,
+            message_bytes,
+            logins,
+        })
+    }
+
+    /// Also listens at `asked`, for the listener `name`. Its clients get `descriptors` of their
+    /// own, so one network cannot shut the others out. The audit log stays that of `default`.
+    ///
+    /// # Errors
+    /// [`ListenError`].
+    pub async fn bind_named(
+        &mut self,
+        name: &str,
+        asked: SocketAddr,
+        security: PortSecurity,
+        descriptors: usize,
+        log: &Log,
+    ) -> Result<(), ListenError> {
+        let port = Port::bind(Some(name.into()), asked, security, descriptors, log).await?;
+        self.logins.requires_login &= port.must_log_in;
+        self.ports.push(port);
+        Ok(())
+    }
+
+    /// The bound address of `default`. It has the actual port if port 0 was asked for.
+    pub fn address(&self) -> SocketAddr {
+        self.ports[0].address
+    }
+
+    /// The bound addresses of all listeners, in the order in which they were bound.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.ports.iter().map(|port| port.address).collect()
+    }
+
+    /// The bound address of `default` as a URL for clients of HTTP.
+    pub fn url(&self) -> String {
+        let scheme = if self.is_encrypted() { "https" } else { "http" };
+        format!("{scheme}://{}", self.address())
+    }
+
+    /// The memory that the front end may use for all large messages in flight at these ports.
+    pub fn message_bytes(&self) -> usize {
+        self.message_bytes
+    }
+
+    /// True if the clients of `default` need TLS.
+    pub fn is_encrypted(&self) -> bool {
+        self.ports[0].is_encrypted()
+    }
+
+    /// The listeners that trust their clients for being on this machine, as [`Peer`] names them.
+    pub(crate) fn local_listeners(&self) -> Vec<Option<Arc<str>>> {
+        let ports = self.ports.iter();
+        ports
+            .filter(|port| !port.is_encrypted() && port.address.ip().is_loopback())
+            .map(|port| port.name.clone())
+            .collect()
+    }
+
+    /// The settings for the [`crate::login::Logins`] of the front end on these ports.
+    pub fn login_options(&self) -> &LoginOptions {
+        &self.logins
+    }
+
+    /// Waits for a client for which there is room, at any listener. Others are closed.
+    pub async fn accept(&mut self) -> AcceptedClient {
+        if let [only] = &mut self.ports[..] {
+            return only.accept().await;
+        }
+
+        self.next = (self.next + 1) % self.ports.len();
+        let (earlier, later) = self.ports.split_at_mut(self.next);
+        let accepting = later.iter_mut().chain(earlier);
+        select_all(accepting.map(|port| Box::pin(port.accept())))
+            .await
+            .0
+    }
+}
+
+impl Port {
+    async fn bind(
+        name: Option<Arc<str>>,
+        asked: SocketAddr,
+        security: PortSecurity,
+        descriptors: usize,
+        log: &Log,
+    ) -> Result<Self, ListenError> {
         let PortSecurity {
             tls,
-            mut logins,
+            logins,
             allows_plain_secrets,
         } = security;
         if let Some(Caller { role, name, .. }) =
@@ -189,59 +292,35 @@ impl ClientListener {
         } else {
             0
         };
+        // AUTH-31.
+        let must_log_in = logins.requires_login || tls.is_some();
         let incoming = match tls {
             None => Either::Left(tcp),
-            Some(certificates) => {
-                // AUTH-31.
-                let is_optional = std::mem::replace(&mut logins.requires_login, true);
-                Either::Right(TlsListener::new(
-                    tcp,
-                    certificates,
-                    is_optional,
-                    handshakes_max,
-                    log.host().clock.clone(),
-                ))
-            }
+            Some(certificates) => Either::Right(TlsListener::new(
+                tcp,
+                certificates,
+                logins.requires_login,
+                handshakes_max,
+                log.host().clock.clone(),
+            )),
         };
 
         Ok(Self {
+            name,
             address,
-            logins,
-            allows_plain_secrets,
             incoming,
             limit: ConnectionLimit::new(descriptors - handshakes_max),
-            message_bytes,
+            must_log_in,
+            allows_plain_secrets,
         })
     }
 
-    /// The bound address. It has the actual port if port 0 was asked for.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// The bound address as a URL for clients of HTTP.
-    pub fn url(&self) -> String {
-        let scheme = if self.is_encrypted() { "https" } else { "http" };
-        format!("{scheme}://{}", self.address)
-    }
-
-    /// The memory that the front end may use for all large messages in flight at this port.
-    pub fn message_bytes(&self) -> usize {
-        self.message_bytes
-    }
-
-    /// True if clients need TLS.
-    pub fn is_encrypted(&self) -> bool {
+    fn is_encrypted(&self) -> bool {
         matches!(self.incoming, Either::Right(_))
     }
 
-    /// The settings for the [`crate::login::Logins`] of the front end on this port.
-    pub fn login_options(&self) -> &LoginOptions {
-        &self.logins
-    }
-
-    /// Waits for a client for which there is room. Others are closed.
-    pub async fn accept(&mut self) -> AcceptedClient {
+    /// Loses no client if it is dropped.
+    async fn accept(&mut self) -> AcceptedClient {
         loop {
             let client = self.accept_any().await;
             let name = match &client.peer.certificate {
@@ -249,8 +328,7 @@ impl ClientListener {
                 Some(CertifiedName::User(name)) => Some(format!("user {name}")),
                 // A client without a login must not use up the connections of other addresses.
                 None => self
-                    .logins
-                    .requires_login
+                    .must_log_in
                     .then(|| format!("address {}", client.peer.address)),
             };
 
@@ -280,8 +358,9 @@ impl ClientListener {
                         certificate: None,
                         may_send_secrets: self.allows_plain_secrets
                             || address.ip().to_canonical().is_loopback(),
+                        listener: self.name.clone(),
+                        must_log_in: self.must_log_in,
                     }),
-
                     distrusted: Box::pin(pending()),
                 }
             }
@@ -294,6 +373,8 @@ impl ClientListener {
                         address: address.ip(),
                         certificate: client.name,
                         may_send_secrets: true,
+                        listener: self.name.clone(),
+                        must_log_in: self.must_log_in,
                     }),
                     distrusted: client.distrusted,
                 }

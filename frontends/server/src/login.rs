@@ -61,8 +61,8 @@ const UNKNOWN_NAMES_MAX: usize = 256;
 /// The settings of a front end that concern logins.
 #[derive(Clone, Default)]
 pub struct LoginOptions {
-    /// Refuses anonymous clients. Otherwise they may do everything, until the cluster's users
-    /// require logins. It must be set for a port with TLS.
+    /// Refuses anonymous clients at all listeners. Otherwise they may do everything, unless their
+    /// [`Peer`] or the cluster's users require logins.
     pub requires_login: bool,
     /// Gets failed logins and changes of users, which the process also logs.
     pub audit: Option<AuditSink>,
@@ -214,10 +214,7 @@ impl Logins {
             Some(CertifiedName::Member(caller)) => Principal::Member(caller.clone()),
             Some(CertifiedName::User(name)) => Box::pin(self.admit_name(name)).await?,
         };
-        Ok(Client {
-            principal,
-            address: peer.address,
-        })
+        Ok(peer.client(principal))
     }
 
     /// The principal for a name that a certificate or a bearer token has proved. Without a user of
@@ -242,7 +239,9 @@ impl Logins {
     /// Counts a request as a failed login if its certificate names no user, and audits that unless
     /// it has lately. The entry has the name, which an authority has signed.
     pub fn audit_unknown_user(&self, client: &Client) {
-        let Client { principal, address } = client;
+        let Client {
+            principal, address, ..
+        } = client;
         let Some(name) = principal.name().filter(|_| principal.lacks_user()) else {
             return;
         };

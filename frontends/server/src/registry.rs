@@ -6,7 +6,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use milonga_objects::{Keys, Map, Objects, OpenError};
-use milonga_wire::FeatureLevel;
+use milonga_wire::{FeatureLevel, Listener};
 use serde::{Deserialize, Serialize};
 
 /// The name of the map that holds the list.
@@ -25,6 +25,9 @@ pub struct FrontEndRow {
     pub protocol: String,
     /// Advertised address.
     pub address: String,
+    /// All its listeners. Empty for HTTP, and for a program that knows no named ones.
+    #[serde(default)]
+    pub listeners: Vec<Listener>,
     /// Lag in records of the consumer groups that have most, in this front end's partitions.
     pub lag: BTreeMap<String, u64>,
     /// The highest feature level that its program supports.
@@ -41,6 +44,7 @@ impl FrontEndRow {
         Self {
             protocol: protocol.to_owned(),
             address: address.to_owned(),
+            listeners: vec![],
             lag: BTreeMap::new(),
             feature_level: FeatureLevel::NEWEST,
             strictest_topic: None,

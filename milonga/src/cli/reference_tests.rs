@@ -20,8 +20,8 @@ const HEAD: &str = "# Configuration
 
 This page is generated from the code (`MILONGA_UPDATE_DOCS=1 cargo test -p milonga --lib reference`).
 
-The keys for servers are those of [separate servers](servers.md). [`milonga start`](machines.md#starting-a-machine) reads no file, and its `--help` lists its flags.
-Front ends and [the console](console.md) have only flags, too. [Users and grants](users.md#requiring-logins) explains those for logins and certificates.
+The keys for servers are those of [separate servers](servers.md). Those of [the file of `milonga start`](machines.md#a-configuration-file) are the flags in its `--help`.
+Separate front ends and [the console](console.md) have only flags. [Users and grants](users.md#requiring-logins) explains those for logins and certificates.
 
 A server reads a TOML file (`--config FILE`). Each key is also a flag, and flags override the file. Paths in a file are relative to its folder. A server
 with an unknown key or an invalid value does not start. [`deploy/config/`](../deploy/config/) has an example of each file. Certificates are reloaded while

@@ -142,7 +142,14 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
     for front_end in front_ends {
         let protocol = &front_end.protocol;
         let address = &front_end.address;
-        line(&format!("front end for {protocol}: {address}"))?;
+        let named = front_end.listeners.iter().skip(1);
+        let named: Vec<_> = named
+            .map(|it| format!(", {} at {}", it.name, it.address))
+            .collect();
+        line(&format!(
+            "front end for {protocol}: {address}{}",
+            named.concat()
+        ))?;
     }
     for (group, lag) in total_lag(front_ends) {
         line(&format!(

@@ -1,33 +1,55 @@
 //! The front ends of `milonga dev`, on threads of its own process.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use milonga_client::ClusterConfig;
 use milonga_host::{Clock, Tasks, join_all};
 use milonga_node::SupervisedFrontend;
 
 use crate::failure::Outcome;
 use crate::serve::admin::MetricsRegistry;
-use crate::serve::front_ends::role::FrontendRole;
+use crate::serve::front_ends::plan::{AskedFrontend, PlannedFrontends, passing_flags};
 use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
 use crate::serve::limits::read_limits;
 
-/// The front ends that the flags ask for, with their defaults.
+/// The host that a front end advertises if it listens at all addresses, as in a container whose
+/// ports are published.
+const HOST: &str = "localhost";
+
+/// The front ends that the flags ask for.
 #[derive(Debug)]
-pub(super) struct FrontendFlags(Vec<Arc<dyn FrontendRole>>);
+pub(super) struct FrontendFlags {
+    asked: Vec<AskedFrontend>,
+    plaintext: bool,
+}
+
+impl FrontendFlags {
+    pub(super) fn plan(&self) -> Outcome<PlannedFrontends> {
+        let common = self.plaintext.then(|| "plaintext".to_owned());
+        PlannedFrontends::plan(&self.asked, common.as_slice(), HOST)
+    }
+}
 
 impl Args for FrontendFlags {
     fn augment_args(command: Command) -> Command {
-        command.args(FRONT_ENDS.iter().map(|kind| {
+        let flags = FRONT_ENDS.iter().flat_map(|kind| {
             let (what, address) = kind.in_dev;
-            kind.address_flag()
+            let flag = kind
+                .address_flag()
                 .num_args(0..=1)
                 .default_missing_value(address)
-                .help(format!("Also serves {what} [at {address}]"))
-        }))
+                .help(format!("Also serves {what} [at {address}]"));
+            std::iter::once(flag).chain(passing_flags(kind))
+        });
+        let plaintext = Arg::new("plaintext")
+            .long("plaintext")
+            .action(ArgAction::SetTrue)
+            .help(
+                "Serves remote clients of the front ends without encryption. They may do anything",
+            );
+        command.args(flags).arg(plaintext)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -37,13 +59,10 @@ impl Args for FrontendFlags {
 
 impl FromArgMatches for FrontendFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut roles = vec![];
-        for kind in FRONT_ENDS {
-            if let Some(listen) = matches.get_one(kind.name) {
-                roles.push(kind.parse(*listen, &[])?.into());
-            }
-        }
-        Ok(Self(roles))
+        Ok(Self {
+            asked: AskedFrontend::read_all(matches),
+            plaintext: matches.get_flag("plaintext"),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -61,8 +80,12 @@ pub(super) struct DevFrontends {
 
 impl DevFrontends {
     /// Starts them one after the other, until one fails.
-    pub(super) async fn start(&mut self, asked: &FrontendFlags, cluster_file: &Path) -> Outcome {
-        let roles = asked.0.clone();
+    pub(super) async fn start(
+        &mut self,
+        planned: PlannedFrontends,
+        cluster_file: &Path,
+    ) -> Outcome {
+        let roles = planned.into_roles();
         if roles.is_empty() {
             return Ok(());
         }

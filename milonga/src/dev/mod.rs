@@ -59,7 +59,8 @@ pub(crate) struct DevOptions {
 impl DevOptions {
     /// Runs the cluster in `dir` until a signal ends it.
     pub(crate) async fn run_until_signal(self, dir: &Path) -> Outcome {
-        // A backup that is refused must leave no new directory behind.
+        // Flags or a backup that are refused must leave no new directory behind.
+        let planned = self.front_ends.plan()?;
         let backup = self.backup.open().await?;
         let shutdown = crate::serve::catch_signals()?;
         let mut supervisor = DevSupervisor::open(
@@ -93,10 +94,7 @@ impl DevOptions {
         };
 
         let mut frontends = DevFrontends::default();
-        match frontends
-            .start(&self.front_ends, &supervisor.cluster_file())
-            .await
-        {
+        match frontends.start(planned, &supervisor.cluster_file()).await {
             // The trim that frees the disk needs the servers, and so does the copier of a mirror.
             Err(failure) if supervisor.is_full || is_mirror => report_front_end(&failure),
             started => started?,

@@ -145,7 +145,8 @@ impl MachineDirectory {
         Ok(())
     }
 
-    fn write(&self, name: &str, text: &str) -> Outcome {
+    /// Replaces the file `name`, durably and in one step.
+    pub(super) fn write(&self, name: &str, text: &str) -> Outcome {
         replace_file(&self.disk, (&format!("{name}.new"), name), text.as_bytes())
             .map_err(|why| Failure::file(&self.path.join(name), why))
     }

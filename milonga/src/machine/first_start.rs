@@ -25,10 +25,11 @@ use tokio::net::UdpSocket;
 
 use super::certificates::{ADMIN, OwnCertificates};
 use super::directory::{MachineDirectory, Stage};
-use super::front_ends::PlannedFrontends;
+use super::listeners;
 use super::settings::{MachineSettings, bare_host};
 use crate::dev::write_mode::DEFAULT_WRITES;
 use crate::failure::{Failure, Outcome};
+use crate::serve::front_ends::plan::PlannedFrontends;
 use crate::serve::front_ends::restore::RestorePlan;
 
 /// Validity of a new cluster's authority: a century. Every machine has its key, so an earlier end
@@ -61,11 +62,7 @@ pub(super) async fn prepare(
 
     // Before a token is used up.
     let socket = bind(&settings.listen).await?;
-    front_ends
-        .ports()
-        .into_iter()
-        .chain(settings.admin)
-        .try_for_each(check_port)?;
+    check_ports(front_ends.ports().into_iter().chain(settings.admin))?;
     if let Some(files) = outside {
         return Ok(files);
     }
@@ -73,7 +70,7 @@ pub(super) async fn prepare(
     let clock = Clock::real();
     let (cluster, name) = match (directory.state().member.clone(), token) {
         (Some(member), _) => member,
-        (None, Some(token)) => join(settings, address, directory, &token).await?,
+        (None, Some(token)) => join(settings, address, front_ends, directory, &token).await?,
         (None, None) if settings.join.is_some() && !settings.new_cluster => {
             return Err(Failure::usage(
                 "the token is empty; pass one from `milonga node token`, or leave out `--join` and MILONGA_JOIN to begin a new cluster",
@@ -179,12 +176,16 @@ async fn bind(listen: &Address) -> Result<UdpSocket, BindError> {
         })
 }
 
-fn check_port(address: SocketAddr) -> Outcome {
-    TcpListener::bind(address).map(drop).map_err(|why| {
-        Failure::failed(format!(
-            "cannot listen at {address} (TCP): {why}; choose another address"
-        ))
-    })
+/// Binds all at the same time, so that two flags with one port fail, too.
+fn check_ports(addresses: impl Iterator<Item = SocketAddr>) -> Outcome {
+    let bound = addresses.map(|address| {
+        TcpListener::bind(address).map_err(|why| {
+            Failure::failed(format!(
+                "cannot listen at {address} (TCP): {why}; choose another address"
+            ))
+        })
+    });
+    bound.collect::<Outcome<Vec<_>>>().map(drop)
 }
 
 /// Makes the authority of a new cluster (JOIN-2).
@@ -248,10 +249,14 @@ async fn await_caller(socket: &UdpSocket) -> SocketAddr {
 async fn join(
     settings: &MachineSettings,
     address: &Address,
+    front_ends: &PlannedFrontends,
     directory: &mut MachineDirectory,
     token: &JoinToken,
 ) -> Outcome<(ClusterId, ServerName)> {
     let (log, transport) = connect_with(token)?;
+    // Before the token is used up.
+    listeners::check_change(settings, front_ends, directory, &log, &token.addresses).await?;
+
     let secret = match &directory.state().stage {
         Stage::Joining { secret } => secret.clone(),
         Stage::New | Stage::Founding { .. } | Stage::Member => {

@@ -1,7 +1,7 @@
 //! `milonga start`: the process of one machine. It prepares a directory and a certificate, and then
 //! runs a node with all roles (`milonga-node`).
 //!
-//! - `settings.rs` has the flags, and `front_ends.rs` checks those of the front ends.
+//! - `settings.rs` has the flags, and `listeners.rs` compares some with those of the others.
 //! - `directory.rs` has the files, which `files.rs` offers to the node.
 //! - `first_start.rs` begins a cluster, or joins one with a token.
 //! - `certificates.rs` issues and renews the machine's own certificates.
@@ -11,7 +11,7 @@ mod certificates;
 mod directory;
 mod files;
 mod first_start;
-mod front_ends;
+mod listeners;
 mod set_aside;
 pub(crate) mod settings;
 
@@ -31,12 +31,12 @@ use sd_notify::NotifyState;
 
 use self::directory::{MachineDirectory, Stage};
 use self::files::DirectoryInUse;
-use self::front_ends::PlannedFrontends;
 use self::settings::MachineSettings;
 use crate::failure::{Failure, Outcome};
 use crate::output::{ignore_closed_stdout, line};
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::endpoint::Endpoint;
+use crate::serve::front_ends::plan::PlannedFrontends;
 use crate::serve::front_ends::restore::{RestorePlan, restore_with_topics};
 use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
 use crate::serve::listening::ListeningNode;
@@ -48,7 +48,8 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     serve::limits::raise_descriptors();
     ignore_closed_stdout();
     let address = settings.advertised()?;
-    let front_ends = PlannedFrontends::plan(&settings, &address)?;
+    let asked = &settings.front_ends.asked.0;
+    let front_ends = PlannedFrontends::plan(asked, &settings.port_flags(), address.host())?;
     MetricsRegistry::install()?;
 
     let mut directory = MachineDirectory::open(&settings.dir)?;
@@ -116,11 +117,20 @@ async fn start(
     directory.claim(caller, is_outside)?;
     endpoint.reload_certificates(files.clone());
 
+    let peers = [&directory.state().peers[..], &settings.peers].concat();
+    let log = Log::new(
+        endpoint.host.clone(),
+        caller.clone(),
+        vec![],
+        Options::default(),
+    );
+    listeners::check_change(settings, &front_ends, &directory, &log, &peers).await?;
+
     // The front ends find the cluster through this machine.
     let clients = certificates::client_config(vec![address.clone()], files.clone());
     let roles = Roles::Machine(Box::new(MachineConfig {
         address: address.clone(),
-        peers: [&directory.state().peers[..], &settings.peers].concat(),
+        peers,
         layout: LayoutConfig::new(caller.name.clone(), &settings.layout),
         sequencer: SequencerConfig::new(caller.name.clone(), vec![], &settings.sequencer),
         unit: UnitConfig::new(caller.name.clone(), vec![], &settings.unit),

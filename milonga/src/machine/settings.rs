@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use milonga_client::Options;
 use milonga_host::CredentialFiles;
 use milonga_layout::LayoutSettings;
@@ -14,8 +14,8 @@ use milonga_wire::{Address, ServerName, WriteMode};
 use super::certificates::files_of;
 use crate::dev::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
+use crate::serve::front_ends::plan::{AskedFrontend, passing_flags};
 use crate::serve::front_ends::restore::BackupToRestore;
-use crate::serve::front_ends::role::FrontendKind;
 use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::local_path::local_path;
 use crate::serve::settings::parse_admin;
@@ -139,28 +139,21 @@ pub(super) struct FrontendSettings {
     /// Name in such a certificate that is the user: `common`, `dns` or `spiffe` [default: common].
     #[arg(long, env = "MILONGA_CLIENT_NAME", value_name = "KIND")]
     client_name: Option<String>,
+    /// Starts even if the listeners of the running machines have other names or another security.
+    /// Pass it to the first machine when you change those.
+    #[arg(long, env = "MILONGA_CHANGE_LISTENERS")]
+    pub(super) change_listeners: bool,
 }
 
 /// Each front end that has an address, with the flags that are passed on to it.
 #[derive(Clone, Debug)]
-pub(super) struct FrontendFlags(pub(super) Vec<(&'static FrontendKind, SocketAddr, Vec<String>)>);
+pub(super) struct FrontendFlags(pub(super) Vec<AskedFrontend>);
 
 impl Args for FrontendFlags {
     fn augment_args(command: Command) -> Command {
         command.args(FRONT_ENDS.iter().flat_map(|kind| {
-            let (name, (option, example)) = (kind.name, kind.option);
-            let flag = format!("A flag of `milonga {name}` without its dashes");
-            [
-                kind.address_flag()
-                    .env(kind.variable)
-                    .help(kind.machine_help),
-                Arg::new(option)
-                    .long(option)
-                    .value_name("FLAG")
-                    .action(ArgAction::Append)
-                    .requires(name)
-                    .help(format!("{flag}, such as `{example}`; may be repeated")),
-            ]
+            let address = kind.address_flag().env(kind.variable);
+            std::iter::once(address.help(kind.machine_help)).chain(passing_flags(kind))
         }))
     }
 
@@ -171,15 +164,7 @@ impl Args for FrontendFlags {
 
 impl FromArgMatches for FrontendFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let asked = FRONT_ENDS.iter().filter_map(|kind| {
-            let options = matches.get_many(kind.option.0).unwrap_or_default();
-            Some((
-                kind,
-                *matches.get_one(kind.name)?,
-                options.cloned().collect(),
-            ))
-        });
-        Ok(Self(asked.collect()))
+        Ok(Self(AskedFrontend::read_all(matches)))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

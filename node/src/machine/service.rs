@@ -1,7 +1,7 @@
 //! Answers the requests to the machine itself, and leads other connections to its servers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use milonga_client::Log;
@@ -21,6 +21,7 @@ use super::servers::MachineServers;
 use super::token::JoinToken;
 use crate::config::MachineConfig;
 use crate::error::NodeError;
+use crate::front_end::SupervisedFrontend;
 use crate::platform::{MachineFiles, Platform};
 
 /// Deadline of the term that admits a machine.
@@ -41,6 +42,8 @@ pub(super) struct MachineService {
     is_serving: AtomicBool,
     was_reached: AtomicBool,
     room: Arc<Semaphore>,
+    /// Set once the machine has entered its cluster.
+    pub(super) front_ends: OnceLock<Vec<SupervisedFrontend>>,
 }
 
 /// All that answers at the machine's port.
@@ -75,6 +78,7 @@ impl MachineService {
             is_serving: false.into(),
             was_reached: false.into(),
             room: Arc::new(Semaphore::new(WAITING_MAX)),
+            front_ends: OnceLock::new(),
         })
     }
 
@@ -149,6 +153,11 @@ impl MachineService {
             MachineRequest::Join(request) => self.admit(caller, &request).await,
             MachineRequest::FindSetAside => {
                 Ok(MachineReply::HasSetAside(self.files.has_set_aside()))
+            }
+            MachineRequest::ListFrontEnds => {
+                let all = self.front_ends.get().into_iter().flatten();
+                let reports = all.map(SupervisedFrontend::report);
+                Ok(MachineReply::FrontEnds(reports.collect()))
             }
         }
     }

@@ -4,6 +4,7 @@
 mod brokers;
 mod condition;
 mod consumers;
+mod division;
 mod group_settings;
 mod groups;
 mod image;
@@ -22,9 +23,12 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, 
 use milonga_wire::{ClusterId, Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
-pub use self::brokers::{BrokerAddress, BrokerEntry, InvalidAddress};
+pub use self::brokers::{
+    BrokerAddress, BrokerDescription, BrokerEntry, BrokerListener, InvalidAddress, ListedBroker,
+};
 pub(crate) use self::condition::CatalogCondition;
 pub use self::condition::GroupPartition;
+pub use self::division::{TopicLeaders, WorkDivision};
 pub use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
 pub use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
 use self::shares::ShareGroupTable;
@@ -214,6 +218,18 @@ pub enum CatalogUpdate {
     SetOffset(GroupPartition, i64),
     /// Stores a setting for all front ends.
     ConfigureNamespace(SettingUpdate),
+    /// Like [`CatalogUpdate::Join`], with all listeners. Needs
+    /// [`FeatureLevel::NAMED_LISTENERS`](milonga_wire::FeatureLevel::NAMED_LISTENERS).
+    JoinDescribed {
+        /// The address of the listener `default`.
+        address: BrokerAddress,
+        /// Tells this process from others that have served at the address.
+        incarnation: u64,
+        /// True for the first heartbeat of the process.
+        is_start: bool,
+        /// The listeners and the rack.
+        description: BrokerDescription,
+    },
 }
 
 impl CatalogUpdate {
@@ -264,6 +280,8 @@ pub struct Catalog {
     refused: BTreeMap<String, Position>,
     /// All front ends ever registered: an address keeps its broker id.
     brokers: Vec<BrokerEntry>,
+    /// Follows from `brokers`.
+    division: Arc<WorkDivision>,
     /// The classic and `consumer` groups, by name.
     pub groups: BTreeMap<String, SavedGroup>,
     /// The share groups.
@@ -350,6 +368,7 @@ impl Catalog {
                 broker.ended = Some(at);
             }
         }
+        self.divide_work();
 
         for group in self.groups.values_mut() {
             if group.has_members() {
@@ -408,20 +427,18 @@ impl Object for Catalog {
                 topic.check_growth(partitions)?;
                 topic.partitions = partitions;
             }
-            CatalogUpdate::Configure { name, settings } => {
-                let topic = self.topic(&name)?;
-                for (setting, value) in settings {
-                    match value {
-                        Some(value) => topic.settings.insert(setting, value),
-                        None => topic.settings.remove(&setting),
-                    };
-                }
-            }
+            CatalogUpdate::Configure { name, settings } => self.configure_topic(&name, settings)?,
             CatalogUpdate::Join {
                 address,
                 incarnation,
                 is_start,
-            } => return self.join(at, address, incarnation, is_start),
+            } => return self.join(at, address, incarnation, is_start, None),
+            CatalogUpdate::JoinDescribed {
+                address,
+                incarnation,
+                is_start,
+                description,
+            } => return self.join(at, address, incarnation, is_start, Some(description)),
             CatalogUpdate::Leave { broker, renewed } => self.leave(at, broker, renewed),
             CatalogUpdate::SaveGeneration { group, generation } => {
                 self.save(at, group, generation)?;
@@ -508,7 +525,9 @@ impl Object for Catalog {
         // Topics are deleted through a front end, so one must be able to start.
         let is_start = matches!(
             update,
-            CatalogUpdate::Join { is_start: true, .. } | CatalogUpdate::Adopt { .. }
+            CatalogUpdate::Join { is_start: true, .. }
+                | CatalogUpdate::JoinDescribed { is_start: true, .. }
+                | CatalogUpdate::Adopt { .. }
         );
 
         if frees_space || is_start {

@@ -9,7 +9,8 @@ pub const SOURCE_DEFAULT: i8 = 5;
 pub(crate) const SOURCE_GROUP: i8 = 8;
 /// The type of `true` and `false`.
 pub const TYPE_BOOLEAN: i8 = 1;
-pub(crate) const TYPE_STRING: i8 = 2;
+/// The type of a text.
+pub const TYPE_STRING: i8 = 2;
 /// The type of 32-bit integers.
 pub const TYPE_INT: i8 = 3;
 /// The type of 16-bit integers.

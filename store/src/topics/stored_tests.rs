@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use milonga_objects::{ImageReader, ImageWriter, Object};
-use milonga_wire::{ClusterId, Position};
+use milonga_wire::{ClusterId, Listener, ListenerSecurity, Position};
 
 use super::catalog::{
-    BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, PendingOffset,
-    SavedGeneration, SavedMember,
+    BrokerAddress, BrokerDescription, Catalog, CatalogUpdate, CommittedOffset, PartitionName,
+    PendingOffset, SavedGeneration, SavedMember,
 };
 use super::consumer_group::ConsumerGroup;
 use super::consumer_group::assignors::Assignor;
@@ -22,6 +22,7 @@ use super::share::group::{ShareGroupChange, ShareHeartbeat};
 use super::share::partition::{Delivery, DeliveryOutcome, SharePartition, ShareUpdate};
 use super::time_marks::TimeMark;
 use super::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
+use crate::settings::{SettingSource, SettingUpdate, StoreSetting};
 use crate::topics::batch::BatchHeader;
 use crate::topics::batch::testing::{batch, transactional};
 use crate::topics::names::TopicId;
@@ -119,6 +120,41 @@ fn the_catalogue_keeps_its_bytes() {
     ];
 
     check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));
+}
+
+#[test]
+fn listeners_and_settings_keep_their_bytes() {
+    let address = |port| BrokerAddress {
+        host: "b".into(),
+        port,
+    };
+    let outside = Listener {
+        name: "o".into(),
+        address: address(2),
+        security: ListenerSecurity {
+            tls: true,
+            client_ca: true,
+            ..ListenerSecurity::default()
+        },
+    };
+    let updates = vec![
+        CatalogUpdate::JoinDescribed {
+            address: address(1),
+            incarnation: 8,
+            is_start: true,
+            description: BrokerDescription {
+                listeners: vec![Listener::open(address(1)), outside],
+                rack: Some("r".into()),
+            },
+        },
+        CatalogUpdate::ConfigureNamespace(SettingUpdate {
+            setting: StoreSetting::Partitions,
+            value: 7,
+            source: SettingSource::Flag,
+        }),
+    ];
+
+    check_bytes::<Catalog>(updates, include_str!("stored/listeners.hex"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Address, ServerName};
+use crate::{Address, FrontendReport, ServerName};
 
 /// Requests to a machine.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub enum MachineRequest {
     Join(Box<JoinRequest>),
     /// Asks whether it keeps data of another history.
     FindSetAside,
+    /// Asks for its front ends. The holder of a token may, too: it compares them with its own.
+    ListFrontEnds,
 }
 
 impl MachineRequest {
@@ -42,6 +44,7 @@ impl MachineRequest {
             Self::IssueToken { .. } => "issue a join token",
             Self::Join(_) => "join",
             Self::FindSetAside => "ask for findings",
+            Self::ListFrontEnds => "list front ends",
         }
     }
 }
@@ -117,4 +120,6 @@ pub enum MachineReply {
     },
     /// Reply to [`MachineRequest::FindSetAside`]: true if it does.
     HasSetAside(bool),
+    /// Reply to [`MachineRequest::ListFrontEnds`].
+    FrontEnds(Vec<FrontendReport>),
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use bytes::{Buf, Bytes};
 use milonga_client::Log;
 use milonga_frontend_server::login::LoginOptions;
-use milonga_kafka::{BrokerAddress, Frontend, FrontendOptions, SaslOptions};
+use milonga_kafka::{BrokerAddress, BrokerListener, Frontend, FrontendOptions, SaslOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Attributes of a batch.
@@ -55,10 +55,11 @@ impl KafkaClient {
     pub(super) async fn start(log: &Log) -> Self {
         let options = FrontendOptions {
             name: "kafka".to_owned(),
-            address: BrokerAddress {
+            listener: BrokerListener::open(BrokerAddress {
                 host: "localhost".to_owned(),
                 port: 1,
-            },
+            }),
+            named_listeners: vec![],
             settings: [].into(),
             cache_bytes: 0,
             response_bytes: 256 << 20,

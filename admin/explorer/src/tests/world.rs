@@ -75,7 +75,7 @@ impl World {
     pub(super) async fn etcd(&self) -> EtcdClient {
         let info = FrontendInfo {
             name: "test".to_owned(),
-            client_urls: vec![],
+            listeners: vec![],
             stale_max: None,
             history_max: None,
             settings: [].into(),

@@ -217,10 +217,8 @@ impl CallCredentials {
     async fn rights(&self) -> Answer<Rights> {
         let token = self.token.as_ref().map(HeaderValue::as_bytes);
         let token = token.map(|it| it.strip_prefix(b"Bearer ").unwrap_or(it));
-        let known = token.and_then(|it| {
-            self.logins
-                .known_token_rights(it, self.peer.address, &self.cache)
-        });
+        let known =
+            token.and_then(|it| self.logins.known_token_rights(it, &self.peer, &self.cache));
         if let Some(rights) = known.filter(Rights::requires_login) {
             return check_privacy(&self.peer).map(|()| rights);
         }
@@ -229,10 +227,8 @@ impl CallCredentials {
             Some(token) if self.requires_login().await? => {
                 check_privacy(&self.peer)?;
                 let principal = self.logins.check_token(token).await;
-                Client {
-                    principal: principal.map_err(|it| login_error(it, EtcdError::InvalidToken))?,
-                    address: self.peer.address,
-                }
+                self.peer
+                    .client(principal.map_err(|it| login_error(it, EtcdError::InvalidToken))?)
             }
             Some(_) | None => self
                 .logins
@@ -357,10 +353,7 @@ impl Admission {
 }
 
 pub(super) fn anonymous(peer: &Peer) -> Client {
-    Client {
-        principal: Principal::Anonymous,
-        address: peer.address,
-    }
+    peer.client(Principal::Anonymous)
 }
 
 /// Refuses a password or a token that others could have read.

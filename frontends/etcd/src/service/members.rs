@@ -1,9 +1,15 @@
 //! The list of members: the front ends of a keyspace, each for as long as it renews a lease.
+//!
+//! The keyspace has the URL of each one's listener `default`. The others are in the cluster's list
+//! of front ends.
 
 use std::sync::Arc;
 
+use milonga_frontend_server::registry::{FrontEndList, FrontEndRow};
+use milonga_objects::Objects;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
+use milonga_wire::{DEFAULT_LISTENER, Listener};
 
 use super::access::Access;
 use super::config::FrontendInfo;
@@ -17,6 +23,8 @@ pub(super) const MEMBER_TTL: i64 = 30;
 pub(super) struct Members {
     replica: Arc<Replica>,
     own: MemberInfo,
+    listeners: Vec<Listener>,
+    front_ends: tokio::sync::Mutex<FrontEndList>,
 }
 
 impl Members {
@@ -27,8 +35,10 @@ impl Members {
                 id: replica.member_id(),
                 cluster_id: replica.cluster_id(),
                 name: info.name.clone(),
-                client_urls: info.client_urls.clone(),
+                client_urls: info.client_urls(),
             },
+            listeners: info.listeners.clone(),
+            front_ends: FrontEndList::new(&Objects::new(replica.view().log())).into(),
         })
     }
 
@@ -46,7 +56,7 @@ impl Members {
 
     pub(super) async fn list_members(
         self: Arc<Self>,
-        _: Access,
+        access: Access,
         _: MemberListRequest,
     ) -> Answer<MemberListResponse> {
         let read = |keyspace: &Keyspace| {
@@ -55,9 +65,19 @@ impl Members {
         };
         let (revision, mut members) = self.replica.read(read).await?;
 
-        let this = self.own.clone();
+        let mut this = self.own.clone();
         // Clients that follow the list would go on to write at the source of a copied log.
         members.retain(|it| it.client_urls != this.client_urls && it.cluster_id == this.cluster_id);
+
+        let name = access.peer().listener_name();
+        if let Some(used) = self.listeners.iter().find(|it| it.name == name) {
+            this.client_urls = vec![used.address.clone()];
+            if !members.is_empty() {
+                let rows = self.front_ends.lock().await.read().await;
+                members.retain_mut(|member| choose_url(member, &rows, used));
+            }
+        }
+
         // Some clients take the first one.
         members.insert(0, this);
 
@@ -66,6 +86,23 @@ impl Members {
             members: members.into_iter().map(to_message).collect(),
         })
     }
+}
+
+/// Gives a member its URL for the clients of the listener `used`. False if it has none (LISTEN-1).
+fn choose_url(member: &mut MemberInfo, rows: &[FrontEndRow], used: &Listener) -> bool {
+    let row = rows.iter().find(|row| {
+        row.protocol == "etcd"
+            && member.client_urls.contains(&row.address)
+            && !row.listeners.is_empty()
+    });
+    let Some(row) = row else {
+        // It has just started, or runs release 0.3.
+        return used.name == DEFAULT_LISTENER;
+    };
+
+    let usable = row.listeners.iter().filter(|it| it.serves_clients_of(used));
+    member.client_urls = usable.map(|it| it.address.clone()).collect();
+    !member.client_urls.is_empty()
 }
 
 fn to_message(member: MemberInfo) -> Member {
@@ -100,7 +137,7 @@ mod tests {
         let join = async |log: &Log, name: &str| {
             let info = FrontendInfo {
                 name: name.to_owned(),
-                client_urls: vec![name.to_owned()],
+                listeners: vec![Listener::open(name.to_owned())],
                 stale_max: None,
                 history_max: None,
                 settings: [].into(),

@@ -82,7 +82,7 @@ impl Replica {
         let replica = Arc::new(Self {
             view,
             cluster_id,
-            member_id: member_id(cluster_id, &info.client_urls),
+            member_id: member_id(cluster_id, &info.client_urls()),
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
             stale_max: info.stale_max,
             flags: SettingFlags::new(info.settings.clone()),

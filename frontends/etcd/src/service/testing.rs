@@ -12,7 +12,7 @@ use crate::{Frontend, FrontendInfo};
 pub(super) fn info() -> FrontendInfo {
     FrontendInfo {
         name: "test".to_owned(),
-        client_urls: vec![],
+        listeners: vec![],
         stale_max: None,
         history_max: None,
         settings: [].into(),

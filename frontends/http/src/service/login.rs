@@ -39,10 +39,7 @@ pub(super) async fn identify(
         }
         Authorization::Bearer(token) => logins.check_token(token.as_bytes()).await,
     };
-    Ok(Client {
-        principal: principal.map_err(Box::new)?,
-        address,
-    })
+    Ok(peer.client(principal.map_err(Box::new)?))
 }
 
 /// False at an open port of a cluster without users, where `Authorization` is meant for a proxy.
@@ -51,11 +48,7 @@ async fn has_logins(logins: &Logins, peer: &Peer, path: &str) -> Result<bool, Ap
     if path == LOGIN_PATH {
         return Ok(true);
     }
-    let anonymous = Client {
-        principal: Principal::Anonymous,
-        address: peer.address,
-    };
-    let rights = logins.rights(&anonymous).await?;
+    let rights = logins.rights(&peer.client(Principal::Anonymous)).await?;
     Ok(rights.requires_login() || !rights.policy().users().is_empty())
 }
 

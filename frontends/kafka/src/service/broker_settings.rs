@@ -8,7 +8,7 @@ use std::fmt::Display;
 use milonga_store::topics::catalog::METADATA_BYTES_MAX;
 use milonga_store::topics::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
 use milonga_store::topics::setting_codes::{
-    SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT,
+    SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT, TYPE_STRING,
 };
 use milonga_store::topics::shown_settings::{ShownSetting, show_defaults};
 
@@ -53,6 +53,15 @@ pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
         fixed("transactional.id.expiration.ms", TYPE_INT, &UNUSED_MS,
             "A transactional id expires after this time without use."),
     ];
+    let rack = services.membership.rack();
+    all.extend(rack.map(|it| {
+        fixed(
+            "broker.rack",
+            TYPE_STRING,
+            &it,
+            "The zone of this front end.",
+        )
+    }));
     all.extend(show_defaults());
     all.sort_by_key(|it| it.name);
     all

@@ -147,7 +147,7 @@ async fn serve_frames(
                 if writes.is_empty() && failover.replaces_last_answer(services, next).await {
                     return Err(ConnectionError::Failover);
                 }
-                failover.add_hint(services, &mut answer);
+                failover.add_hint(services, login.listener, &mut answer);
                 writing_bytes -= bytes;
                 send_write_answer(clock, &mut writer, answer).await?;
                 continue;
@@ -198,6 +198,7 @@ async fn serve_frames(
             access: &access,
             client: &login.client,
             may_send_secrets: login.may_send_secrets,
+            listener: login.listener,
             client_id: &request.client_id,
             host,
             connection: connection.id,

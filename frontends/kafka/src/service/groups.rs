@@ -13,7 +13,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::users::Operation;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{
-    BrokerAddress, Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
+    Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
 };
 use milonga_store::topics::classic_group::{Admission, ClassicGroup, JoinAnswer};
 use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
@@ -91,7 +91,7 @@ impl Groups {
     }
 
     /// The front end that coordinates a group.
-    pub(crate) fn coordinator(&self, group: &str) -> (i32, BrokerAddress) {
+    pub(crate) fn coordinator(&self, group: &str) -> i32 {
         self.membership.owner_of(&coordinator_key(group))
     }
 
@@ -369,7 +369,7 @@ impl Groups {
         };
 
         let mut groups: Vec<_> = self.namespace.read(list).await?;
-        groups.retain(|it| self.coordinator(&it.name).0 == self.membership.broker_id());
+        groups.retain(|it| self.coordinator(&it.name) == self.membership.broker_id());
         let mut groups: BTreeMap<_, _> =
             groups.into_iter().map(|it| (it.name.clone(), it)).collect();
 
@@ -446,7 +446,7 @@ impl Groups {
     }
 
     fn coordinates(&self, group: &str) -> bool {
-        !self.membership.is_offline() && self.coordinator(group).0 == self.membership.broker_id()
+        !self.membership.is_offline() && self.coordinator(group) == self.membership.broker_id()
     }
 
     /// The group, if this front end coordinates it.

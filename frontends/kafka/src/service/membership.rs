@@ -11,13 +11,13 @@ use std::time::Duration;
 use milonga_client::control::membership::{MachineOutage, find_author_outage};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Moment, join_all};
-use milonga_objects::{OpenError, View};
+use milonga_objects::{OpenError, PlayError, View};
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{
-    BrokerAddress, Catalog, CatalogOutcome, CatalogUpdate, name_of,
+    BrokerAddress, BrokerDescription, BrokerListener, Catalog, CatalogOutcome, CatalogUpdate,
+    ListedBroker,
 };
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partitioner::murmur2;
 use milonga_wire::{FeatureLevel, Position, Role, Term};
 use tokio_util::sync::CancellationToken;
 
@@ -56,16 +56,20 @@ pub enum StartError {
         /// Address on the loopback interface.
         local: String,
     },
+    /// The front end has named listeners, and the cluster cannot store them.
+    #[error(
+        "named listeners need feature level {}; run `milonga cluster upgrade` first",
+        FeatureLevel::NAMED_LISTENERS
+    )]
+    LevelTooLow,
 }
 
 /// The entry of this front end in the catalogue, and its knowledge of the others.
 pub(crate) struct Membership {
     namespace: Arc<Namespace>,
     follower: Arc<LogFollower>,
-    address: BrokerAddress,
+    own: OwnEntry,
     broker: AtomicI32,
-    /// Distinguishes this front end from others at the same address.
-    incarnation: u64,
     /// Position since which the catalogue is this cluster's; `None` once the cluster has been a
     /// mirror.
     adopted: Mutex<Option<Position>>,
@@ -89,23 +93,64 @@ pub(crate) struct Membership {
     lease_end: Mutex<Moment>,
 }
 
+/// All that this front end tells the others of itself.
+struct OwnEntry {
+    /// Its first listener is `default`.
+    description: BrokerDescription,
+    /// Distinguishes this front end from others at the same address.
+    incarnation: u64,
+}
+
+impl OwnEntry {
+    fn address(&self) -> &BrokerAddress {
+        &self.description.listeners[0].address
+    }
+
+    fn heartbeat(&self, level: FeatureLevel, is_start: bool) -> CatalogUpdate {
+        let (address, incarnation) = (self.address().clone(), self.incarnation);
+        if level < FeatureLevel::NAMED_LISTENERS {
+            return CatalogUpdate::Join {
+                address,
+                incarnation,
+                is_start,
+            };
+        }
+
+        CatalogUpdate::JoinDescribed {
+            address,
+            incarnation,
+            is_start,
+            description: self.description.clone(),
+        }
+    }
+}
+
 impl Membership {
     /// Enters this front end into the catalogue, in the place of an earlier one at its address.
     pub(crate) async fn join(
         namespace: Arc<Namespace>,
         follower: Arc<LogFollower>,
-        address: BrokerAddress,
+        (default, named): (BrokerListener, Vec<BrokerListener>),
     ) -> Result<Self, StartError> {
-        let catalog = &namespace.catalog;
-        let adopted = adopt(catalog).await?;
-        check_reach(catalog, &address).await?;
+        let (catalog, log) = (&namespace.catalog, namespace.log());
+        let newest = log.newest_layout().await.map_err(PlayError::from);
+        let level = newest.map_err(OpenError::from)?.layout.level;
+        if !named.is_empty() && level < FeatureLevel::NAMED_LISTENERS {
+            return Err(StartError::LevelTooLow);
+        }
 
-        let incarnation = namespace.log().host().random.next();
-        let join = CatalogUpdate::Join {
-            address: address.clone(),
-            incarnation,
-            is_start: true,
+        let adopted = adopt(catalog).await?;
+        check_reach(catalog, &default.address).await?;
+
+        let place = log.caller().name.as_str().split_once('@');
+        let own = OwnEntry {
+            description: BrokerDescription {
+                listeners: [vec![default], named].concat(),
+                rack: place.map(|(_, place)| place.to_owned()),
+            },
+            incarnation: log.host().random.next(),
         };
+        let join = own.heartbeat(level, true);
         let (_, joined) = catalog.update(&join).await.map_err(OpenError::from)?;
         let Ok(CatalogOutcome::Joined { broker }) = joined else {
             unreachable!("the catalogue admits every front end that starts");
@@ -116,9 +161,8 @@ impl Membership {
             lease_end: Mutex::new(namespace.clock().now()),
             namespace,
             follower,
-            address,
+            own,
             broker: AtomicI32::new(broker),
-            incarnation,
             adopted: Mutex::new(Some(adopted)),
             is_replaced: AtomicBool::new(false),
             shutdown: CancellationToken::new(),
@@ -135,9 +179,15 @@ impl Membership {
         self.broker.load(Ordering::Relaxed)
     }
 
-    /// The address at which clients reach this front end.
-    pub(crate) fn address(&self) -> &BrokerAddress {
-        &self.address
+    /// The listener of this front end that has a name, or else `default`.
+    pub(crate) fn listener(&self, name: &str) -> &BrokerListener {
+        let all = &self.own.description.listeners;
+        all.iter().find(|it| it.name == name).unwrap_or(&all[0])
+    }
+
+    /// The zone of this front end.
+    pub(crate) fn rack(&self) -> Option<&str> {
+        self.own.description.rack.as_deref()
     }
 
     /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
@@ -162,20 +212,15 @@ impl Membership {
         *self.adopted.lock()
     }
 
-    /// The front end that owns a part of the work, by rendezvous hashing over the live front ends.
-    pub(crate) fn owner_of(&self, part: &str) -> (i32, BrokerAddress) {
-        let weight = |broker: i32| murmur2(format!("{broker}/{part}").as_bytes());
-        let best = self.namespace.read_stale(|catalog| {
-            let running = catalog.brokers().map(|(id, address, _)| (id, address));
-            let best = running.max_by_key(|(id, _)| weight(*id));
-            best.map(|(id, address)| (id, address.clone()))
-        });
-        best.unwrap_or_else(|| (self.broker_id(), self.address.clone()))
+    /// The front end that owns a part of the work. While none is listed, that is this one.
+    pub(crate) fn owner_of(&self, part: &str) -> i32 {
+        let owner = self.namespace.read_stale(|it| it.division().owner_of(part));
+        owner.unwrap_or_else(|| self.broker_id())
     }
 
     /// True if a part of the work falls to this front end.
     pub(crate) fn owns(&self, part: &str) -> bool {
-        self.owner_of(part).0 == self.broker_id()
+        self.owner_of(part) == self.broker_id()
     }
 
     /// The present period between outages, if a part of the work falls to this front end.
@@ -185,27 +230,38 @@ impl Membership {
 
     /// True if clients are sent to this front end for the partition.
     pub(crate) fn leads(&self, topic: &str, number: i32) -> bool {
-        self.owns(&name_of(topic, number))
+        let find = |catalog: &Catalog| catalog.division().leaders_of(topic).leader(number);
+        let leader = self.namespace.read_stale(find);
+        leader.is_none_or(|it| it == self.broker_id())
     }
 
-    /// The live front ends, or else this one; and the result of `read` on the same catalogue.
+    /// The live front ends that the clients of the listener `used` can use, or else this one.
+    pub(crate) fn brokers_for(
+        &self,
+        catalog: &Catalog,
+        used: &BrokerListener,
+    ) -> BTreeMap<i32, ListedBroker> {
+        let mut brokers = catalog.brokers_for(used);
+        if brokers.is_empty() {
+            let own = ListedBroker {
+                address: used.address.clone(),
+                rack: self.rack().map(str::to_owned),
+            };
+            brokers.insert(self.broker_id(), own);
+        }
+        brokers
+    }
+
+    /// Like [`Self::brokers_for`] on the current catalogue, with the result of `read` on the same.
     pub(crate) async fn list_brokers<T>(
         &self,
+        used: &BrokerListener,
         read: impl Fn(&Catalog) -> T,
-    ) -> (BTreeMap<i32, BrokerAddress>, T) {
-        let list = |catalog: &Catalog| {
-            let brokers = catalog
-                .brokers()
-                .map(|(id, address, _)| (id, address.clone()));
-            (brokers.collect::<BTreeMap<_, _>>(), read(catalog))
-        };
+    ) -> (BTreeMap<i32, ListedBroker>, T) {
+        let list = |catalog: &Catalog| (self.brokers_for(catalog, used), read(catalog));
         // This front end's copy serves while the log cannot be read.
         let found = self.namespace.read(&list).await;
-        let (mut brokers, read) = found.unwrap_or_else(|_| self.namespace.read_stale(list));
-        if brokers.is_empty() {
-            brokers.insert(self.broker_id(), self.address.clone());
-        }
-        (brokers, read)
+        found.unwrap_or_else(|_| self.namespace.read_stale(list))
     }
 
     /// Ends the period between outages if the others have dropped this front end (KAFKA-89). Call
@@ -324,14 +380,11 @@ impl Membership {
     }
 
     /// The front ends that stopped lately, for clients that may still wait for them.
-    pub(crate) fn stopped_brokers(&self) -> Vec<(i32, BrokerAddress)> {
+    pub(crate) fn stopped_brokers(&self) -> Vec<i32> {
         let since = *self.stopped_since.lock();
         self.namespace.read_stale(|catalog| {
-            catalog
-                .stopped_brokers(since)
-                .into_iter()
-                .map(|(id, address)| (id, address.clone()))
-                .collect()
+            let stopped = catalog.stopped_brokers(since).into_iter();
+            stopped.map(|(id, _)| id).collect()
         })
     }
 
@@ -423,11 +476,11 @@ impl Membership {
         if self.shutdown.is_cancelled() {
             return;
         }
-        let join = CatalogUpdate::Join {
-            address: self.address.clone(),
-            incarnation: self.incarnation,
-            is_start: false,
+        let Ok(known) = self.namespace.log().layout().await else {
+            return;
         };
+
+        let join = self.own.heartbeat(known.layout.level, false);
         match self.namespace.change(&join).await {
             Ok(CatalogOutcome::Applied) => unreachable!("a join is answered with an id"),
             Ok(CatalogOutcome::Joined { broker }) => {
@@ -437,7 +490,7 @@ impl Membership {
             Err(KafkaError::NotCoordinator) => {
                 if !self.is_replaced.swap(true, Ordering::Relaxed) {
                     tracing::error!(
-                        address = ?self.address,
+                        address = %self.own.address(),
                         "another front end advertises this address; give each its own"
                     );
                 }
@@ -506,7 +559,7 @@ async fn check_reach(catalog: &View<Catalog>, own: &BrokerAddress) -> Result<(),
     };
 
     let local = if is_local(&own.host) { own } else { other };
-    let local = format!("{}:{}", local.host, local.port);
+    let local = local.to_string();
     Err(StartError::Unreachable { local })
 }
 

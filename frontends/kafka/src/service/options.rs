@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use milonga_frontend_server::login::LoginOptions;
 use milonga_store::settings::GivenFlags;
-use milonga_store::topics::catalog::BrokerAddress;
+use milonga_store::topics::catalog::BrokerListener;
 
 use crate::service::token_issuer::TokenIssuer;
 
@@ -17,8 +17,10 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct FrontendOptions {
     /// Name of the topics: front ends with the same one serve the same topics.
     pub name: String,
-    /// The advertised address, which clients use after bootstrapping.
-    pub address: BrokerAddress,
+    /// The listener `default`. Its advertised address identifies the front end.
+    pub listener: BrokerListener,
+    /// The other listeners.
+    pub named_listeners: Vec<BrokerListener>,
     /// The settings of the namespace that its flags name. They then hold for all front ends.
     pub settings: GivenFlags,
     /// Memory for all caches together: new batches, pages of the index, and values of maps.

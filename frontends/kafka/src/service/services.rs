@@ -77,9 +77,11 @@ impl Services {
         );
         logins.policy().await.map_err(OpenError::from)?;
 
-        let follower = Arc::new(LogFollower::new(namespace.clone(), options.address.clone()));
+        let address = options.listener.address.clone();
+        let follower = Arc::new(LogFollower::new(namespace.clone(), address));
+        let listeners = (options.listener, options.named_listeners);
         let membership =
-            Arc::new(Membership::join(namespace.clone(), follower.clone(), options.address).await?);
+            Arc::new(Membership::join(namespace.clone(), follower.clone(), listeners).await?);
         let partitions = Arc::new(Partitions::new(
             namespace.clone(),
             membership.clone(),

@@ -12,7 +12,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::directory::{DirectoryEntry, Folder};
 use milonga_objects::{Object, View};
 use milonga_store::namespace::Namespace;
-use milonga_store::topics::catalog::{ShareName, name_of, topic_id};
+use milonga_store::topics::catalog::{ShareName, topic_id};
 use milonga_store::topics::consumer_group::PartitionId;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::TopicKey;
@@ -253,7 +253,8 @@ impl Shares {
     /// Returns the present period between outages, if this front end leads the partition.
     fn check_leader(&self, name: &ShareName) -> Result<u64, KafkaError> {
         self.membership
-            .period_as_owner(&name_of(&name.topic, name.number))
+            .online_period()
+            .filter(|_| self.membership.leads(&name.topic, name.number))
             .ok_or(KafkaError::NotReadable)
     }
 }

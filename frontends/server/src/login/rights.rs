@@ -10,7 +10,7 @@ use core::net::IpAddr;
 use std::sync::Arc;
 
 use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind, role_allows};
-use milonga_wire::{Caller, Position, Role, StreamId};
+use milonga_wire::{Caller, DEFAULT_LISTENER, Position, Role, StreamId};
 
 /// All that a connection tells of its client, before any request.
 #[derive(Clone, Debug)]
@@ -21,6 +21,10 @@ pub struct Peer {
     pub certificate: Option<CertifiedName>,
     /// False if others could read a password or a token on the way. Those are then refused.
     pub may_send_secrets: bool,
+    /// The name of the listener that has accepted it; `None` for `default`.
+    pub listener: Option<Arc<str>>,
+    /// True if that listener refuses anonymous clients.
+    pub must_log_in: bool,
 }
 
 impl Peer {
@@ -29,7 +33,23 @@ impl Peer {
         address: IpAddr::V4(core::net::Ipv4Addr::LOCALHOST),
         certificate: None,
         may_send_secrets: true,
+        listener: None,
+        must_log_in: false,
     };
+
+    /// The name of the listener that has accepted it.
+    pub fn listener_name(&self) -> &str {
+        self.listener.as_deref().unwrap_or(DEFAULT_LISTENER)
+    }
+
+    /// The sender of a request on this connection, which has proved to be `principal`.
+    pub fn client(&self, principal: Principal) -> Client {
+        Client {
+            principal,
+            address: self.address,
+            must_log_in: self.must_log_in,
+        }
+    }
 }
 
 /// The identity in a certificate.
@@ -85,6 +105,8 @@ pub struct Client {
     pub principal: Principal,
     /// The address from which it has connected.
     pub address: IpAddr,
+    /// True if its listener refuses anonymous clients.
+    pub must_log_in: bool,
 }
 
 /// The data of a front end, in the terms of a certificate that is limited to some streams.
@@ -118,7 +140,7 @@ impl Rights {
         served: Arc<ServedData>,
         requires_login: bool,
     ) -> Self {
-        let requires_login = requires_login || policy.requires_login();
+        let requires_login = requires_login || client.must_log_in || policy.requires_login();
         let is_admitted = match &client.principal {
             Principal::Anonymous => !requires_login,
             Principal::Member(caller) => caller.may(Role::Reader),
@@ -180,7 +202,7 @@ impl Rights {
         self.is_admitted
     }
 
-    /// True if this front end refuses anonymous clients.
+    /// True if anonymous clients are refused at this client's listener.
     pub fn requires_login(&self) -> bool {
         self.requires_login
     }

@@ -30,6 +30,7 @@ fn client(principal: Principal) -> Client {
     Client {
         principal,
         address: HERE,
+        must_log_in: false,
     }
 }
 
@@ -312,7 +313,7 @@ async fn the_rights_of_a_token_are_known_only_from_a_fresh_copy() {
     let ann = add_ann(&logins).await;
     let token = logins.issue_token(&ann.principal).await.unwrap();
     let cache = TokenCache::default();
-    let known = || logins.known_token_rights(token.as_bytes(), HERE, &cache);
+    let known = || logins.known_token_rights(token.as_bytes(), &Peer::LOCAL, &cache);
     assert_eq!(known().unwrap().client(), &ann);
 
     logins.clock().sleep(SECOND * 5).await;
@@ -331,7 +332,7 @@ async fn a_cached_token_serves_no_other_and_ends_with_its_password() {
     let ann = add_ann(&logins).await;
     let token = logins.issue_token(&ann.principal).await.unwrap();
     let cache = TokenCache::default();
-    let known = |token: &str| logins.known_token_rights(token.as_bytes(), HERE, &cache);
+    let known = |token: &str| logins.known_token_rights(token.as_bytes(), &Peer::LOCAL, &cache);
 
     assert!(known(&token).is_some());
     assert!(known("another").is_none());

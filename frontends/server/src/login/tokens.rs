@@ -1,6 +1,5 @@
 //! Tokens, which stand for a login at every front end. The log has only their hashes.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use subtle::ConstantTimeEq;
 
 use super::attempts::password_login;
 use super::sessions::is_disk_full;
-use super::{Client, LoginError, Logins, Principal, Rights, UserLogin};
+use super::{Client, LoginError, Logins, Peer, Principal, Rights, UserLogin};
 
 /// Time after which the renewal of a session is tried again.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
@@ -116,7 +115,7 @@ impl Logins {
     pub fn known_token_rights(
         &self,
         token: &[u8],
-        address: IpAddr,
+        peer: &Peer,
         cache: &TokenCache,
     ) -> Option<Rights> {
         if !self.is_fresh() {
@@ -137,7 +136,7 @@ impl Logins {
             let revision = users.policy().revision();
             if cache.as_ref().is_none_or(|it| it.revision != revision) {
                 let principal = find_login(users, &session.user)?;
-                let client = Client { principal, address };
+                let client = peer.client(principal);
                 *cache = Some(CachedToken {
                     token: token.to_vec(),
                     digest,

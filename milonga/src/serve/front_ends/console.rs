@@ -19,6 +19,7 @@ pub(super) const KIND: FrontendKind = FrontendKind {
     variable: "MILONGA_CONSOLE",
     machine_help: "Serves the console, for browsers, at this address (TCP)",
     option: ("console-option", "require-login"),
+    listener: None,
     in_dev: ("the console, for browsers", "127.0.0.1:9750"),
     command: ConsoleOptions::command,
     read: |flags| Ok(Box::new(ConsoleOptions::from_arg_matches(flags)?)),

@@ -17,8 +17,10 @@ use milonga_http::log_routes;
 use milonga_objects::Objects;
 use milonga_store::DEFAULT_KEYSPACE;
 use milonga_store::settings::StoreSetting;
+use milonga_wire::{FrontendDescription, Listener};
 use serde_json::json;
 
+use super::listeners::{ListenerPlan, NamedListeners};
 use super::port::{PortOptions, check_advertised, parse_url};
 use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use super::store_settings::value_of;
@@ -32,6 +34,10 @@ pub(super) const KIND: FrontendKind = FrontendKind {
     variable: "MILONGA_ETCD",
     machine_help: "Serves the etcd API, and the log over HTTP, at this address (TCP)",
     option: ("etcd-option", "quota=8GiB"),
+    listener: Some((
+        "etcd-listener",
+        "outside=0.0.0.0:12379,advertise=localhost:12379,plaintext",
+    )),
     in_dev: ("the etcd API", "127.0.0.1:2379"),
     command: EtcdOptions::command,
     read: |flags| Ok(Box::new(EtcdOptions::from_arg_matches(flags)?)),
@@ -50,6 +56,8 @@ struct EtcdOptions {
     /// URL advertised to clients [default: that of ADDR].
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     advertise: Option<String>,
+    #[command(flatten)]
+    named: NamedListeners,
     /// Keyspace: front ends with the same name serve the same keys.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_KEYSPACE, value_parser = NonEmptyStringValueParser::new())]
     keyspace: String,
@@ -118,12 +126,37 @@ impl FrontendRole for EtcdOptions {
         self.advertise.get_or_insert(url).clone()
     }
 
+    fn listeners(&self) -> Vec<ListenerPlan> {
+        let main = ListenerPlan::main(self.listen, self.advertise.clone(), self.port.clone());
+        self.named.beside(main)
+    }
+
+    fn advertise_host(&mut self, host: &str) {
+        self.named.advertise_by_default(host);
+    }
+
+    fn describe(&self) -> FrontendDescription {
+        let plans = self.listeners().into_iter();
+        FrontendDescription {
+            protocol: KIND.name.to_owned(),
+            serves: Some(self.keyspace.clone()),
+            listeners: plans.map(|it| describe_listener(&it, it.listen)).collect(),
+        }
+    }
+
     fn admin(&self) -> Option<SocketAddr> {
         self.admin
     }
 
     fn check_flags(&self) -> Outcome {
-        check_advertised(self.listen, self.advertise.as_deref(), "https://HOST:PORT")
+        check_advertised(self.listen, self.advertise.as_deref(), "https://HOST:PORT")?;
+        self.named.check()?;
+
+        for Listener { name, address, .. } in self.describe().listeners {
+            parse_url(&address)
+                .map_err(|why| Failure::usage(format!("the listener `{name}`: {why}")))?;
+        }
+        Ok(())
     }
 
     fn required_space(&self) -> SpaceClass {
@@ -180,12 +213,16 @@ impl FrontendRole for EtcdOptions {
 
 impl EtcdOptions {
     fn info(&self, listener: &ClientListener) -> FrontendInfo {
-        let url = self.advertise.clone().unwrap_or_else(|| listener.url());
-        let (_, place) = url.split_once("://").unwrap_or_default();
+        let plans = self.listeners().into_iter().zip(listener.addresses());
+        let listeners: Vec<_> = plans
+            .map(|(it, bound)| describe_listener(&it, bound))
+            .collect();
+
+        let (_, place) = listeners[0].address.split_once("://").unwrap_or_default();
         let settings = [self.quota, self.max_txn_ops, self.max_request_bytes];
         FrontendInfo {
             name: format!("milonga-{}", place.trim_end_matches('/')),
-            client_urls: vec![url],
+            listeners,
             stale_max: self.stale,
             history_max: self.keep_history,
             settings: settings.into_iter().flatten().collect(),
@@ -218,6 +255,15 @@ impl EtcdOptions {
         }
         Ok(())
     }
+}
+
+/// A listener with its URL. A named one may advertise a host and a port alone.
+fn describe_listener(plan: &ListenerPlan, bound: SocketAddr) -> Listener {
+    let mut listener = plan.describe(bound);
+    if !listener.address.contains("://") {
+        listener.address = plan.port.url(plan.listen, &listener.address);
+    }
+    listener
 }
 
 fn read_snapshot(path: &Path, options: &EtcdOptions) -> Outcome<EtcdSnapshot> {

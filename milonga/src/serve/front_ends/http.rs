@@ -19,6 +19,7 @@ pub(super) const KIND: FrontendKind = FrontendKind {
     variable: "MILONGA_HTTP",
     machine_help: "Serves the log over HTTP at this address (TCP), without etcd's API",
     option: ("http-option", "threads=2"),
+    listener: None,
     in_dev: ("the log over HTTP", "127.0.0.1:8080"),
     command: HttpOptions::command,
     read: |flags| Ok(Box::new(HttpOptions::from_arg_matches(flags)?)),

@@ -9,12 +9,14 @@ use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
 use milonga_frontend_server::listener::ClientListener;
-use milonga_kafka::{Frontend, FrontendOptions, KafkaServer, StartError};
+use milonga_kafka::{BrokerAddress, Frontend, FrontendOptions, KafkaServer, StartError};
 use milonga_objects::Objects;
 use milonga_store::DEFAULT_NAMESPACE;
 use milonga_store::settings::StoreSetting;
+use milonga_wire::{FrontendDescription, Listener};
 use serde_json::json;
 
+use super::listeners::{ListenerPlan, NamedListeners};
 use super::port::{PortOptions, check_advertised};
 use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use super::sasl::SaslFlags;
@@ -27,6 +29,10 @@ pub(super) const KIND: FrontendKind = FrontendKind {
     variable: "MILONGA_KAFKA",
     machine_help: "Serves the Kafka protocol at this address (TCP)",
     option: ("kafka-option", "partitions=8"),
+    listener: Some((
+        "kafka-listener",
+        "outside=0.0.0.0:29092,advertise=localhost:29092,plaintext",
+    )),
     in_dev: ("the Kafka protocol", "127.0.0.1:9092"),
     command: KafkaOptions::command,
     read: |flags| Ok(Box::new(KafkaOptions::from_arg_matches(flags)?)),
@@ -36,7 +42,8 @@ pub(super) const KIND: FrontendKind = FrontendKind {
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = "Example:
   milonga kafka                                 # then: kcat -b 127.0.0.1:9092 -L
-  milonga kafka --listen 0.0.0.0:9092 --advertise db-1:9092")]
+  milonga kafka --listen 0.0.0.0:9092 --advertise db-1:9092
+  milonga kafka --listener containers=0.0.0.0:19092,advertise=broker:19092,plaintext")]
 struct KafkaOptions {
     /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9092")]
@@ -44,6 +51,8 @@ struct KafkaOptions {
     /// Address advertised to clients [default: ADDR].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
+    #[command(flatten)]
+    named: NamedListeners,
     /// Namespace: front ends with the same name serve the same topics.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE, value_parser = NonEmptyStringValueParser::new())]
     name: String,
@@ -83,6 +92,26 @@ impl FrontendRole for KafkaOptions {
         self.advertise.get_or_insert(address).clone()
     }
 
+    fn listeners(&self) -> Vec<ListenerPlan> {
+        let main = ListenerPlan::main(self.listen, self.advertise.clone(), self.port.clone());
+        self.named.beside(main)
+    }
+
+    fn advertise_host(&mut self, host: &str) {
+        self.named.advertise_by_default(host);
+    }
+
+    fn describe(&self) -> FrontendDescription {
+        let plans = self.listeners().into_iter();
+        FrontendDescription {
+            protocol: KIND.name.to_owned(),
+            serves: Some(self.name.clone()),
+            listeners: plans
+                .map(|it| self.describe_listener(&it, it.listen))
+                .collect(),
+        }
+    }
+
     fn admin(&self) -> Option<SocketAddr> {
         self.admin
     }
@@ -92,7 +121,14 @@ impl FrontendRole for KafkaOptions {
     }
 
     fn check_flags(&self) -> Outcome {
-        check_advertised(self.listen, self.advertise.as_deref(), "HOST:PORT")
+        check_advertised(self.listen, self.advertise.as_deref(), "HOST:PORT")?;
+        self.named.check()?;
+
+        let advertised = self.listeners().into_iter().filter_map(|it| it.advertise);
+        for address in advertised {
+            address.parse::<BrokerAddress>().map_err(Failure::usage)?;
+        }
+        Ok(())
     }
 
     fn open<'a>(
@@ -127,18 +163,31 @@ impl FrontendRole for KafkaOptions {
 }
 
 impl KafkaOptions {
+    fn describe_listener(&self, plan: &ListenerPlan, bound: SocketAddr) -> Listener {
+        let mut listener = plan.describe(bound);
+        listener.security.oauth = self.sasl.accepts_tokens();
+        listener
+    }
+
     async fn frontend_options(
         &self,
         log: &Log,
         listener: &ClientListener,
     ) -> Outcome<FrontendOptions> {
-        let address = self
-            .advertise
-            .clone()
-            .unwrap_or_else(|| listener.address().to_string());
+        let mut listeners = vec![];
+        for (plan, bound) in self.listeners().iter().zip(listener.addresses()) {
+            let described = self.describe_listener(plan, bound);
+            listeners.push(Listener {
+                name: described.name,
+                address: described.address.parse().map_err(Failure::usage)?,
+                security: described.security,
+            });
+        }
+
         Ok(FrontendOptions {
             name: self.name.clone(),
-            address: address.parse().map_err(Failure::usage)?,
+            listener: listeners.remove(0),
+            named_listeners: listeners,
             settings: [self.partitions, self.auto_create_topics]
                 .into_iter()
                 .flatten()
@@ -166,7 +215,7 @@ impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
         match error {
             StartError::Open(error) => error.into(),
-            StartError::Unreachable { .. } => Self::conflict(error),
+            StartError::Unreachable { .. } | StartError::LevelTooLow => Self::conflict(error),
         }
     }
 }

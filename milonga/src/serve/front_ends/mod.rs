@@ -11,6 +11,8 @@ pub(crate) mod etcd;
 pub(crate) mod http;
 #[cfg(feature = "kafka")]
 pub(crate) mod kafka;
+pub(crate) mod listeners;
+pub(crate) mod plan;
 pub(crate) mod port;
 mod port_files;
 pub(crate) mod restore;

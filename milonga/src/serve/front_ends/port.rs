@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use axum::http::Uri;
 use milonga_client::{ClusterConfig, Log};
-use milonga_frontend_server::listener::{ClientListener, PortSecurity};
+use milonga_frontend_server::listener::PortSecurity;
 use milonga_frontend_server::login::LoginOptions;
-use milonga_node::FrontendBudget;
+use milonga_wire::ListenerSecurity;
 
 use super::port_files::CertificateFiles;
 use crate::failure::{Failure, Outcome};
@@ -45,8 +45,21 @@ pub(crate) struct PortOptions {
 impl PortOptions {
     /// True if the port at `address` takes TLS.
     pub(super) fn is_encrypted(&self, address: SocketAddr) -> bool {
-        (self.tls || self.certificates.are_given() || !address.ip().is_loopback())
+        (self.tls || self.certificates.given() != (false, false) || !address.ip().is_loopback())
             && !self.plaintext
+    }
+
+    /// The flags that decide which clients can use the port at `address`.
+    pub(super) fn security(&self, address: SocketAddr) -> ListenerSecurity {
+        let (tls_cert, client_ca) = self.certificates.given();
+        ListenerSecurity {
+            tls: self.is_encrypted(address),
+            require_login: self.require_login,
+            plaintext_passwords: self.plaintext_passwords,
+            tls_cert,
+            client_ca,
+            oauth: false,
+        }
     }
 
     /// The URL of the port at `address`, for clients that reach it as `advertised`.
@@ -60,14 +73,13 @@ impl PortOptions {
     }
 }
 
-/// Opens the port.
-pub(super) async fn listen(
+/// Loads the certificates of the port at `address`, and opens its audit log.
+pub(super) fn protect(
     address: SocketAddr,
     options: &PortOptions,
-    budget: FrontendBudget,
     log: &Log,
     config: &ClusterConfig,
-) -> Outcome<ClientListener> {
+) -> Outcome<PortSecurity> {
     let host = log.host();
     let tls = options
         .is_encrypted(address)
@@ -80,22 +92,14 @@ pub(super) async fn listen(
             &host.tasks,
         )
     });
-    let security = PortSecurity {
+    Ok(PortSecurity {
         tls: tls.transpose()?,
         logins: LoginOptions {
             requires_login: options.require_login,
             audit: audit.transpose()?,
         },
         allows_plain_secrets: options.plaintext_passwords,
-    };
-    Ok(ClientListener::bind(
-        address,
-        security,
-        budget.descriptors,
-        budget.message_bytes,
-        log,
-    )
-    .await?)
+    })
 }
 
 /// Refuses to advertise 0.0.0.0. `form` is that of the flag's value.

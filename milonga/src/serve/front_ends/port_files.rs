@@ -34,8 +34,9 @@ pub(super) struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    pub(super) fn are_given(&self) -> bool {
-        self.tls_cert.is_some() || self.client_ca.is_some()
+    /// True for each of `--tls-cert` and `--client-ca` that is given.
+    pub(super) fn given(&self) -> (bool, bool) {
+        (self.tls_cert.is_some(), self.client_ca.is_some())
     }
 
     /// Reads these files and those of `config`, and starts the task that reads them again.

@@ -10,10 +10,12 @@ use milonga_client::{ClusterConfig, Log, SpaceClass};
 use milonga_frontend_server::listener::ClientListener;
 use milonga_host::BoxFuture;
 use milonga_node::{FrontendBudget, ServingCheck};
+use milonga_wire::FrontendDescription;
 use serde_json::Value;
 
-use super::port::{PortOptions, listen};
-use crate::failure::Outcome;
+use super::listeners::ListenerPlan;
+use super::port::{PortOptions, protect};
+use crate::failure::{Failure, Outcome};
 
 /// A front end as the command line knows it.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub(crate) struct FrontendKind {
     pub(crate) machine_help: &'static str,
     /// The flag of `start` that passes other flags on, and an example of its value.
     pub(crate) option: (&'static str, &'static str),
+    /// The flag of `start` that adds a named listener, and an example of its value.
+    pub(crate) listener: Option<(&'static str, &'static str)>,
     /// The words for it in the help of `dev`, and its usual address there.
     pub(crate) in_dev: (&'static str, &'static str),
     /// Its own command.
@@ -70,6 +74,24 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
     /// address or URL that clients get.
     fn advertise_by_default(&mut self, address: String) -> String;
 
+    /// Its listeners, beginning with `default`.
+    fn listeners(&self) -> Vec<ListenerPlan> {
+        let (listen, port) = self.port();
+        vec![ListenerPlan::main(listen, None, port)]
+    }
+
+    /// Advertises `host` for the named listeners that listen at all addresses, and name none.
+    fn advertise_host(&mut self, _host: &str) {}
+
+    /// Its listeners, if it tells clients of other front ends.
+    fn describe(&self) -> FrontendDescription {
+        FrontendDescription {
+            protocol: self.name().to_owned(),
+            serves: None,
+            listeners: vec![],
+        }
+    }
+
     /// The address of its own `/metrics` and `/readyz`, if it runs as a command.
     fn admin(&self) -> Option<SocketAddr> {
         None
@@ -86,7 +108,7 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
         false
     }
 
-    /// Refuses flags with which its own command could not serve.
+    /// Refuses flags with which it could not serve.
     fn check_flags(&self) -> Outcome {
         Ok(())
     }
@@ -100,15 +122,29 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
 }
 
 impl dyn FrontendRole + '_ {
-    /// Opens the port, for [`FrontendRole::open`].
+    /// Opens the ports, for [`FrontendRole::open`].
     pub(crate) async fn listen(
         &self,
         log: &Log,
         config: &ClusterConfig,
         budget: FrontendBudget,
     ) -> Outcome<ClientListener> {
-        let (address, options) = self.port();
-        listen(address, &options, budget, log, config).await
+        let plans = self.listeners();
+        let descriptors = budget.descriptors / plans.len();
+        let protection = |plan: &ListenerPlan| protect(plan.listen, &plan.port, log, config);
+
+        let (main, named) = plans.split_first().expect("`default` is the first");
+        let (security, bytes) = (protection(main)?, budget.message_bytes);
+        let mut listener =
+            ClientListener::bind(main.listen, security, descriptors, bytes, log).await?;
+
+        for plan in named {
+            let security = protection(plan)?;
+            let bound = listener.bind_named(&plan.name, plan.listen, security, descriptors, log);
+            let about = format!("the listener `{}`", plan.name);
+            bound.await.map_err(|it| Failure::from(it).about(&about))?;
+        }
+        Ok(listener)
     }
 }
 

@@ -37,6 +37,10 @@ pub(super) struct SaslFlags {
 }
 
 impl SaslFlags {
+    pub(super) fn accepts_tokens(&self) -> bool {
+        self.oauth_jwks.is_some()
+    }
+
     pub(super) async fn open(self, clock: &Clock) -> SaslOptions {
         let mut options = SaslOptions {
             issuer: None,

@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log};
 use milonga_host::{BoxFuture, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
+use milonga_wire::FrontendDescription;
 use tokio::sync::oneshot;
 
 use super::role::{FrontendRole, OpenFrontend};
@@ -117,6 +118,10 @@ impl FrontendThread {
 impl Frontend for FrontendThread {
     fn name(&self) -> &'static str {
         self.role.name()
+    }
+
+    fn describe(&self) -> FrontendDescription {
+        self.role.describe()
     }
 
     fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {

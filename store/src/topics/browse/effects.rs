@@ -237,7 +237,9 @@ impl Inspect for Catalog {
             }
             CatalogUpdate::ExpireGroups { .. } => Effect::whole("expire groups"),
             CatalogUpdate::ConfigureNamespace(update) => update.describe(),
-            CatalogUpdate::Join { .. } => Effect::whole("heartbeat").housekeeping(),
+            CatalogUpdate::Join { .. } | CatalogUpdate::JoinDescribed { .. } => {
+                Effect::whole("heartbeat").housekeeping()
+            }
             CatalogUpdate::Leave { .. } => Effect::whole("report stopped front end").housekeeping(),
             CatalogUpdate::Adopt { .. } => Effect::whole("adopt namespace").housekeeping(),
             CatalogUpdate::MarkTime(_) => Effect::whole("mark time").housekeeping(),

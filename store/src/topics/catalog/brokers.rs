@@ -1,10 +1,14 @@
 //! The front ends in the catalogue. Pure.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
-use milonga_wire::Position;
+use milonga_wire::{DEFAULT_LISTENER, Listener, Position};
 use serde::{Deserialize, Serialize};
 
+use super::division::WorkDivision;
 use super::{Catalog, CatalogOutcome, CatalogResult};
 use crate::topics::error::KafkaError;
 
@@ -24,7 +28,7 @@ pub struct BrokerAddress {
 /// A front end that runs, or once ran.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct BrokerEntry {
-    /// The address that clients are told.
+    /// The address of its listener `default`, which identifies it.
     pub address: BrokerAddress,
     /// The process that serves there.
     incarnation: u64,
@@ -32,6 +36,47 @@ pub struct BrokerEntry {
     pub renewed: Option<Position>,
     /// Position at which it last stopped, if it ever did.
     pub(super) ended: Option<Position>,
+    /// `None` if its last heartbeat was below [`FeatureLevel::NAMED_LISTENERS`]. A snapshot has it
+    /// in another place.
+    ///
+    /// [`FeatureLevel::NAMED_LISTENERS`]: milonga_wire::FeatureLevel::NAMED_LISTENERS
+    #[serde(skip)]
+    pub(super) description: Option<BrokerDescription>,
+}
+
+/// A listener of a front end.
+pub type BrokerListener = Listener<BrokerAddress>;
+
+/// The facts about a front end that the others tell their clients.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct BrokerDescription {
+    /// All its listeners.
+    pub listeners: Vec<BrokerListener>,
+    /// Its zone, as `REGION` or `REGION.ZONE`.
+    pub rack: Option<String>,
+}
+
+impl BrokerDescription {
+    /// The address for the clients of the listener `used`, if they can use this front end.
+    pub fn address_for(&self, used: &BrokerListener) -> Option<&BrokerAddress> {
+        let usable = self.listeners.iter().find(|it| it.serves_clients_of(used));
+        usable.map(|it| &it.address)
+    }
+
+    /// True if every client of `other` can use this front end, too.
+    pub(super) fn serves_clients_of(&self, other: &Self) -> bool {
+        let mut theirs = other.listeners.iter();
+        theirs.all(|used| self.address_for(used).is_some())
+    }
+}
+
+/// A live front end, as the clients of one listener are told of it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ListedBroker {
+    /// Its address for those clients.
+    pub address: BrokerAddress,
+    /// Its zone.
+    pub rack: Option<String>,
 }
 
 /// A text that is not a [`BrokerAddress`].
@@ -54,7 +99,47 @@ impl FromStr for BrokerAddress {
     }
 }
 
+/// Writes `HOST:PORT`.
+impl fmt::Display for BrokerAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
+    }
+}
+
 impl Catalog {
+    /// The live front ends that the clients of the listener `used` can use, by id (LISTEN-1).
+    pub fn brokers_for(&self, used: &BrokerListener) -> BTreeMap<i32, ListedBroker> {
+        let list = |broker: &BrokerEntry| {
+            let (address, rack) = match &broker.description {
+                Some(description) => (description.address_for(used)?, description.rack.clone()),
+                None if used.name == DEFAULT_LISTENER => (&broker.address, None),
+                None => return None,
+            };
+            let address = address.clone();
+            Some(ListedBroker { address, rack })
+        };
+
+        let live = (0..)
+            .zip(&self.brokers)
+            .filter(|(_, it)| it.renewed.is_some());
+        live.filter_map(|(id, it)| Some((id, list(it)?))).collect()
+    }
+
+    /// The division of the work among the live front ends.
+    pub fn division(&self) -> &Arc<WorkDivision> {
+        &self.division
+    }
+
+    /// Call it after each change of the front ends.
+    pub(super) fn divide_work(&mut self) {
+        self.division = Arc::new(WorkDivision::of(&self.brokers));
+    }
+
     /// Live front ends, by broker id.
     pub fn brokers(&self) -> impl Iterator<Item = (i32, &BrokerAddress, Position)> {
         let all = (0..).zip(&self.brokers);
@@ -86,6 +171,7 @@ impl Catalog {
         address: BrokerAddress,
         incarnation: u64,
         is_start: bool,
+        description: Option<BrokerDescription>,
     ) -> CatalogResult {
         let known = self
             .brokers
@@ -105,6 +191,7 @@ impl Catalog {
             incarnation,
             renewed: Some(at),
             ended: None,
+            description,
         };
         match self.brokers.get_mut(number) {
             Some(known) => {
@@ -113,6 +200,8 @@ impl Catalog {
             }
             None => self.brokers.push(broker),
         }
+
+        self.divide_work();
         Ok(CatalogOutcome::Joined {
             broker: i32::try_from(number).unwrap_or(i32::MAX),
         })
@@ -125,6 +214,7 @@ impl Catalog {
         if let Some(broker) = broker.filter(|broker| broker.renewed == Some(renewed)) {
             broker.renewed = None;
             broker.ended = Some(at);
+            self.divide_work();
         }
     }
 }

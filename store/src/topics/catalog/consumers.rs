@@ -33,9 +33,9 @@ impl Catalog {
             .collect()
     }
 
-    /// The ids of the live front ends, which determine the coordinator of each group.
+    /// The ids of the front ends that take work, which determine the coordinator of each group.
     pub fn broker_ids(&self) -> Vec<i32> {
-        self.brokers().map(|(id, ..)| id).collect()
+        self.division.workers().to_vec()
     }
 
     /// The state to which the next [`GroupChange`] applies. For a classic group it has no members.

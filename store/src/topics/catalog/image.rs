@@ -11,7 +11,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::shares::ShareGroupTable;
-use super::{BrokerEntry, Catalog, OwningCluster, SavedGroup, TopicEntry};
+use super::{
+    BrokerDescription, BrokerEntry, Catalog, OwningCluster, SavedGroup, TopicEntry, WorkDivision,
+};
 use crate::settings::SettingTable;
 use crate::topics::consumer_group::ConsumerGroup;
 use crate::topics::time_marks::TimeMarks;
@@ -37,6 +39,8 @@ struct HeadV1 {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct HeadAdditions {
     settings: SettingTable,
+    /// By the index of their front ends.
+    descriptions: BTreeMap<usize, BrokerDescription>,
 }
 
 impl Catalog {
@@ -50,7 +54,10 @@ impl Catalog {
             configured_groups: self.configured_groups.len() as u64,
             share_groups: self.shares.all().len() as u64,
         };
+        let brokers = self.brokers.iter().enumerate();
+        let descriptions = brokers.filter_map(|(index, it)| Some((index, it.description.clone()?)));
         let additions = HeadAdditions {
+            descriptions: descriptions.collect(),
             settings: self.settings.clone(),
         };
         to.write(&if additions == HeadAdditions::default() {
@@ -78,25 +85,29 @@ impl Catalog {
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let (head, additions) = match from.read_required()? {
+        let (head, mut additions) = match from.read_required()? {
             SnapshotHead::V1(head) => (head, HeadAdditions::default()),
             SnapshotHead::V2(head, additions) => (head, additions),
         };
         let HeadV1 {
             owner,
             times,
-            brokers,
+            mut brokers,
             topics,
             refused,
             configured_groups,
             share_groups,
         } = head;
+        for (index, broker) in brokers.iter_mut().enumerate() {
+            broker.description = additions.descriptions.remove(&index);
+        }
 
         let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
         let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
         let mut restored = Self {
             owner,
             times,
+            division: Arc::new(WorkDivision::of(&brokers)),
             brokers,
             names_by_id: ids.collect(),
             topics,

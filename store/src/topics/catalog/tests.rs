@@ -151,7 +151,7 @@ fn only_an_adoption_by_another_cluster_removes_front_ends_and_members() {
         host: "h".to_owned(),
         port: 1,
     };
-    catalog.join(Position(1), address, 5, true).unwrap();
+    catalog.join(Position(1), address, 5, true, None).unwrap();
     save(&mut catalog, generation(2, &["a"])).unwrap();
 
     for (cluster, at, since, left) in [(original, 2, 0, 1), (copy, 3, 3, 0)] {

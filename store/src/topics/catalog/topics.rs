@@ -80,6 +80,21 @@ impl Catalog {
         }
     }
 
+    pub(super) fn configure_topic(
+        &mut self,
+        name: &str,
+        settings: BTreeMap<String, Option<String>>,
+    ) -> Result<(), KafkaError> {
+        let topic = self.topic(name)?;
+        for (setting, value) in settings {
+            match value {
+                Some(value) => topic.settings.insert(setting, value),
+                None => topic.settings.remove(&setting),
+            };
+        }
+        Ok(())
+    }
+
     pub(super) fn topic(&mut self, name: &str) -> Result<&mut TopicEntry, KafkaError> {
         self.topics.get_mut(name).ok_or(KafkaError::UnknownTopic)
     }

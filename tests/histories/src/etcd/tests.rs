@@ -29,7 +29,9 @@ impl SimulatedFrontend for EtcdOnMachine {
     fn open(log: &Log, number: usize) -> BoxFuture<'_, Result<Self, Box<dyn Error + Send + Sync>>> {
         let info = FrontendInfo {
             name: format!("front end {number}"),
-            client_urls: vec![format!("http://127.0.0.1:{number}")],
+            listeners: vec![milonga_wire::Listener::open(format!(
+                "http://127.0.0.1:{number}"
+            ))],
             stale_max: None,
             history_max: None,
             settings: [].into(),

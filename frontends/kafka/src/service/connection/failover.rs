@@ -14,6 +14,7 @@ use std::time::Duration;
 use milonga_host::Moment;
 use milonga_host::sync::watch;
 use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::catalog::BrokerListener;
 use milonga_store::topics::leader_epoch::LEADER_EPOCH;
 
 use crate::protocol::messages::cluster::ClientLibrary;
@@ -83,7 +84,12 @@ impl FailoverNotice {
     }
 
     /// Adds the new addresses of stopped front ends to the first answer after a silence.
-    pub(super) fn add_hint(&mut self, services: &Services, answer: &mut WriteAnswer) {
+    pub(super) fn add_hint(
+        &mut self,
+        services: &Services,
+        used: &BrokerListener,
+        answer: &mut WriteAnswer,
+    ) {
         let (Some(NoticeKind::Hint), Ok(Some((_, response)))) = (self.kind, answer) else {
             return;
         };
@@ -94,15 +100,15 @@ impl FailoverNotice {
         drop(self.silent.borrow_and_update());
 
         // Its own id comes last: librdkafka 2.8 gives an address the last id that it reads with it.
-        let (leader_id, address) = (membership.broker_id(), membership.address());
-        let stopped = membership.stopped_brokers().into_iter().map(|(id, _)| id);
+        let (leader_id, address) = (membership.broker_id(), &used.address);
+        let stopped = membership.stopped_brokers().into_iter();
         response.node_endpoints = stopped
             .chain([leader_id])
             .map(|node_id| LeaderEndpoint {
                 node_id,
                 host: address.host.clone(),
                 port: address.port.into(),
-                rack: None,
+                rack: membership.rack().map(str::to_owned),
             })
             .collect();
 

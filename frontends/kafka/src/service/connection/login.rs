@@ -13,6 +13,7 @@ use milonga_frontend_server::roles::RefusedClient;
 use milonga_frontend_server::unauthenticated::LOGIN_TIMEOUT;
 use milonga_host::Moment;
 use milonga_host::sync::watch;
+use milonga_store::topics::catalog::BrokerListener;
 use milonga_store::topics::error::KafkaError;
 
 use super::ConnectionError;
@@ -44,6 +45,7 @@ pub(super) struct ConnectionLogin<'a> {
     services: &'a Services,
     pub(super) client: Client,
     pub(super) may_send_secrets: bool,
+    pub(super) listener: &'a BrokerListener,
     /// True once the client was seen to have a right to write.
     pub(super) is_producer: bool,
     standing: watch::Sender<Standing>,
@@ -75,6 +77,7 @@ impl<'a> ConnectionLogin<'a> {
             services,
             client,
             may_send_secrets: peer.may_send_secrets,
+            listener: services.membership.listener(peer.listener_name()),
             is_producer: Access::from(rights).may_produce(),
             standing: watch::Sender::new(standing),
             exchange: None,

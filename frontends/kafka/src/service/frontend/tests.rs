@@ -15,9 +15,10 @@ use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
 use milonga_store::feeds::maps::open_map;
 use milonga_store::namespace::Namespace;
+use milonga_store::settings::StoreSetting;
 use milonga_store::topics::batch::testing::{batch, transactional, values};
 use milonga_store::topics::batch::{BatchHeader, TopicRecord, of_records};
-use milonga_store::topics::catalog::{BrokerAddress, CatalogUpdate};
+use milonga_store::topics::catalog::{BrokerAddress, BrokerListener, CatalogUpdate};
 use milonga_store::topics::catalog::{CommittedOffset, SavedMember, name_of, object_of};
 use milonga_store::topics::codec::Malformed;
 use milonga_store::topics::codec::{Reader, Writer};
@@ -58,6 +59,7 @@ mod group_settings;
 mod histories;
 mod inspection;
 mod interrupted;
+mod listeners;
 mod logins;
 mod malformed;
 mod metadata;
@@ -168,10 +170,11 @@ fn connect_as(cluster: &Cluster, role: Role) -> Log {
 fn options(port: u16, client_bytes_per_second: Option<u64>) -> FrontendOptions {
     FrontendOptions {
         name: "kafka".to_owned(),
-        address: BrokerAddress {
+        listener: BrokerListener::open(BrokerAddress {
             host: "here".to_owned(),
             port,
-        },
+        }),
+        named_listeners: vec![],
         settings: [].into(),
         cache_bytes: 1 << 20,
         response_bytes: 256 << 20,
@@ -437,7 +440,7 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
     let topics = ["t", "u", "v", "w"];
     for topic in topics {
         create(&one, topic).await;
-        let leads = one.membership().owner_of(&name_of(topic, 0)).0 == one.membership().broker_id();
+        let leads = one.membership().leads(topic, 0);
         let leader = if leads { &one } else { &other };
         let partition = leader.partitions().open(topic, 0).await.unwrap();
         let batch = batch(PLAIN, clock.wall_ms().cast_signed(), &["a"]);
@@ -474,7 +477,7 @@ async fn members_stay_when_their_coordinator_ends() {
     let other = front_end(&cluster, 2).await;
     let clock = one.log().host().clock.clone();
     clock.sleep(QUIET_PAUSE + SECOND).await;
-    let (first, second) = match one.groups().coordinator("g").1.port {
+    let (first, second) = match one.groups().coordinator("g") + 1 {
         1 => (one, other),
         _ => (other, one),
     };
@@ -1240,7 +1243,7 @@ async fn all_front_ends_are_within_reach_of_all_clients() {
     let first = front_end(&cluster, 1).await;
     let open = async || {
         let mut options = options(2, None);
-        options.address.host = "127.0.0.1".to_owned();
+        options.listener.address.host = "127.0.0.1".to_owned();
         Frontend::open(&connect(&cluster), options).await
     };
     let refused = open().await.err().unwrap();
@@ -1317,12 +1320,12 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
 
     let listed_by = async |front: &Frontend| {
         front.cleaner().clean_up_at(0).await.unwrap();
-        let (running, ()) = front.membership().list_brokers(|_| ()).await;
-        running
-            .into_iter()
-            .chain(front.membership().stopped_brokers())
-            .map(|(_, address)| address.port)
-            .collect::<Vec<_>>()
+        let membership = front.membership();
+        let listener = membership.listener("default");
+        let (running, ()) = membership.list_brokers(listener, |_| ()).await;
+        assert!(membership.stopped_brokers().is_empty());
+        let ports = running.into_values().map(|it| it.address.port);
+        ports.collect::<Vec<_>>()
     };
     assert_eq!(listed_by(&second).await, [3, 4]);
 
@@ -1347,12 +1350,12 @@ async fn after_a_switch_over_the_old_front_end_is_offline_until_it_knows_the_new
     clock.sleep(SECOND * 12).await;
     assert_eq!(old.follower().online_period(), None);
 
-    let _new = front_end(&copy, 2).await;
+    let new = front_end(&copy, 2).await;
     let mut back = MirrorCopier::begin(&mirror, &source, false).await.unwrap();
     let copying = async { while back.copy().await.is_ok() {} };
     clock.within(SECOND * 5, copying).await.unwrap_err();
     assert!(!old.is_offline());
-    assert_eq!(old.membership().owner_of("t").1.port, 2);
+    assert_eq!(old.membership().owner_of("t"), new.membership().broker_id());
 }
 
 /// MIRROR-5. Regression: for eight seconds, consumers were told that there was nothing new.
@@ -1379,7 +1382,7 @@ async fn a_hand_over_ends_open_connections_without_an_answer() {
 async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let options = FrontendOptions {
-        partitions: 100,
+        settings: [(StoreSetting::Partitions, 100)].into(),
         ..options(1, None)
     };
     let front = Frontend::open(&connect(&cluster), options).await.unwrap();

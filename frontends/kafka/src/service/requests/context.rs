@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use milonga_frontend_server::login::Client;
+use milonga_store::topics::catalog::BrokerListener;
 use milonga_store::topics::error::KafkaError;
 
 use crate::service::access::Access;
@@ -20,6 +21,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) client: &'a Client,
     /// False if others could read a password on its way.
     pub(crate) may_send_secrets: bool,
+    /// The listener that has accepted the client.
+    pub(crate) listener: &'a BrokerListener,
     /// The client's `client.id`.
     pub(crate) client_id: &'a str,
     /// The client's address.

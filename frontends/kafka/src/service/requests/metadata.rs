@@ -1,8 +1,11 @@
 //! Requests with which clients find front ends, topics and the leaders of partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use milonga_store::topics::catalog::{BrokerAddress, Catalog, TopicEntry, name_of};
+use milonga_store::topics::catalog::{
+    Catalog, ListedBroker, TopicEntry, TopicLeaders, WorkDivision,
+};
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::leader_epoch::LEADER_EPOCH;
 use milonga_store::topics::names::{TopicId, TopicKey};
@@ -53,9 +56,12 @@ pub(super) async fn list(
         .topics
         .filter(|asked| !(asked.is_empty() && request.empty_means_all.holds()))
         .map(|asked| asked.into_iter().map(key_of).collect());
-    let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
+    let find = |catalog: &Catalog| (look_up(catalog, keys.as_ref()), catalog.division().clone());
     services.membership.drop_ended().await;
-    let (brokers, mut found) = services.membership.list_brokers(find).await;
+    let (brokers, (mut found, division)) = services
+        .membership
+        .list_brokers(context.listener, find)
+        .await;
 
     let access = &context.latest_access();
     let context = RequestContext { access, ..context };
@@ -68,7 +74,7 @@ pub(super) async fn list(
         }
     }
 
-    let placement = PartitionPlacement::new(services, &brokers).await;
+    let placement = PartitionPlacement::new(services, &brokers, division).await;
     let mut response = MetadataResponse {
         cluster_id: Some(services.namespace.log().caller().cluster.to_string()),
         controller_id: controller_of(&services.membership, &brokers),
@@ -83,7 +89,8 @@ pub(super) async fn list(
         let mut listed = MetadataTopic::default();
         match lookup {
             Ok(topic) => {
-                let describe = |number| placement.describe(&topic.name, number);
+                let leaders = placement.division.leaders_of(&topic.name);
+                let describe = |number| placement.describe(&leaders, number);
                 listed.partitions = (0..topic.partitions).map(describe).collect();
                 if request.include_topic_authorized_operations {
                     listed.topic_authorized_operations = access.topic_operations(&topic.name);
@@ -144,25 +151,25 @@ async fn create_on_use(context: RequestContext<'_>, name: String) -> TopicLookup
 
 fn list_brokers(
     context: RequestContext<'_>,
-    mut brokers: BTreeMap<i32, BrokerAddress>,
+    mut brokers: BTreeMap<i32, ListedBroker>,
 ) -> Vec<MetadataBroker> {
     let membership = &context.services.membership;
     if context.is_librdkafka {
         // A new address makes librdkafka close its connection to a machine without power, and send
         // the requests in flight again. It may hang if the id disappears instead.
         let running = brokers.get(&controller_of(membership, &brokers)).cloned();
-        for (id, address) in membership.stopped_brokers() {
-            brokers
-                .entry(id)
-                .or_insert(running.clone().unwrap_or(address));
+        if let Some(running) = running {
+            for id in membership.stopped_brokers() {
+                brokers.entry(id).or_insert_with(|| running.clone());
+            }
         }
     }
 
-    let describe = |(node_id, address): (i32, BrokerAddress)| MetadataBroker {
+    let describe = |(node_id, ListedBroker { address, rack })| MetadataBroker {
         node_id,
         host: address.host,
         port: address.port.into(),
-        rack: None,
+        rack,
     };
     brokers.into_iter().map(describe).collect()
 }
@@ -177,14 +184,18 @@ pub(super) async fn describe_page(
         let names = request.topics.into_iter().map(|topic| topic.name);
         names.map(TopicKey::Name).collect()
     });
-    let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
-    let (brokers, mut found) = context.services.membership.list_brokers(find).await;
+    let find = |catalog: &Catalog| (look_up(catalog, keys.as_ref()), catalog.division().clone());
+    let (brokers, (mut found, division)) = context
+        .services
+        .membership
+        .list_brokers(context.listener, find)
+        .await;
 
     let access = &context.latest_access();
     let context = RequestContext { access, ..context };
     hide_topics(access, keys.as_ref(), &mut found);
 
-    let placement = PartitionPlacement::new(context.services, &brokers).await;
+    let placement = PartitionPlacement::new(context.services, &brokers, division).await;
     let mut room = request
         .response_partition_limit
         .clamp(1, PAGE_PARTITIONS_MAX);
@@ -216,7 +227,8 @@ pub(super) async fn describe_page(
             .min(if is_continued { start.partition } else { 0 });
         let end = topic.partitions.min(first + room);
         if room > 0 {
-            let describe = |number| placement.describe_in_page(&topic.name, number);
+            let leaders = placement.division.leaders_of(&topic.name);
+            let describe = |number| placement.describe_in_page(&leaders, number);
             response.topics.push(DescribedTopic {
                 name: Some(topic.name.clone()),
                 topic_id: topic.id,
@@ -238,25 +250,36 @@ pub(super) async fn describe_page(
     response
 }
 
-/// The leaders and replicas of partitions.
-struct PartitionPlacement<'a> {
-    membership: &'a Membership,
+/// The leaders and replicas of partitions, for the clients of one listener.
+struct PartitionPlacement {
+    division: Arc<WorkDivision>,
+    /// The front ends that those clients can use. Never empty.
     brokers: Vec<i32>,
     counts: ReplicaCounts,
 }
 
-impl<'a> PartitionPlacement<'a> {
-    async fn new(services: &'a Services, brokers: &BTreeMap<i32, BrokerAddress>) -> Self {
+impl PartitionPlacement {
+    async fn new(
+        services: &Services,
+        brokers: &BTreeMap<i32, ListedBroker>,
+        division: Arc<WorkDivision>,
+    ) -> Self {
         Self {
-            membership: &services.membership,
+            division,
             brokers: brokers.keys().copied().collect(),
             counts: services.namespace.replica_counts().await,
         }
     }
 
-    /// Every front end serves every partition. Clients are spread over them.
-    fn describe(&self, topic: &str, partition: i32) -> MetadataPartition {
-        let (leader_id, _) = self.membership.owner_of(&name_of(topic, partition));
+    /// Every front end serves every partition. So another stands in for a leader that the client
+    /// cannot use.
+    fn describe(&self, leaders: &TopicLeaders<'_>, partition: i32) -> MetadataPartition {
+        let leader = leaders.leader(partition);
+        let stand_in = self.brokers[partition.unsigned_abs() as usize % self.brokers.len()];
+        let leader_id = leader
+            .filter(|it| self.brokers.contains(it))
+            .unwrap_or(stand_in);
+
         let (replica_nodes, isr_nodes) = self.counts.list(leader_id, &self.brokers);
         MetadataPartition {
             partition,
@@ -269,8 +292,8 @@ impl<'a> PartitionPlacement<'a> {
         }
     }
 
-    fn describe_in_page(&self, topic: &str, partition: i32) -> DescribedPartition {
-        let described = self.describe(topic, partition);
+    fn describe_in_page(&self, leaders: &TopicLeaders<'_>, partition: i32) -> DescribedPartition {
+        let described = self.describe(leaders, partition);
         DescribedPartition {
             partition,
             leader_id: described.leader_id,
@@ -297,11 +320,15 @@ pub(super) async fn describe_cluster(
     }
 
     let services = context.services;
-    let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
-    let describe = |(broker_id, address): (i32, BrokerAddress)| DescribedBroker {
+    let (brokers, ()) = services
+        .membership
+        .list_brokers(context.listener, |_| ())
+        .await;
+    let describe = |(broker_id, ListedBroker { address, rack })| DescribedBroker {
         broker_id,
         host: address.host,
         port: address.port.into(),
+        rack,
         ..Default::default()
     };
     let mut response = DescribeClusterResponse {
@@ -318,7 +345,7 @@ pub(super) async fn describe_cluster(
 
 /// The front end that admin tools are sent to. Any would do, but only this one is known to run:
 /// one that has failed stays listed until its heartbeat is overdue.
-fn controller_of(membership: &Membership, brokers: &BTreeMap<i32, BrokerAddress>) -> i32 {
+fn controller_of(membership: &Membership, brokers: &BTreeMap<i32, ListedBroker>) -> i32 {
     let own = Some(membership.broker_id()).filter(|own| brokers.contains_key(own));
     own.or(brokers.keys().next().copied()).unwrap_or_default()
 }

@@ -120,7 +120,7 @@ async fn find_transactions(
             tokio::task::yield_now().await;
         }
         let id = &transaction.transactional_id;
-        if services.groups.coordinator(id).0 == own && filter.passes_id(id) {
+        if services.groups.coordinator(id) == own && filter.passes_id(id) {
             listed.push(transaction);
         }
     }

@@ -142,7 +142,7 @@ pub(super) async fn list_resources(
             it.configured_groups.keys().cloned().collect(),
         ]
     };
-    let (brokers, [topics, groups]) = membership.list_brokers(names).await;
+    let (brokers, [topics, groups]) = membership.list_brokers(context.listener, names).await;
     let brokers = brokers.keys().map(i32::to_string).collect();
 
     for (resource_type, names) in [

@@ -22,7 +22,10 @@ pub(super) async fn create(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let services = context.services;
-    let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
+    let (brokers, ()) = services
+        .membership
+        .list_brokers(context.listener, |_| ())
+        .await;
     let brokers: Vec<_> = brokers.into_keys().collect();
     let mut response = CreateTopicsResponse::default();
     for (topic, count) in count_each(request.topics, |it| it.name.clone()) {
@@ -201,7 +204,10 @@ async fn check_new_replicas(
         return Err(KafkaError::InvalidReplicaAssignment.because(why));
     }
 
-    let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
+    let (brokers, ()) = services
+        .membership
+        .list_brokers(context.listener, |_| ())
+        .await;
     let brokers: Vec<_> = brokers.into_keys().collect();
     let counts = services.namespace.replica_counts().await;
     assignments

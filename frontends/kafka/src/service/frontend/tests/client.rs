@@ -123,6 +123,10 @@ fn answer_frame(front: &Frontend, frame: Bytes) -> BoxFuture<'_, Bytes> {
             access,
             client,
             may_send_secrets: front.peer.may_send_secrets,
+            listener: front
+                .services
+                .membership
+                .listener(front.peer.listener_name()),
             client_id: &request.client_id,
             host: "h",
             connection: 0,
