@@ -45,6 +45,9 @@ def topics(tools):
     assert tools.alerts() == []
     tools.run("ClusterTool", "cluster-id @", r"Cluster ID: \w{32}")
     tools.run("ClusterTool", "list-endpoints @", r"(?m)^1\s+127.0.0.1")
+    tools.run("FeatureCommand", "@ describe", r"metadata.version .* FinalizedVersionLevel: 4.4-IV2")
+    tools.run("MetadataQuorumCommand", "@ describe --status", r"LeaderId:\s+0", r'"id": 1, "endpoints": \["default://')
+    tools.run("MetadataQuorumCommand", "@ describe --replication", r"(?m)^0\s.*Leader", r"(?m)^1\s.*Follower")
 
 
 def settings(tools):

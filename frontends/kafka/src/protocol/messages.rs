@@ -11,6 +11,7 @@ pub(crate) mod groups;
 pub(crate) mod offsets;
 pub(crate) mod placement;
 pub(crate) mod producers;
+pub(crate) mod quorum;
 pub(crate) mod records;
 pub(crate) mod security;
 pub(crate) mod settings;

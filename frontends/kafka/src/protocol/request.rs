@@ -6,8 +6,8 @@ use bytes::Bytes;
 use milonga_store::topics::codec::{EncodedParts, Malformed, Reader, Writer};
 
 use crate::protocol::messages::{
-    cluster, consumer_groups, groups, offsets, placement, producers, records, security, settings,
-    share_groups, topics, transactions,
+    cluster, consumer_groups, groups, offsets, placement, producers, quorum, records, security,
+    settings, share_groups, topics, transactions,
 };
 use crate::protocol::schema::Field;
 
@@ -162,6 +162,8 @@ served! {
         security::DescribeUserScramCredentialsRequest => security::DescribeUserScramCredentialsResponse;
     AlterUserScramCredentials = 51, versions 0..=0, flexible 0..,
         security::AlterUserScramCredentialsRequest => security::AlterUserScramCredentialsResponse;
+    DescribeQuorum = 55, versions 0..=2, flexible 0..,
+        quorum::DescribeQuorumRequest => quorum::DescribeQuorumResponse;
     DescribeCluster = 60, versions 0..=2, flexible 0..,
         cluster::DescribeClusterRequest => cluster::DescribeClusterResponse;
     DescribeProducers = 61, versions 0..=0, flexible 0..,

@@ -16,6 +16,7 @@ mod passwords;
 mod placement;
 pub(crate) mod produce;
 mod producers;
+mod quorum;
 mod quotas;
 mod records;
 mod settings;
@@ -82,6 +83,7 @@ pub(crate) async fn answer(
             .respond::<ApiVersionsRequest>(&versions::refuse_version()),
         ApiKey::Metadata => call.serve(metadata::list).await?,
         ApiKey::DescribeCluster => call.serve(metadata::describe_cluster).await?,
+        ApiKey::DescribeQuorum => Box::pin(call.serve(quorum::describe)).await?,
         ApiKey::DescribeTopicPartitions => call.serve(metadata::describe_page).await?,
         ApiKey::FindCoordinator => call.serve(cluster::find_coordinator).await?,
         ApiKey::CreateTopics => call.serve(topics::create).await?,

@@ -13,11 +13,13 @@ use crate::service::requests::context::RequestContext;
 /// Kafka's features that are offered, each with its only level.
 const FEATURES: &[(&str, i16)] = &[
     ("group.version", 1),
+    // 4.4-IV2. Consoles tell from it which requests they may send.
+    ("metadata.version", 33),
     ("share.version", 2),
     ("transaction.version", 2),
 ];
 /// Raise it with each release that changes [`FEATURES`]: clients keep those of the highest epoch.
-const FEATURES_EPOCH: i64 = 1;
+const FEATURES_EPOCH: i64 = 2;
 
 /// Lists versions and features, unless the client expects another cluster or front end.
 pub(super) fn list(

@@ -12,6 +12,7 @@ use crate::protocol::messages::placement::{
     DescribeLogDirsRequest, ElectLeadersRequest, ElectLeadersResponse,
     ListPartitionReassignmentsRequest, PlacementOutcome, Reassignment,
 };
+use crate::protocol::messages::quorum::DescribeQuorumRequest;
 use crate::protocol::messages::security::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AlteredCredentials, AlteredQuota, CreateAclsRequest, CreatedAcl, DeleteAclsRequest,
@@ -28,6 +29,7 @@ all_or_nothing! {
     DescribeAclsRequest: |_, guard| guard.users(Describe);
     DescribeClientQuotasRequest: |_, guard| guard.users(DescribeConfigs);
     ListConfigResourcesRequest: |_, guard| guard.cluster(DescribeConfigs);
+    DescribeQuorumRequest: |_, guard| guard.cluster(Describe);
     DescribeLogDirsRequest: |_, guard| guard.cluster(Describe);
     ListPartitionReassignmentsRequest: |_, guard| guard.cluster(Describe);
 }

@@ -91,6 +91,7 @@ fn refusals(api: ApiKey) -> [i16; 4] {
         | DescribeUserScramCredentials
         | AlterUserScramCredentials
         | DescribeLogDirs
+        | DescribeQuorum
         | ElectLeaders
         | AlterPartitionReassignments
         | ListPartitionReassignments

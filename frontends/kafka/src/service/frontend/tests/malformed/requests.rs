@@ -5,6 +5,7 @@ use milonga_store::topics::transaction_table::ProducerName;
 
 use super::super::client::with_header;
 use super::super::*;
+use crate::protocol::messages::quorum::METADATA_TOPIC;
 use crate::protocol::testing::Shape;
 
 /// Elements of a long list.
@@ -207,6 +208,7 @@ impl Generator<'_> {
             "name" if path.contains("configs") => "retention.ms",
             "name" if path.contains("protocols") => "range",
             "name" if self.api == ApiKey::CreateTopics => &self.targets.name,
+            "name" if self.api == ApiKey::DescribeQuorum => METADATA_TOPIC,
             "value" => "-1",
             "principal" => "User:other",
             "host" => "*",
