@@ -40,6 +40,7 @@ mod reference_tests;
 mod retain;
 mod servers;
 mod settings;
+mod start_file;
 mod status;
 mod stream;
 mod topic;
@@ -48,6 +49,7 @@ mod upgrade;
 mod user;
 mod verify;
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -55,6 +57,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use rustix::process::Signal;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::FmtSpan;
@@ -294,14 +297,19 @@ fn has_escape_arguments() -> bool {
     })
 }
 
-fn parse() -> Result<Cli, clap::Error> {
-    let matches = help::with_headings(Cli::command()).try_get_matches()?;
+fn parse(arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let matches = help::with_headings(Cli::command()).try_get_matches_from(arguments)?;
     Cli::from_arg_matches(&matches)
 }
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let cli = match parse() {
+    let arguments = match start_file::add_keys(Cli::command, std::env::args_os().collect()) {
+        Ok(arguments) => arguments,
+        Err(failure) => return report(&failure),
+    };
+
+    let cli = match parse(arguments) {
         Ok(cli) => cli,
         // Clap quotes the arguments, which may hold escape sequences from elsewhere.
         Err(error) if error.use_stderr() && has_escape_arguments() => {
@@ -310,13 +318,12 @@ pub fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
-    match run(cli) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            notice(format_args!("error: {failure}"));
-            failure.exit_code()
-        }
-    }
+    run(cli).map_or_else(|failure| report(&failure), |()| ExitCode::SUCCESS)
+}
+
+fn report(failure: &Failure) -> ExitCode {
+    notice(format_args!("error: {failure}"));
+    failure.exit_code()
 }
 
 fn run(cli: Cli) -> Outcome {
@@ -345,8 +352,17 @@ fn run(cli: Cli) -> Outcome {
         Command::Dev(dev) => dev.run(&context),
         Command::Demo(demo) => demo.run(&context),
         Command::Start(settings) => {
-            settings.parent.map(crate::serve::end_with).transpose()?;
-            crate::serve::runtime()?.block_on(Box::pin(crate::machine::run(*settings)))
+            if let Some(parent) = settings.parent {
+                // A temporary machine deletes its directory first.
+                let signal = if settings.temporary {
+                    Signal::TERM
+                } else {
+                    Signal::KILL
+                };
+                crate::serve::signal_at_end_of(parent, signal)?;
+            }
+            crate::serve::runtime()?
+                .block_on(Box::pin(crate::machine::run(*settings, context.output)))
         }
         Command::Node(node) => block_on(&context, node.run(&context)),
         Command::Layout(server) => server.run(ServerRole::Layout),

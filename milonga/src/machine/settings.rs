@@ -24,8 +24,13 @@ use crate::serve::settings::parse_admin;
 #[command(after_help = "Example:
   milonga start --dir data --listen 10.0.0.1:7000 --etcd 10.0.0.1:2379 --kafka 10.0.0.1:9092
   milonga --cluster data/milonga.toml node token                    # on any machine of the cluster
-  milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the next one")]
+  milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the next one
+  milonga start --config /etc/milonga/machine.toml")]
 pub(crate) struct MachineSettings {
+    /// Configuration file in TOML. Its keys are named like the flags below, which override them, as
+    /// do their variables. Each front end has a table.
+    #[arg(long, env = "MILONGA_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Directory for all data of this machine. An empty one begins a new cluster, unless `--join`
     /// or `--certs` is given.
     #[arg(long, env = "MILONGA_DIR", value_name = "DIR", value_parser = local_path())]
