@@ -30,7 +30,10 @@ const MILONGA: &CommandGroups = &[
 ];
 
 const CLUSTER: &CommandGroups = &[
-    ("Observe", &["status", "latency", "layouts", "verify"]),
+    (
+        "Observe",
+        &["status", "settings", "latency", "layouts", "verify"],
+    ),
     (
         "Create and change",
         &["init", "add", "remove", "replace", "set", "relocate"],

@@ -417,7 +417,8 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
         (BoxMakeWriter::new(std::io::stderr), None)
     };
 
-    let default = match (is_server, flags.trace) {
+    let is_for_tests = matches!(command, Command::Start(settings) if settings.temporary);
+    let default = match (is_server && !is_for_tests, flags.trace) {
         (true, _) => "info",
         (false, true) => "warn,milonga::trace=info",
         (false, false) => "warn",

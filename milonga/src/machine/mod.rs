@@ -5,6 +5,7 @@
 //! - `directory.rs` has the files, which `files.rs` offers to the node.
 //! - `first_start.rs` begins a cluster, or joins one with a token.
 //! - `certificates.rs` issues and renews the machine's own certificates.
+//! - `temporary.rs` gives a machine for tests its directory and its ports.
 //! - `set_aside.rs` gives up a history that the cluster does not share.
 
 mod certificates;
@@ -14,6 +15,7 @@ mod first_start;
 mod listeners;
 mod set_aside;
 pub(crate) mod settings;
+mod temporary;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +35,7 @@ use self::directory::{MachineDirectory, Stage};
 use self::files::DirectoryInUse;
 use self::settings::MachineSettings;
 use crate::failure::{Failure, Outcome};
-use crate::output::{ignore_closed_stdout, line};
+use crate::output::{OutputFormat, ignore_closed_stdout, line};
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::endpoint::Endpoint;
 use crate::serve::front_ends::plan::PlannedFrontends;
@@ -44,9 +46,14 @@ use crate::serve::platform::{NodeResources, ServerDirectories};
 use crate::serve::{self, systemd};
 
 /// Runs the machine until a signal stops it, or the cluster removes it.
-pub(crate) async fn run(settings: MachineSettings) -> Outcome {
+pub(crate) async fn run(mut settings: MachineSettings, output: OutputFormat) -> Outcome {
     serve::limits::raise_descriptors();
     ignore_closed_stdout();
+    let temporary = settings
+        .temporary
+        .then(|| temporary::prepare(&mut settings, output));
+    let _deleted_at_the_end = temporary.transpose()?;
+
     let address = settings.advertised()?;
     let asked = &settings.front_ends.asked.0;
     let front_ends = PlannedFrontends::plan(asked, &settings.port_flags(), address.host())?;

@@ -25,18 +25,28 @@ use crate::serve::settings::parse_admin;
   milonga start --dir data --listen 10.0.0.1:7000 --etcd 10.0.0.1:2379 --kafka 10.0.0.1:9092
   milonga --cluster data/milonga.toml node token                    # on any machine of the cluster
   milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the next one
-  milonga start --config /etc/milonga/machine.toml")]
+  milonga start --config /etc/milonga/machine.toml
+  milonga start --temporary                                         # Kafka and etcd for your tests")]
 pub(crate) struct MachineSettings {
     /// Configuration file in TOML. Its keys are named like the flags below, which override them, as
     /// do their variables. Each front end has a table.
     #[arg(long, env = "MILONGA_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Runs a cluster of one machine for tests, and deletes its data at the end. It serves etcd,
+    /// Kafka and the console at their usual ports of 127.0.0.1, unless you name front ends; port 0
+    /// takes a free one. It prints their addresses, and then `ready`.
+    #[arg(long, conflicts_with_all = ["dir", "listen", "advertise", "join", "certs", "cert", "peers"])]
+    pub(crate) temporary: bool,
     /// Directory for all data of this machine. An empty one begins a new cluster, unless `--join`
     /// or `--certs` is given.
     #[arg(long, env = "MILONGA_DIR", value_name = "DIR", value_parser = local_path())]
+    #[arg(required = false, required_unless_present = "temporary")]
+    #[arg(default_value_if("temporary", "true", "chosen-at-the-start"))]
     pub(super) dir: PathBuf,
     /// Address for other machines and native clients (UDP).
     #[arg(long, env = "MILONGA_LISTEN", value_name = "HOST:PORT")]
+    #[arg(required = false, required_unless_present = "temporary")]
+    #[arg(default_value_if("temporary", "true", "127.0.0.1:0"))]
     pub(super) listen: Address,
     /// Address at which they reach this machine, as `HOST` or `HOST:PORT` [default: `--listen`].
     #[arg(long, env = "MILONGA_ADVERTISE", value_name = "ADDR")]
@@ -107,6 +117,7 @@ pub(crate) struct MachineSettings {
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Front ends")]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(super) struct FrontendSettings {
     #[command(flatten)]
     pub(super) asked: FrontendFlags,

@@ -23,6 +23,7 @@ pub(crate) mod time;
 use std::path::Path;
 
 use milonga_host::{Runtime, SettingsReader, Shutdown};
+use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 pub(crate) use self::single::{ServerRole, start};
 use crate::failure::{Failure, Outcome};
@@ -55,9 +56,13 @@ pub(crate) fn catch_signals() -> Outcome<Shutdown> {
 /// Lets the kernel kill this process when the parent thread ends. Fails if the parent has ended
 /// already.
 pub(crate) fn end_with(parent: u32) -> Outcome {
-    use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+    signal_at_end_of(parent, Signal::KILL)
+}
+
+/// Like [`end_with`], with any signal.
+pub(crate) fn signal_at_end_of(parent: u32, signal: Signal) -> Outcome {
     let failed = |why| Failure::failed(format!("the parent cannot be watched: {why}"));
-    set_parent_process_death_signal(Some(Signal::KILL)).map_err(failed)?;
+    set_parent_process_death_signal(Some(signal)).map_err(failed)?;
     let now = getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs());
     if now == Some(parent) {
         return Ok(());
