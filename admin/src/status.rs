@@ -25,8 +25,8 @@ use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
     shared_places, stale_layouts, unemptied_unit, wasteful_writers, wrong_clocks,
 };
-use self::machines::explain_by_machines;
 pub use self::machines::{MachineRow, machine_rows};
+use self::machines::{advise_by_machines, explain_by_machines};
 use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.
@@ -200,6 +200,27 @@ fn missing_end(probe: &ClusterProbe, waits: bool, error: &Unavailable) -> Cluste
     issue("no-end", "the log", what, fix)
 }
 
+fn find_advice(
+    layout: &Layout,
+    probe: &ClusterProbe,
+    front_ends: &FrontendSurvey,
+) -> Vec<ClusterIssue> {
+    let mut advice: Vec<_> = chain_limit(layout, probe)
+        .into_iter()
+        .chain(shared_places(layout))
+        .chain(expiring_certificates(probe))
+        .chain(failing_caretakers(probe))
+        .chain(wasteful_writers(probe))
+        // etcd's clients choose their endpoints, so a difference may be meant.
+        .chain(front_ends.mismatches("etcd"))
+        .collect();
+
+    if layout.has_machines() {
+        advise_by_machines(&mut advice);
+    }
+    advice
+}
+
 impl ClusterStatus {
     /// Reads the newest layout, and asks all its servers. Silent servers are issues, not errors.
     ///
@@ -309,15 +330,7 @@ impl ClusterStatus {
                 .map(|lost| [lost.start.0, lost.end.0])
                 .collect(),
             issues,
-            advice: chain_limit(layout, &probe)
-                .into_iter()
-                .chain(shared_places(layout))
-                .chain(expiring_certificates(&probe))
-                .chain(failing_caretakers(&probe))
-                .chain(wasteful_writers(&probe))
-                // etcd's clients choose their endpoints, so a difference may be meant.
-                .chain(front_ends.mismatches("etcd"))
-                .collect(),
+            advice: find_advice(layout, &probe, &front_ends),
             metrics,
         })
     }
@@ -345,10 +358,10 @@ impl ClusterStatus {
         })
     }
 
-    /// Advice about a topic whose `min.insync.replicas` is `demanded`, if records have fewer copies.
+    /// Advice about a topic whose `min.insync.replicas` is `demanded`, if it gets fewer copies.
     pub fn topic_advice(&self, topic: &str, demanded: u32) -> Option<ClusterIssue> {
         let wanted = usize::from(self.replicas?);
-        let chains = self.segments.iter().flat_map(|it| &it.chains);
+        let chains = self.segments.last()?.chains.iter();
         let copies = chains.map(Vec::len).min()?.max(self.min_replicas?.into());
         if copies >= demanded as usize {
             return None;

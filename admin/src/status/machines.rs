@@ -181,8 +181,28 @@ fn fix_with_machines(code: &str, is_any_full: bool) -> Option<&'static str> {
         "disk-failed" => {
             "check its disk, then restart its machine; or replace that: add one with `milonga node token`, then run `milonga node remove NAME`"
         }
+        "silent" => "check the log of its machine, and restart that if this lasts",
+        "replaced" => "wait for a caretaker to replace it",
+        "spread" => {
+            "add a machine in a missing place, with `milonga node token` and `milonga start --zone`; the caretakers then move servers there"
+        }
+        "chains-limit" => {
+            "add machines with `milonga node token`; the caretakers add chains on them"
+        }
+        "certificate-ends" | "caretaker" => {
+            "check the log of its machine, which renews its own certificate; one from outside is renewed with `milonga certs issue --force --role machine`"
+        }
         _ => return None,
     })
+}
+
+/// Gives advice fixes that suit a cluster of machines. Pure.
+pub(super) fn advise_by_machines(advice: &mut [ClusterIssue]) {
+    for advice in advice {
+        if let Some(fix) = fix_with_machines(advice.code, false) {
+            fix.clone_into(&mut advice.fix);
+        }
+    }
 }
 
 fn machine_down(

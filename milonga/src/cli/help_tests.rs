@@ -1,5 +1,7 @@
 //! Walks the tree of commands: everything that is accepted is shown and described in `--help`.
 
+use std::path::{Path, PathBuf};
+
 use clap::builder::PossibleValue;
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory};
@@ -138,4 +140,84 @@ fn no_action_is_a_positional_value() {
             .map(|argument| format!("needs subcommands for `{}`", argument.get_id()))
             .collect()
     });
+}
+
+/// The commands and flags that `text` quotes, and that do not exist.
+fn missing_commands(milonga: &Command, text: &str) -> Vec<String> {
+    let is_missing = |quoted: &&str| {
+        let mut words = quoted.split_whitespace().skip(1).peekable();
+        let mut path = vec![milonga];
+        while let Some(below) = words.peek().and_then(|it| path.last()?.find_subcommand(it)) {
+            path.push(below);
+            words.next();
+        }
+
+        let is_plain = |word: &&str| word.chars().all(|it| it.is_ascii_lowercase() || it == '-');
+        let lacks_command = path.last().is_some_and(|it| it.has_subcommands())
+            && words
+                .peek()
+                .is_some_and(|it| is_plain(it) && !it.starts_with('-'));
+        let flags = words.filter_map(|it| it.strip_prefix("--")?.split('=').next());
+        let mut flags = flags
+            .filter(is_plain)
+            .filter(|it| !["", "help", "version"].contains(it));
+        let known = path.iter().flat_map(|it| it.get_arguments());
+        let known: Vec<_> = known.filter_map(Arg::get_long).collect();
+        lacks_command || flags.any(|flag| !known.contains(&flag))
+    };
+
+    let quotes = text
+        .split("`milonga ")
+        .skip(1)
+        .filter_map(|it| it.split_once('`'));
+    let commands: Vec<_> = quotes.map(|(it, _)| format!("milonga {it}")).collect();
+    commands
+        .iter()
+        .map(String::as_str)
+        .filter(is_missing)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The files below `folder` that make the program, its libraries or its documentation.
+fn product_files(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let kept = entries.filter(|path| {
+        let name = path.file_name().unwrap().to_string_lossy();
+        !(name.starts_with('.') || name.contains("test") || name == "target" || path.is_symlink())
+    });
+    kept.flat_map(|path| match path.extension().and_then(|it| it.to_str()) {
+        _ if path.is_dir() => product_files(&path),
+        Some("rs" | "md" | "js" | "yml") => vec![path],
+        _ => vec![],
+    })
+    .collect()
+}
+
+/// An error, the status or a page must not send its reader to a command that does not exist.
+#[test]
+#[cfg(all(
+    feature = "etcd",
+    feature = "kafka",
+    feature = "http",
+    feature = "console"
+))]
+fn every_command_that_a_text_recommends_exists_with_its_flags() {
+    let milonga = Cli::command();
+    let made_up = "`milonga dev --tls`, `milonga node add`, `milonga node remove {name} --plan`";
+    assert_eq!(missing_commands(&milonga, made_up).len(), 2);
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let findings = product_files(&root).into_iter().flat_map(|path| {
+        let text = std::fs::read_to_string(&path).unwrap();
+        let missing = missing_commands(&milonga, &text.replace("///", "").replace("//!", ""));
+        missing
+            .into_iter()
+            .map(move |it| format!("{}: {it}", path.display()))
+    });
+
+    let findings: Vec<_> = findings.collect();
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
 }

@@ -11,7 +11,7 @@ use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Tasks};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun, PlatformError};
-use milonga_wire::{Address, Caller, Role, WriteMode};
+use milonga_wire::{Address, Caller, FrontendDescription, Role, WriteMode};
 
 use super::platform::SimulatedThread;
 use super::simulated_machine::SimulatedMachine;
@@ -217,6 +217,14 @@ struct FrontendOfMachine<F> {
 impl<F: SimulatedFrontend> Frontend for FrontendOfMachine<F> {
     fn name(&self) -> &'static str {
         "the test"
+    }
+
+    fn describe(&self) -> FrontendDescription {
+        FrontendDescription {
+            protocol: self.name().to_owned(),
+            serves: None,
+            listeners: vec![],
+        }
     }
 
     fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {
