@@ -23,6 +23,7 @@ mod hostile;
 mod illness;
 mod kafka;
 mod leases;
+mod listeners;
 mod log_api;
 mod machines;
 mod majority;

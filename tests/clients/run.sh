@@ -8,7 +8,7 @@
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
 # the comparison with etcd Go 1.26, that with Kafka Java 17 and Maven;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
-# root, iproute2, Java 17 and Maven; scaling, the own copy and the upgrade root and iproute2;
+# root, iproute2, Java 17 and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
 # the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
@@ -369,6 +369,7 @@ try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin
 for writes in parallel chain; do
     try_client "scaling_$writes" "$python $here/scaling.py $MILONGA --writes $writes" harness_packages
 done
+try_client two_networks "$python $here/two_networks.py $MILONGA" harness_packages
 try_client own_copy "$python $here/own_copy.py $MILONGA" harness_packages
 try_client upgrade "$python $here/upgrade.py $MILONGA" harness_packages
 [ -z "$failed" ]
