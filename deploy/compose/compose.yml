@@ -1,5 +1,6 @@
-# Three machines that serve etcd and Kafka to this host, for trying Milonga out. The front ends have
-# no encryption and no access control, so their ports are published only on the loopback address.
+# Three machines that serve etcd and Kafka, for trying Milonga out. Other containers of this project
+# connect to node-1:2379 and node-1:9092. This host uses the listeners `host`. The front ends have no
+# encryption and no access control, so those are published only on the loopback address.
 #
 #   ../image/build.sh && ./certs.sh              # the image and the certificates
 #   docker compose up -d                         # or: podman-compose up -d
@@ -29,6 +30,8 @@ x-machine: &machine
     MILONGA_ETCD: 0.0.0.0:2379
     MILONGA_KAFKA: 0.0.0.0:9092
     MILONGA_PLAINTEXT: "true"
+    # All machines get their listeners from this file.
+    MILONGA_CHANGE_LISTENERS: "true"
     MILONGA_ADMIN: "9700"
   healthcheck:
     test: [CMD, /milonga, ready, "9700"]
@@ -45,21 +48,24 @@ services:
   node-1:
     <<: *machine
     command: [start, --name, node-1, --advertise, node-1,
-      --etcd-option, "advertise=http://127.0.0.1:2379", --kafka-option, "advertise=127.0.0.1:9092",
+      --etcd-listener, "host=0.0.0.0:12379,advertise=127.0.0.1:2379,plaintext",
+      --kafka-listener, "host=0.0.0.0:19092,advertise=127.0.0.1:9092,plaintext",
       --console, "0.0.0.0:9750", --console-option, plaintext-passwords]
-    ports: ["127.0.0.1:2379:2379", "127.0.0.1:9092:9092", "127.0.0.1:9750:9750"]
+    ports: ["127.0.0.1:2379:12379", "127.0.0.1:9092:19092", "127.0.0.1:9750:9750"]
     volumes: ["node-1:/data", "./certs/machines:/certs:ro"]
   node-2:
     <<: *machine
     command: [start, --name, node-2, --advertise, node-2,
-      --etcd-option, "advertise=http://127.0.0.1:22379", --kafka-option, "advertise=127.0.0.1:9093"]
-    ports: ["127.0.0.1:22379:2379", "127.0.0.1:9093:9092"]
+      --etcd-listener, "host=0.0.0.0:12379,advertise=127.0.0.1:22379,plaintext",
+      --kafka-listener, "host=0.0.0.0:19092,advertise=127.0.0.1:9093,plaintext"]
+    ports: ["127.0.0.1:22379:12379", "127.0.0.1:9093:19092"]
     volumes: ["node-2:/data", "./certs/machines:/certs:ro"]
   node-3:
     <<: *machine
     command: [start, --name, node-3, --advertise, node-3,
-      --etcd-option, "advertise=http://127.0.0.1:32379", --kafka-option, "advertise=127.0.0.1:9094"]
-    ports: ["127.0.0.1:32379:2379", "127.0.0.1:9094:9092"]
+      --etcd-listener, "host=0.0.0.0:12379,advertise=127.0.0.1:32379,plaintext",
+      --kafka-listener, "host=0.0.0.0:19092,advertise=127.0.0.1:9094,plaintext"]
+    ports: ["127.0.0.1:32379:12379", "127.0.0.1:9094:19092"]
     volumes: ["node-3:/data", "./certs/machines:/certs:ro"]
   # Begins the cluster once all machines answer. Changes nothing on later starts.
   init:

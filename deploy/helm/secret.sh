@@ -6,7 +6,7 @@
 #   deploy/helm/secret.sh RELEASE NAMESPACE [REPLICAS [DIR]] | kubectl apply -f -
 #
 # CLUSTER_DOMAIN is the chart's `clusterDomain`. HOSTS has further names for new certificates,
-# separated by blanks, such as that of a load balancer.
+# separated by blanks, such as that of a load balancer. OUTSIDE_DOMAIN is the chart's `outside.domain`.
 set -euf
 usage="usage: secret.sh RELEASE NAMESPACE [REPLICAS [DIR]]"
 release=${1:?$usage} namespace=${2:?$usage} replicas=${3:-3} dir=${4-certs}
@@ -27,6 +27,7 @@ for number in $(seq 0 $((replicas - 1))); do
     files="$files $name.pem $name.key"
     [ ! -e "$dir/$name.pem" ] || continue
     set -- --host "$name.$release-peers.$domain"
+    [ -z "${OUTSIDE_DOMAIN:-}" ] || set -- "$@" --host "$name.$OUTSIDE_DOMAIN"
     for host in "$release" "$release.$namespace" "$release.$namespace.svc" "$release.$domain" localhost 127.0.0.1 ${HOSTS:-}; do
         set -- "$@" --host "$host"
     done

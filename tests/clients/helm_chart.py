@@ -26,6 +26,7 @@ from harness.network import Network, require_namespaces
 HELM = Path(__file__).resolve().parents[2] / "deploy" / "helm"
 RELEASE, NAMESPACE = "log", "shop"
 SERVICE = f"{RELEASE}.{NAMESPACE}.svc"
+OUTSIDE_DOMAIN = "log.example"
 WAIT_SECONDS = 120
 WAIT = ["--wait", f"--timeout={WAIT_SECONDS}s"]
 
@@ -44,6 +45,7 @@ class Clients:
             "ssl.key.location": key,
             "log_level": 0,
         }
+        self.settings = settings
         self.kafka = Kafka(SimpleNamespace(address=f"{SERVICE}:9092"), settings=settings)
         self.topic = NumberedTopic(self.kafka, "orders", 6, 1000, FOREVER)
         self.producer, self.keys = self.kafka.producer(), []
@@ -83,7 +85,8 @@ class Release:
 
     def apply_secret(self, replicas):
         command = [HELM / "secret.sh", RELEASE, NAMESPACE, replicas, self.certs]
-        secret = self.control.machine.run(command, env=os.environ | {"MILONGA": str(self.milonga)})
+        variables = {"MILONGA": str(self.milonga), "OUTSIDE_DOMAIN": OUTSIDE_DOMAIN}
+        secret = self.control.machine.run(command, env=os.environ | variables)
         self.kubectl("apply", "-f", "-", stdin=secret)
 
     def check_machines(self, count):
@@ -178,6 +181,21 @@ def reinstall(release):
     release.check_machines(3)
 
 
+def serve_outside(release, clients):
+    """The listeners come with a rolling update. No load balancer runs here, so their names lead to the pods."""
+    outside = f"--set=outside.domain={OUTSIDE_DOMAIN},outside.serviceType=ClusterIP"
+    release.helm("upgrade", "--reuse-values", outside)
+    release.kubectl("rollout", "status", f"statefulset/{RELEASE}", f"--timeout={WAIT_SECONDS * 2}s")
+    release.check_machines(3)
+
+    kafka = Kafka(SimpleNamespace(address=f"{RELEASE}-1.{OUTSIDE_DOMAIN}:19092"), settings=clients.settings)
+    # librdkafka is still told of the removed machine, with the address of a running one.
+    hosts = {broker.host for broker in kafka.admin.list_topics(timeout=60).brokers.values()}
+    assert hosts == {f"{RELEASE}-{number}.{OUTSIDE_DOMAIN}" for number in range(3)}, hosts
+    clients.topic.check(kafka)
+    clients.write_and_check("serve_outside")
+
+
 def run_steps(release):
     clients = None
     for step in install, restart_in_turn, evict_one_of_two, replace_volume, scale_up, scale_down, reinstall:
@@ -186,6 +204,7 @@ def run_steps(release):
         clients = clients or Clients(release.certs)
         clients.write_and_check(step.__name__)
         print(f"{step.__name__}: {time.monotonic() - began:.0f} s", flush=True)
+    serve_outside(release, clients)
 
 
 def main():

@@ -21,6 +21,18 @@ storage:
 # Serves etcd and Kafka without encryption or access control, to all that can reach the pods.
 plaintext: false
 
+# Serves clients outside of Kubernetes, too, at the ports 12379 (etcd) and 19092 (Kafka). Each pod gets a
+# Service of its own, since Kafka's clients must reach a particular one.
+outside:
+  # Clients reach the pod RELEASE-N as RELEASE-N.DOMAIN; point these names at the Services. Give secret.sh
+  # the same domain, in OUTSIDE_DOMAIN. Empty for no such listeners.
+  domain: ""
+  # Options of the listeners. They use TLS, whatever `plaintext` says, unless they have "plaintext".
+  options: [require-login]
+  serviceType: LoadBalancer
+  # Each Service also has the annotation by which ExternalDNS publishes its name.
+  annotations: {}
+
 # Further flags of `milonga start`, such as ["--etcd-option=quota=8GiB", "--kafka-option=partitions=8"].
 # "--console=0.0.0.0:9750" adds the console, which `kubectl port-forward` reaches.
 flags: []

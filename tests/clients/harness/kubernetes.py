@@ -168,8 +168,17 @@ class Kubelet:
                     names = [service, f"{service}.cluster.local"]
                     if "hostname" in endpoint:
                         names.append(f"{endpoint['hostname']}.{service}.cluster.local")
+                    if (name := self.outside_name(group)) is not None:
+                        names.append(name)
                     entries += [(endpoint["addresses"][0], name) for name in names]
         self.hosts.write(entries)
+
+    def outside_name(self, group):
+        """Returns the name that ExternalDNS would publish for the Service of an endpoint slice."""
+        name = group["metadata"]["labels"]["kubernetes.io/service-name"]
+        services = self.get("services")["items"] if name.endswith("-outside") else []
+        annotations = (it["metadata"]["annotations"] for it in services if it["metadata"]["name"] == name)
+        return next((it["external-dns.alpha.kubernetes.io/hostname"] for it in annotations), None)
 
 
 class Pod:

@@ -42,6 +42,15 @@ spec:
             {{- if .Values.plaintext }}
             - --plaintext
             {{- end }}
+            {{- with .Values.outside }}
+            {{- if .domain }}
+            {{- $options := prepend (.options | default list) "" | join "," }}
+            - --etcd-listener=outside=0.0.0.0:12379,advertise=$(POD_NAME).{{ .domain }}:12379{{ $options }}
+            - --kafka-listener=outside=0.0.0.0:19092,advertise=$(POD_NAME).{{ .domain }}:19092{{ $options }}
+            {{- end }}
+            {{- end }}
+            # All pods get their listeners from this template.
+            - --change-listeners
             {{- range .Values.flags }}
             - {{ quote . }}
             {{- end }}
@@ -55,6 +64,10 @@ spec:
             - {name: etcd, containerPort: 2379}
             - {name: kafka, containerPort: 9092}
             - {name: admin, containerPort: 9700}
+            {{- if (.Values.outside).domain }}
+            - {name: etcd-outside, containerPort: 12379}
+            - {name: kafka-outside, containerPort: 19092}
+            {{- end }}
           # The port opens once the log units have read their files.
           startupProbe:
             httpGet: {path: /livez, port: admin}
