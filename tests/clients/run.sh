@@ -12,7 +12,7 @@
 # the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
-# The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium.
+# The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
 # Writable feeds need Java 17 and Maven, the examples also Go 1.26.
 # Backups need micromamba and curl.
 # The clients' packages come from their registries and go to a temporary folder.
@@ -162,6 +162,11 @@ etcd_differential_packages() {
 
 console_packages() {
     harness_packages playwright==1.65.2
+}
+
+schema_records_packages() {
+    openssl version && node_packages @confluentinc/schemaregistry@1.10.1 || return
+    harness_packages playwright==1.65.2 grpcio-tools==1.86.1 'confluent-kafka[avro,json,protobuf]==2.16.2'
 }
 
 etcd_logins_packages() {
@@ -360,6 +365,7 @@ try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafk
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 limit_seconds=600 try_client console "$python $here/console.py $MILONGA" console_packages
 limit_seconds=1200 try_client console_scale "$python $here/console_scale.py $MILONGA" console_packages
+try_client schema_records "$python $here/schema_records.py $MILONGA" schema_records_packages
 limit_seconds=900 try_client backups "$python $here/backups.py $MILONGA $WORK/conda/s3/bin" backups_packages
 transact_lines=${TRANSACT_LINES:-${CARGO_TARGET_DIR:-$here/../../target}/debug/examples/transact_lines}
 limit_seconds=900 try_client bank "$python $here/bank.py $MILONGA $transact_lines $history_seconds" bank_packages

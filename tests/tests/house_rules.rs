@@ -35,10 +35,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
+            "milonga-schemas",
             "milonga-wire",
         ],
     ),
     ("admin/buckets", &["milonga-admin"]),
+    ("admin/schemas", &["milonga-host"]),
     (
         "admin/explorer",
         &[
@@ -48,6 +50,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-host",
             "milonga-kafka",
             "milonga-objects",
+            "milonga-schemas",
             "milonga-store",
             "milonga-wire",
         ],
@@ -169,6 +172,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-logunit",
             "milonga-node",
             "milonga-objects",
+            "milonga-schemas",
             "milonga-sequencer",
             "milonga-store",
             "milonga-wire",

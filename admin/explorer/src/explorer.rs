@@ -9,6 +9,7 @@ use milonga_frontend_server::login::Rights;
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
 use milonga_objects::retention::StreamSummary;
+use milonga_schemas::SchemaDecoder;
 use tokio::sync::Semaphore;
 
 use crate::api::error::{Answer, ExploreError};
@@ -24,6 +25,7 @@ use crate::api::streams::{SourceRow, SourcesQuery, StreamsQuery};
 use crate::api::timeline::{Event, PositionQuery, TimelinePage, TimelineQuery};
 use crate::inquiry::{ExplorerState, Inquiry};
 use crate::names::{ETCD, KAFKA, MAP};
+use crate::schemas::{RecordHolder, decode_records};
 use crate::viewer::Viewer;
 
 /// Queries that run at the same time, in all and for one viewer. Others wait.
@@ -46,6 +48,7 @@ pub struct Explorer {
     queries: Arc<Semaphore>,
     /// By the names of the viewers that have queries.
     shares: Arc<Mutex<BTreeMap<String, Arc<Semaphore>>>>,
+    schemas: Option<SchemaDecoder>,
 }
 
 /// Runs a query in the Kafka namespace that it names.
@@ -74,7 +77,13 @@ impl Explorer {
             state: Arc::new(ExplorerState::new(&log)),
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             shares: Arc::default(),
+            schemas: None,
         }
+    }
+
+    /// Decodes the records that name a schema. Without a decoder, each says that it needs one.
+    pub fn with_schemas(self, schemas: Option<SchemaDecoder>) -> Self {
+        Self { schemas, ..self }
     }
 
     /// Lists the namespaces of Kafka.
@@ -111,7 +120,7 @@ impl Explorer {
 
     /// Lists or searches the records of a topic that the viewer may read.
     pub fn records(&self, rights: &Rights, query: RecordsQuery) -> PendingAnswer<'_, RecordsPage> {
-        run_kafka!(self, rights, query, records)
+        self.decode(run_kafka!(self, rights, query, records))
     }
 
     /// Lists the groups that the viewer may describe.
@@ -188,16 +197,16 @@ impl Explorer {
         rights: &Rights,
         query: TimelineQuery,
     ) -> PendingAnswer<'_, TimelinePage> {
-        self.run(rights, None, |inquiry| async move {
+        self.decode(self.run(rights, None, |inquiry| async move {
             inquiry.timeline(&query, STEP_TIMEOUT).await
-        })
+        }))
     }
 
     /// Shows a position of which the viewer may see something.
     pub fn position(&self, rights: &Rights, query: PositionQuery) -> PendingAnswer<'_, Event> {
-        self.run(rights, None, |inquiry| async move {
+        self.decode(self.run(rights, None, |inquiry| async move {
             inquiry.position(&query, STEP_TIMEOUT).await
-        })
+        }))
     }
 
     /// Like [`Explorer::position`] for a command, which sees all that the servers send to `log`.
@@ -211,6 +220,18 @@ impl Explorer {
             };
             let inquiry = Inquiry::begin(&state, Viewer::UNLIMITED, None).await?;
             inquiry.position(&query, log.options().deadline).await
+        })
+    }
+
+    fn decode<'a, T: RecordHolder + Send + 'a>(
+        &'a self,
+        answer: PendingAnswer<'a, T>,
+    ) -> PendingAnswer<'a, T> {
+        Box::pin(async move {
+            let mut page = answer.await?;
+            let clock = &self.state.copies.log().host().clock;
+            decode_records(page.records(), self.schemas.as_ref(), clock).await;
+            Ok(page)
         })
     }
 

@@ -21,6 +21,7 @@ mod keys;
 mod names;
 mod paging;
 mod report;
+mod schemas;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -38,7 +39,7 @@ pub use api::keys::{
     KeyPage, KeyQuery, KeyRow, KeysQuery, LeaseQuery, LeaseRow, LeasesQuery, LockClaim, LockRow,
     LocksQuery,
 };
-pub use api::page::{Blob, Order, Page};
+pub use api::page::{Blob, DecodedBlob, Order, Page};
 pub use api::streams::{SourceRow, SourcesQuery, StreamsQuery};
 pub use api::timeline::{
     Change, Event, Outcome, PositionQuery, TargetKind, TimelinePage, TimelineQuery,

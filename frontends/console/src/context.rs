@@ -15,6 +15,7 @@ use crate::browser::SessionCookie;
 use crate::permits::{AnswerMemory, RequestPermits};
 use crate::samples::SampleHistory;
 use crate::sessions::BrowserSessions;
+use crate::settings::ConsoleSettings;
 use crate::watcher::ClusterView;
 
 /// Open answers of `/events`.
@@ -43,6 +44,7 @@ pub(crate) struct ConsoleState {
 impl ConsoleState {
     pub(crate) fn new(
         log: &Log,
+        settings: ConsoleSettings,
         logins: LoginOptions,
         cookie: SessionCookie,
         first: ClusterView,
@@ -50,7 +52,7 @@ impl ConsoleState {
     ) -> Self {
         Self {
             clock: log.host().clock.clone(),
-            explorer: Explorer::new(log),
+            explorer: Explorer::new(log).with_schemas(settings.schemas),
             requires_login: logins.requires_login,
             logins: Logins::new(&Objects::new(log), ServedData::Streams, logins),
             cookie,

@@ -21,8 +21,10 @@ mod permits;
 mod routes;
 mod samples;
 mod sessions;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod watcher;
 
 pub use self::listener::ConsoleServer;
+pub use self::settings::ConsoleSettings;

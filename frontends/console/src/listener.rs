@@ -11,6 +11,7 @@ use milonga_host::BoxFuture;
 use crate::browser::SessionCookie;
 use crate::context::{Console, ConsoleState};
 use crate::routes::router;
+use crate::settings::ConsoleSettings;
 use crate::watcher::Watcher;
 
 const OBSERVE_EVERY: Duration = Duration::from_secs(1);
@@ -28,7 +29,11 @@ pub struct ConsoleServer {
 impl ConsoleServer {
     /// Observes the cluster once, which also works during an outage. Unless `listener` is on the
     /// loopback address, viewers have to log in whatever its settings are.
-    pub fn open(log: &Log, listener: ClientListener) -> BoxFuture<'static, Self> {
+    pub fn open(
+        log: &Log,
+        listener: ClientListener,
+        settings: ConsoleSettings,
+    ) -> BoxFuture<'static, Self> {
         let log = log.without_appends().with_options(
             log.options()
                 .clone()
@@ -48,7 +53,8 @@ impl ConsoleServer {
             let first = watcher.observe().await;
             // The other half is for the small answers, which always fit.
             let answer_bytes = listener.message_bytes() / 2;
-            let console = Arc::new(ConsoleState::new(&log, logins, cookie, first, answer_bytes));
+            let state = ConsoleState::new(&log, settings, logins, cookie, first, answer_bytes);
+            let console = Arc::new(state);
             if !console.is_log_unavailable() {
                 // An outage may begin before the first request (CONSOLE-4).
                 let _ = console

@@ -27,6 +27,7 @@ use crate::context::{Console, ConsoleState};
 use crate::permits::ADDRESS_PERMITS_MAX;
 use crate::routes::{route_table, router};
 use crate::sessions::USER_SESSIONS_MAX;
+use crate::settings::ConsoleSettings;
 use crate::watcher::Watcher;
 
 /// A console that requires logins. `root` may do everything, `operator` may describe the cluster,
@@ -62,8 +63,8 @@ impl Fixture {
             audit: None,
         };
         let first = Box::pin(Watcher::new(log.clone()).observe()).await;
-        let console =
-            ConsoleState::new(&log, logins, SessionCookie::new(1, true), first, 128 << 20);
+        let (settings, cookie) = (ConsoleSettings::default(), SessionCookie::new(1, true));
+        let console = ConsoleState::new(&log, settings, logins, cookie, first, 128 << 20);
         let fixture = Self {
             cluster,
             objects: Objects::new(&log),

@@ -2,7 +2,7 @@
 
 import { blockText, element, fill } from "./dom.js";
 import { bytes } from "./format.js";
-import { faint, link, note } from "./widgets.js";
+import { badge, faint, link, note } from "./widgets.js";
 
 const PREVIEW_CHARACTERS = 160;
 const PREVIEW_BYTES = 24;
@@ -10,6 +10,8 @@ const PREVIEW_BYTES = 24;
 const SHOWN_MAX = 128 * 1024;
 const COLOURED_TOKENS_MAX = 2000;
 const DEPTH_MAX = 20;
+const REASONS_MAX = 3;
+const FORMAT_NAMES = { avro: "Avro", protobuf: "Protobuf", json: "JSON Schema" };
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g;
 
 const hex = (data) => Array.from(data, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
@@ -22,6 +24,7 @@ function bytesOf(blob) {
 // The beginning of a value, for a list.
 export function preview(blob) {
   if (!blob) return faint("null");
+  if (blob.decoded?.json) return preview(blob.decoded.json);
   if (blob.size === 0) return faint("empty");
   if (blob.text == null) {
     const data = bytesOf(blob);
@@ -29,6 +32,16 @@ export function preview(blob) {
   }
   return element("span.data", blob.text.slice(0, PREVIEW_CHARACTERS), (blob.is_cut || blob.text.length > PREVIEW_CHARACTERS) && "…");
 }
+
+// The first reasons why some of these keys and values are not decoded.
+export function decodingNotes(blobs) {
+  const failed = blobs.map((blob) => blob?.decoded).filter((it) => it?.error);
+  const byReason = new Map(failed.map((it) => [it.error, it]));
+  return [...byReason.values()].slice(0, REASONS_MAX).map((it) => note(undecoded(it)));
+}
+
+const undecoded = ({ schema, error }) => `Bytes that name schema ${schema} are not decoded: ${error}.`;
+const schemaName = ({ format, name, schema }) => [FORMAT_NAMES[format], name, `schema ${schema}`].filter(Boolean).join(" · ");
 
 export function keyLink(keyspace, key, params = {}) {
   if (key.is_cut) return preview(key);
@@ -38,8 +51,10 @@ export function keyLink(keyspace, key, params = {}) {
 // A whole value, with a choice of formats.
 export function valueViewer(title, blob) {
   if (!blob || blob.size === 0) return element("div.card.flush", element("div.card-head", element("h2", title), preview(blob)));
+  const json = blob.decoded?.json;
   const formats = [
-    isJson(blob) && ["JSON", () => indentJson(blob.text)],
+    json && ["Decoded", () => (isJson(json) ? indentJson(json.text) : blockText(json.text.slice(0, SHOWN_MAX)))],
+    !json && isJson(blob) && ["JSON", () => indentJson(blob.text)],
     blob.text != null && ["Text", () => blockText(blob.text.slice(0, SHOWN_MAX))],
     ["Hex", () => blockText(hexDump(bytesOf(blob).subarray(0, SHOWN_MAX)))],
   ].filter(Boolean);
@@ -51,10 +66,11 @@ export function valueViewer(title, blob) {
   }
   choose(0);
   return element("div.card.flush.viewer",
-    element("div.card-head", element("h2", title), faint(bytes(blob.size)),
+    element("div.card-head", element("h2", title), faint(bytes(blob.size)), json && badge(schemaName(blob.decoded), "topic"),
       element("span.actions", buttons, !blob.is_cut && element("button.small", { onclick: () => download(blob) }, "Download"))),
     body,
-    (blob.is_cut || blob.size > SHOWN_MAX) && note("Only the beginning is shown."));
+    decodingNotes([blob]),
+    (blob.is_cut || blob.size > SHOWN_MAX || json?.size > SHOWN_MAX) && note("Only the beginning is shown."));
 }
 
 function isJson({ text, size }) {

@@ -1,6 +1,7 @@
 //! `milonga topic`: Kafka's topics, without a Kafka tool. It uses the log, not a front end.
 
 mod consume;
+mod decoding;
 mod produce;
 
 use std::collections::BTreeMap;

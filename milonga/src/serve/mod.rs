@@ -13,6 +13,7 @@ pub(crate) mod listening;
 pub(crate) mod local_path;
 pub(crate) mod platform;
 pub(crate) mod process;
+pub(crate) mod schema_registry;
 pub(crate) mod settings;
 mod single;
 pub(crate) mod size;

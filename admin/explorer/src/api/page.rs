@@ -2,7 +2,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use milonga_schemas::{DecodeError, DecodedPart, FramedPart, SchemaFormat, SchemaId};
 use serde::{Deserialize, Serialize};
+
+/// Bytes that are shown of the name of a schema's type.
+const NAME_BYTES_MAX: usize = 256;
 
 /// A part of a list.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -37,6 +41,44 @@ pub struct Blob {
     pub size: usize,
     /// True if this is only the beginning. A query with `whole` returns all.
     pub is_cut: bool,
+    /// The meaning of a record's key or value that names a schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decoded: Option<Box<DecodedBlob>>,
+    /// Such a key or value until it is decoded, with the bytes of its JSON to show.
+    #[serde(skip)]
+    pub(crate) framed: Option<Box<(FramedPart, usize)>>,
+}
+
+/// Bytes as their schema describes them. Either `json` or `error` is present.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+pub struct DecodedBlob {
+    /// The id or the GUID of the schema.
+    pub schema: String,
+    /// The language of the schema.
+    pub format: Option<SchemaFormat>,
+    /// The full name of the Avro record or the Protobuf message.
+    pub name: Option<String>,
+    /// The bytes as JSON, or the beginning of that.
+    pub json: Option<Blob>,
+    /// The reason why they were not decoded.
+    pub error: Option<String>,
+}
+
+impl DecodedBlob {
+    pub(crate) fn new(
+        schema: SchemaId,
+        decoded: Result<DecodedPart, DecodeError>,
+        bytes_max: usize,
+    ) -> Self {
+        let part = decoded.as_ref().ok();
+        Self {
+            schema: schema.to_string(),
+            format: part.map(|it| it.format),
+            name: part.and_then(|it| Blob::new(it.name.as_ref()?.as_bytes(), NAME_BYTES_MAX).text),
+            json: part.map(|it| Blob::new(it.json.as_bytes(), bytes_max)),
+            error: decoded.as_ref().err().map(ToString::to_string),
+        }
+    }
 }
 
 impl Blob {
@@ -61,6 +103,8 @@ impl Blob {
             text: text.map(str::to_owned),
             size: whole.len(),
             is_cut,
+            decoded: None,
+            framed: None,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Records as pages show them. Pure.
 
+use milonga_schemas::{FramedPart, RecordPart};
 use milonga_store::topics::browse::{BatchRef, BatchState, RecordRef, UnpackedBatch};
 use milonga_wire::Position;
 
@@ -9,6 +10,8 @@ use crate::paging::NESTED_MAX;
 
 /// Headers of a record that is shown whole.
 const HEADERS_MAX: usize = 10_000;
+/// Bytes of a key or a value that is decoded. Protobuf may take 300 times as much memory.
+const DECODED_BYTES_MAX: usize = 256 << 10;
 
 /// The facts that all records of a batch share.
 pub(crate) struct BatchFacts<'a> {
@@ -40,6 +43,16 @@ impl BatchFacts<'_> {
             Some(BatchState::Aborted) => TransactionState::Aborted,
             None => TransactionState::Unknown,
         };
+        let blob = |part, bytes| {
+            let headers = record
+                .headers()
+                .map(|(name, value)| (name, value.unwrap_or_default()));
+            let framed = FramedPart::find(part, bytes, headers, DECODED_BYTES_MAX);
+            Blob {
+                framed: framed.map(|it| Box::new((it, bytes_max))),
+                ..Blob::new(bytes, bytes_max)
+            }
+        };
 
         RecordRow {
             partition: self.partition,
@@ -48,8 +61,8 @@ impl BatchFacts<'_> {
                 .map(|it| it.saturating_add(record.offset_delta())),
             position: self.position.0,
             time_ms: record.time_ms(),
-            key: record.key().map(|it| Blob::new(it, bytes_max)),
-            value: record.value().map(|it| Blob::new(it, bytes_max)),
+            key: record.key().map(|it| blob(RecordPart::Key, it)),
+            value: record.value().map(|it| blob(RecordPart::Value, it)),
             headers: headers.collect(),
             header_count: record.headers().count(),
             compression: self.batch.compression(),

@@ -5,7 +5,7 @@ import { count, dateTime, number } from "../format.js";
 import { filters, numberField, orderField, searchField, timeField } from "../forms.js";
 import { href } from "../route.js";
 import { isLive, liveButton, tail } from "../tail.js";
-import { preview, valueViewer } from "../values.js";
+import { decodingNotes, preview, valueViewer } from "../values.js";
 import { emptyState, facts, heading, link, note, pagedTable, positionLink, section, stateBadge, table } from "../widgets.js";
 
 export function recordList(view, { topic }) {
@@ -30,6 +30,7 @@ export function recordList(view, { topic }) {
       query.search && note(`Found ${number(part.items.length)} in ${count(part.scanned, "record")}.`),
       coverage(part, query, topic),
       part.unreadable > 0 && note(`Batches that are damaged or too large were skipped: ${number(part.unreadable)}.`),
+      decodingNotes(part.items.flatMap((it) => [it.key, it.value])),
       pagedTable(part, columns, emptyState("No records", advice)),
     ];
   })];

@@ -4,23 +4,30 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_schemas::RecordPart;
 use milonga_store::namespace::{PartitionRecords, TopicReader};
 use milonga_store::{StoreError, TopicRecord};
+use serde::Serialize;
 
+use super::decoding::{PartDecoder, PrintedPart};
 use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, encode};
 use crate::cli::namespace::{CommandSubject, NamespaceFlag, OffsetArgument};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{OutputFormat, counted, json, notice, printed, raw, sanitize, stdout_closed};
+use crate::serve::schema_registry::RegistryFlag;
 
 /// Time between two searches for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Bytes of lines that are printed together. Small records may have long JSON.
+const PRINT_BYTES: usize = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   milonga topic consume orders                        # all that is there now
   milonga topic consume orders --offset -10 --follow
-  milonga topic consume orders --count 1 -o json      # with key, headers, offset and time")]
+  milonga topic consume orders --count 1 -o json      # with key, headers, offset and time
+  milonga topic consume orders --schema-registry http://registry:8081")]
 pub(super) struct ConsumeArguments {
     /// Name of the topic.
     name: String,
@@ -40,6 +47,8 @@ pub(super) struct ConsumeArguments {
     /// Prints each key and this text before the value.
     #[arg(short = 'K', long, value_name = "TEXT")]
     key_delimiter: Option<String>,
+    #[command(flatten)]
+    registry: RegistryFlag,
 }
 
 impl ConsumeArguments {
@@ -50,6 +59,7 @@ impl ConsumeArguments {
         let from = self.offset.resolve(namespace.clock());
         let mut reader =
             TopicReader::open(&namespace, &self.name, self.partitions.clone(), from).await?;
+        let mut decoder = PartDecoder::new(self.registry.decoder(namespace.clock()));
 
         let mut closed = Box::pin(stdout_closed());
         let mut left = self.count.unwrap_or(usize::MAX);
@@ -58,7 +68,7 @@ impl ConsumeArguments {
             if let Some(mut read) = self.ride_out(reader.read_next().await)? {
                 read.records.truncate(left);
                 left -= read.records.len();
-                self.print(context.output, &read)?;
+                self.print(context.output, &read, &mut decoder).await?;
                 continue;
             }
             if !self.follow && self.count.is_none() {
@@ -92,7 +102,12 @@ impl ConsumeArguments {
         }
     }
 
-    fn print(&self, format: OutputFormat, read: &PartitionRecords) -> Outcome {
+    async fn print(
+        &self,
+        format: OutputFormat,
+        read: &PartitionRecords,
+        decoder: &mut PartDecoder,
+    ) -> Outcome {
         let PartitionRecords {
             partition,
             missed,
@@ -106,25 +121,46 @@ impl ConsumeArguments {
 
         let mut lines = vec![];
         for (offset, record) in records {
+            let mut decoded = DecodedParts::default();
+            if format.is_json() || self.key_delimiter.is_some() {
+                decoded.decoded_key = decoder.decode(record, RecordPart::Key).await;
+            }
+            decoded.decoded_value = decoder.decode(record, RecordPart::Value).await;
+
             if format.is_json() {
-                lines.extend_from_slice(self.in_json(*partition, *offset, record).as_bytes());
+                lines.extend_from_slice(
+                    self.in_json(*partition, *offset, record, decoded)
+                        .as_bytes(),
+                );
             } else {
                 if let Some(delimiter) = &self.key_delimiter {
-                    lines.extend_from_slice(record.key.as_deref().unwrap_or_default());
+                    lines.extend_from_slice(as_text(
+                        decoded.decoded_key.as_ref(),
+                        record.key.as_ref(),
+                    ));
                     lines.extend_from_slice(delimiter.as_bytes());
                 }
-                lines.extend_from_slice(record.value.as_deref().unwrap_or_default());
+                lines.extend_from_slice(as_text(
+                    decoded.decoded_value.as_ref(),
+                    record.value.as_ref(),
+                ));
             }
             lines.push(b'\n');
-        }
 
-        if std::io::stdout().is_terminal() {
-            return raw(sanitize(&String::from_utf8_lossy(&lines)).as_bytes());
+            if lines.len() >= PRINT_BYTES {
+                print_lines(&std::mem::take(&mut lines))?;
+            }
         }
-        raw(&lines)
+        print_lines(&lines)
     }
 
-    fn in_json(&self, partition: i32, offset: i64, record: &TopicRecord) -> String {
+    fn in_json(
+        &self,
+        partition: i32,
+        offset: i64,
+        record: &TopicRecord,
+        decoded: DecodedParts,
+    ) -> String {
         let (key, key_encoding) = encode_optional(record.key.as_ref());
         let (value, encoding) = encode_optional(record.value.as_ref());
         let headers = record.headers.iter().map(|(name, value)| {
@@ -132,7 +168,7 @@ impl ConsumeArguments {
             printed! { name, value, encoding }
         });
 
-        json(&printed! {
+        let stored = printed! {
             topic: &self.name,
             partition,
             offset,
@@ -142,8 +178,38 @@ impl ConsumeArguments {
             value,
             encoding,
             headers: headers.collect::<Vec<_>>(),
-        })
+        };
+        json(&PrintedRecord { stored, decoded })
     }
+}
+
+#[derive(Serialize)]
+struct PrintedRecord<T> {
+    #[serde(flatten)]
+    stored: T,
+    #[serde(flatten)]
+    decoded: DecodedParts,
+}
+
+#[derive(Default, Serialize)]
+struct DecodedParts {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_key: Option<PrintedPart>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_value: Option<PrintedPart>,
+}
+
+fn print_lines(lines: &[u8]) -> Outcome {
+    if std::io::stdout().is_terminal() {
+        return raw(sanitize(&String::from_utf8_lossy(lines)).as_bytes());
+    }
+    raw(lines)
+}
+
+/// The JSON of a key or a value if it was decoded, or else its bytes.
+fn as_text<'a>(decoded: Option<&'a PrintedPart>, bytes: Option<&'a Bytes>) -> &'a [u8] {
+    let json = decoded.and_then(PrintedPart::json);
+    json.or(bytes.map(|it| &it[..])).unwrap_or_default()
 }
 
 fn encode_optional(bytes: Option<&Bytes>) -> (Option<String>, Option<ByteEncoding>) {

@@ -6,13 +6,14 @@ use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
-use milonga_console::ConsoleServer;
+use milonga_console::{ConsoleServer, ConsoleSettings};
 use milonga_frontend_server::listener::ClientListener;
 use serde_json::json;
 
 use super::port::PortOptions;
 use super::role::{FrontendKind, FrontendRole, OpenFrontend};
 use crate::failure::Outcome;
+use crate::serve::schema_registry::RegistryFlag;
 
 pub(super) const KIND: FrontendKind = FrontendKind {
     name: "console",
@@ -36,6 +37,8 @@ struct ConsoleOptions {
     /// Listen address. Remote viewers need TLS, and a login or a certificate.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9750")]
     listen: SocketAddr,
+    #[command(flatten)]
+    registry: RegistryFlag,
     #[command(flatten)]
     port: PortOptions,
 }
@@ -63,7 +66,10 @@ impl FrontendRole for ConsoleOptions {
         listener: ClientListener,
     ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
         Box::pin(async move {
-            let server = ConsoleServer::open(log, listener).await;
+            let settings = ConsoleSettings {
+                schemas: self.registry.decoder(&log.host().clock),
+            };
+            let server = ConsoleServer::open(log, listener, settings).await;
             let url = server.url();
             Ok(OpenFrontend::new(
                 format!("the console is at {url}"),
