@@ -13,6 +13,7 @@ use crate::serve::front_ends::plan::{AskedFrontend, PlannedFrontends, passing_fl
 use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
 use crate::serve::limits::read_limits;
+use crate::serve::schema_registry::PassedRegistryFlag;
 
 /// The host that a front end advertises if it listens at all addresses, as in a container whose
 /// ports are published.
@@ -49,7 +50,7 @@ impl Args for FrontendFlags {
             .help(
                 "Serves remote clients of the front ends without encryption. They may do anything",
             );
-        command.args(flags).arg(plaintext)
+        PassedRegistryFlag::augment_args(command.args(flags).arg(plaintext))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -60,7 +61,7 @@ impl Args for FrontendFlags {
 impl FromArgMatches for FrontendFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         Ok(Self {
-            asked: AskedFrontend::read_all(matches),
+            asked: AskedFrontend::read_all(matches)?,
             plaintext: matches.get_flag("plaintext"),
         })
     }

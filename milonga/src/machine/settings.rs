@@ -18,6 +18,7 @@ use crate::serve::front_ends::plan::{AskedFrontend, passing_flags};
 use crate::serve::front_ends::restore::BackupToRestore;
 use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::local_path::local_path;
+use crate::serve::schema_registry::PassedRegistryFlag;
 use crate::serve::settings::parse_admin;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -167,10 +168,11 @@ pub(super) struct FrontendFlags(pub(super) Vec<AskedFrontend>);
 
 impl Args for FrontendFlags {
     fn augment_args(command: Command) -> Command {
-        command.args(FRONT_ENDS.iter().flat_map(|kind| {
+        let command = command.args(FRONT_ENDS.iter().flat_map(|kind| {
             let address = kind.address_flag().env(kind.variable);
             std::iter::once(address.help(kind.machine_help)).chain(passing_flags(kind))
-        }))
+        }));
+        PassedRegistryFlag::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -180,7 +182,7 @@ impl Args for FrontendFlags {
 
 impl FromArgMatches for FrontendFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self(AskedFrontend::read_all(matches)))
+        Ok(Self(AskedFrontend::read_all(matches)?))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

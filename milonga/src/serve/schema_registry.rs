@@ -25,6 +25,27 @@ impl RegistryFlag {
     }
 }
 
+/// The flag of `start` and `dev`, which pass it on. Their console reads the variable itself.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct PassedRegistryFlag {
+    /// Lets the console decode Avro, Protobuf and JSON Schema with the registry at
+    /// `http[s]://[USER:PASSWORD@]HOST` [default: `MILONGA_SCHEMA_REGISTRY`].
+    #[cfg_attr(
+        feature = "console",
+        arg(long, value_name = "URL", requires = "console")
+    )]
+    #[cfg_attr(not(feature = "console"), arg(skip))]
+    schema_registry: Option<String>,
+}
+
+impl PassedRegistryFlag {
+    /// The flag for the front end of this name, without its dashes.
+    pub(crate) fn option_for(&self, front_end: &str) -> Option<String> {
+        let url = self.schema_registry.as_ref()?;
+        (front_end == "console").then(|| format!("schema-registry={url}"))
+    }
+}
+
 /// Clap's own errors would quote the URL with its password (SCHEMA-2).
 #[derive(Clone)]
 struct UnquotedUrl;

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, FromArgMatches};
 use milonga_wire::FrontendDescription;
 
 use super::listeners::LISTENER_FORM;
 use super::role::{FrontendKind, FrontendRole};
 use super::table::FRONT_ENDS;
 use crate::failure::{Failure, Outcome, first_paragraph};
+use crate::serve::schema_registry::PassedRegistryFlag;
 
 /// The flags that pass options and listeners on to the front end of `kind`.
 pub(crate) fn passing_flags(kind: &FrontendKind) -> impl Iterator<Item = Arg> + use<> {
@@ -40,19 +41,32 @@ pub(crate) struct AskedFrontend {
 }
 
 impl AskedFrontend {
-    /// Reads the flags of [`FrontendKind::address_flag`] and [`passing_flags`].
-    pub(crate) fn read_all(matches: &ArgMatches) -> Vec<Self> {
+    /// Reads the flags of [`FrontendKind::address_flag`], [`passing_flags`] and
+    /// [`PassedRegistryFlag`].
+    pub(crate) fn read_all(matches: &ArgMatches) -> Result<Vec<Self>, clap::Error> {
+        let registry = PassedRegistryFlag::from_arg_matches(matches)?;
         let values = |flag| matches.get_many::<String>(flag).unwrap_or_default();
         let asked = FRONT_ENDS.iter().filter_map(|kind| {
             let listeners = kind.listener.iter().flat_map(|(flag, _)| values(flag));
             let listeners = listeners.map(|it| format!("listener={it}"));
-            Some(Self {
+            let mut asked = Self {
                 kind,
                 listen: *matches.get_one(kind.name)?,
                 options: values(kind.option.0).cloned().chain(listeners).collect(),
-            })
+            };
+            if let Some(option) = registry.option_for(kind.name) {
+                asked.add_default(option);
+            }
+            Some(asked)
         });
-        asked.collect()
+        Ok(asked.collect())
+    }
+
+    /// Adds an option, unless one of that name was given.
+    fn add_default(&mut self, option: String) {
+        if self.options.iter().all(|it| key_of(it) != key_of(&option)) {
+            self.options.push(option);
+        }
     }
 
     /// Parses its options as flags of its command. They override those in `common`.
