@@ -15,6 +15,7 @@
 mod attempts;
 pub mod audit;
 mod error;
+pub mod grant_rows;
 pub mod passwords;
 mod queues;
 mod reserve;

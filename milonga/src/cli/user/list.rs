@@ -1,10 +1,9 @@
 //! Lists of users and roles. They show no hash (AUTH-4).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeSet;
 
-use milonga_frontend_server::login::audit::describe_pattern;
-use milonga_objects::users::{Effect, GrantSet, Grantee, Operation, ResourceKind, Users};
+use milonga_frontend_server::login::grant_rows::{GrantRow, merge_grants};
+use milonga_objects::users::{Grantee, Users};
 use serde::Serialize;
 
 use crate::cli::context::CommandContext;
@@ -16,18 +15,7 @@ struct PrintedUser<'a> {
     name: &'a str,
     has_password: bool,
     roles: BTreeSet<String>,
-    grants: Vec<PrintedGrant>,
-}
-
-/// The grants that differ only in their operations.
-#[derive(Serialize)]
-struct PrintedGrant {
-    effect: Effect,
-    kind: ResourceKind,
-    pattern: String,
-    operations: Vec<Operation>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    host: Option<IpAddr>,
+    grants: Vec<GrantRow>,
 }
 
 /// Grants for all users, which Kafka's tools can give, are listed under the name `*`.
@@ -80,27 +68,7 @@ pub(super) async fn print_roles(context: &CommandContext, users: &Users) -> Outc
     })
 }
 
-fn merge_grants(grants: &GrantSet) -> Vec<PrintedGrant> {
-    let mut merged: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for it in grants.all() {
-        merged
-            .entry((it.kind, &it.pattern, it.effect, it.host))
-            .or_default()
-            .push(it.operation);
-    }
-    merged
-        .into_iter()
-        .map(|((kind, pattern, effect, host), operations)| PrintedGrant {
-            effect,
-            kind,
-            pattern: describe_pattern(pattern),
-            operations,
-            host,
-        })
-        .collect()
-}
-
-fn format_grants(grants: &[PrintedGrant]) -> String {
+fn format_grants(grants: &[GrantRow]) -> String {
     let lines = grants.iter().map(|it| {
         let host = it.host.map(|it| format!(" from {it}")).unwrap_or_default();
         format!(
