@@ -38,6 +38,7 @@ PAGES = [
     ("locks", "locks", "accounts-1"),
     ("elections", "locks", "checkout-1"),
     ("streams", "streams", "cursor payroll-export"),
+    ("users", "users", "milonga user"),
     ("missing", "topic?topic=missing", "no such topic"),
     ("cluster", "cluster", "the first layout"),
     ("overview", "overview?seconds=60", "healthy"),
@@ -219,6 +220,9 @@ class ConsoleChecks:
             expect(viewer.rows).to_have_text([re.compile("^orders")])
             assert viewer.page.evaluate("document.cookie") == ""
             self.compare_answers(viewer)
+            viewer.click("Users")
+            viewer.sees("clerk", "/shop/*")
+            self.inspect(viewer, "laptop-grants")
             viewer.open("cluster")
             viewer.sees("You may not see this")
 

@@ -6,3 +6,4 @@ pub(crate) mod keys;
 pub(crate) mod page;
 pub(crate) mod streams;
 pub(crate) mod timeline;
+pub(crate) mod users;

@@ -23,9 +23,11 @@ use crate::api::keys::{
 use crate::api::page::Page;
 use crate::api::streams::{SourceRow, SourcesQuery, StreamsQuery};
 use crate::api::timeline::{Event, PositionQuery, TimelinePage, TimelineQuery};
+use crate::api::users::{UsersPage, UsersQuery};
 use crate::inquiry::{ExplorerState, Inquiry};
 use crate::names::{ETCD, KAFKA, MAP};
 use crate::schemas::{RecordHolder, decode_records};
+use crate::users::list_users;
 use crate::viewer::Viewer;
 
 /// Queries that run at the same time, in all and for one viewer. Others wait.
@@ -189,6 +191,11 @@ impl Explorer {
         self.run(rights, None, |inquiry| async move {
             inquiry.streams(&query).await
         })
+    }
+
+    /// Lists the users by which `rights` were decided, as far as the viewer may see them.
+    pub fn users(&self, rights: &Rights, query: UsersQuery) -> PendingAnswer<'_, UsersPage> {
+        Box::pin(std::future::ready(list_users(rights, &query)))
     }
 
     /// Lists positions with the changes that the viewer may see.

@@ -27,6 +27,7 @@ mod streams;
 mod tests;
 mod text;
 mod timeline;
+mod users;
 mod viewer;
 
 pub use api::error::ExploreError;
@@ -44,6 +45,7 @@ pub use api::streams::{SourceRow, SourcesQuery, StreamsQuery};
 pub use api::timeline::{
     Change, Event, Outcome, PositionQuery, TargetKind, TimelinePage, TimelineQuery,
 };
+pub use api::users::{UserRow, UsersPage, UsersQuery};
 pub use decode::requests::RequestDecoder;
 pub use explorer::Explorer;
 pub use report::NamespaceReport;

@@ -36,6 +36,7 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     embed!("/pages/streams.js"),
     embed!("/pages/timeline.js"),
     embed!("/pages/topics.js"),
+    embed!("/pages/users.js"),
 ];
 
 pub(crate) fn media_type(path: &str) -> &'static str {

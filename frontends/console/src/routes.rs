@@ -46,6 +46,7 @@ pub(crate) fn route_table() -> Vec<(&'static str, AccessRule, MethodRouter<Conso
         ("/api/lease", Data, explore(Explorer::lease)),
         ("/api/locks", Data, explore(Explorer::locks)),
         ("/api/streams", Data, explore(Explorer::streams)),
+        ("/api/users", Data, explore(Explorer::users)),
     ];
     table.extend(assets::FILES.iter().map(|&(path, text)| {
         let file = ([(header::CONTENT_TYPE, assets::media_type(path))], text);

@@ -10,7 +10,7 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use milonga_client::{Log, Options};
 use milonga_frontend_server::login::passwords::scram_hash;
-use milonga_frontend_server::login::{LoginOptions, Peer};
+use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PasswordHash, PolicyChange, ROOT, ResourceKind,
@@ -99,6 +99,11 @@ impl Fixture {
             .update(&UsersUpdate::Change(change))
             .await;
         changed.unwrap().1.unwrap();
+    }
+
+    fn show_certificate(&mut self, role: Role) {
+        let (_, caller) = self.cluster.connect(role);
+        self.peer.certificate = Some(CertifiedName::Member(Arc::new(caller)));
     }
 
     async fn observe(&self) {
@@ -277,6 +282,25 @@ async fn the_status_names_only_granted_cursors() {
         assert!(status.contains("\"units\""));
         assert_eq!(status.contains("payroll"), sees);
     }
+}
+
+/// AUTH-37. A reader's certificate may describe the cluster.
+#[tokio::test(start_paused = true)]
+async fn other_users_are_listed_only_with_the_right_to_them() {
+    let mut it = Fixture::new().await;
+    let operator = it.log_in("operator").await;
+    let idle = it.log_in("idle").await;
+
+    let all = text_of(it.ask(&operator, "/api/users").await).await;
+    let own = text_of(it.ask(&idle, "/api/users").await).await;
+    it.show_certificate(Role::Reader);
+
+    assert!(all.contains("idle") && all.contains("root"), "{all}");
+    assert!(
+        own.contains("idle") && !own.contains("root") && !own.contains("operator"),
+        "{own}"
+    );
+    assert_eq!(it.ask("", "/api/users").await.status(), 403);
 }
 
 /// CONSOLE-4.

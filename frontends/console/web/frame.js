@@ -15,10 +15,11 @@ const SECTIONS = [
   ["leases", "Leases", "M8 14a6 6 0 1 0-.01 0M8 5v3l2 2"],
   ["locks", "Locks", "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2"],
   ["streams", "Streams", "M2 4q3-2 6 0t6 0M2 8q3-2 6 0t6 0M2 12q3-2 6 0t6 0"],
+  ["users", "Users", "M8 8a3 3 0 1 0-.01 0M2 15c0-6 12-6 12 0"],
   ["cluster", "Cluster", "M2 2h12v5H2zM2 9h12v5H2zM5 4.5h1M5 11.5h1"],
 ];
 const NEED_CLUSTER_RIGHT = ["overview", "cluster"];
-const WITHOUT_PAST = ["overview", "cluster", "streams"];
+const WITHOUT_PAST = ["overview", "cluster", "streams", "users"];
 
 export function drawSections(session, current) {
   const isShown = ([page]) => session.state === "admitted" && (session.health || !NEED_CLUSTER_RIGHT.includes(page));

@@ -13,6 +13,7 @@ import { recordPage } from "./pages/records.js";
 import { streamsPage } from "./pages/streams.js";
 import { changePage, positionPage, timelinePage } from "./pages/timeline.js";
 import { topicPage, topicsPage } from "./pages/topics.js";
+import { usersPage } from "./pages/users.js";
 import { currentRoute } from "./route.js";
 import { View } from "./view.js";
 import { emptyState, heading, prose } from "./widgets.js";
@@ -30,6 +31,7 @@ const PAGES = {
   leases: { leases: leasesPage, lease: leasePage },
   locks: { locks: locksPage },
   streams: { streams: streamsPage },
+  users: { users: usersPage },
   cluster: { cluster: clusterPage },
 };
 
