@@ -364,6 +364,7 @@ try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafk
     kafka_logins_packages
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 limit_seconds=600 try_client console "$python $here/console.py $MILONGA" console_packages
+try_client console_changes "$python $here/console_changes.py $MILONGA" console_packages
 limit_seconds=1200 try_client console_scale "$python $here/console_scale.py $MILONGA" console_packages
 try_client schema_records "$python $here/schema_records.py $MILONGA" schema_records_packages
 limit_seconds=900 try_client backups "$python $here/backups.py $MILONGA $WORK/conda/s3/bin" backups_packages

@@ -36,6 +36,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-host",
             "milonga-objects",
             "milonga-schemas",
+            "milonga-store",
             "milonga-wire",
         ],
     ),

@@ -14,6 +14,7 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     embed!("/pages.css"),
     embed!("/widgets.css"),
     embed!("/api.js"),
+    embed!("/changes.js"),
     embed!("/dom.js"),
     embed!("/format.js"),
     embed!("/forms.js"),
@@ -28,6 +29,7 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     embed!("/widgets.js"),
     embed!("/pages/cluster.js"),
     embed!("/pages/groups.js"),
+    embed!("/pages/key-changes.js"),
     embed!("/pages/keys.js"),
     embed!("/pages/leases.js"),
     embed!("/pages/login.js"),
@@ -35,6 +37,7 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     embed!("/pages/records.js"),
     embed!("/pages/streams.js"),
     embed!("/pages/timeline.js"),
+    embed!("/pages/topic-changes.js"),
     embed!("/pages/topics.js"),
     embed!("/pages/users.js"),
 ];

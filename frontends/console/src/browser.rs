@@ -44,6 +44,14 @@ pub(crate) fn is_cross_origin(headers: &HeaderMap, uri: &Uri) -> bool {
     origin.is_none_or(|(_, origin)| Some(origin) != host)
 }
 
+/// True for a body of JSON. A browser sends that to another origin only with its consent, so this
+/// also stops the forms of browsers that name no origin (CONSOLE-2).
+pub(crate) fn is_json(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|it| it == "application/json")
+}
+
 /// The cookie that holds the secret of a session.
 pub(crate) struct SessionCookie {
     name: String,

@@ -12,6 +12,7 @@ use milonga_objects::Objects;
 use tokio::sync::Semaphore;
 
 use crate::browser::SessionCookie;
+use crate::changes::Editor;
 use crate::permits::{AnswerMemory, RequestPermits};
 use crate::samples::SampleHistory;
 use crate::sessions::BrowserSessions;
@@ -26,6 +27,7 @@ pub(crate) type Console = Arc<ConsoleState>;
 pub(crate) struct ConsoleState {
     pub(crate) clock: Clock,
     pub(crate) explorer: Explorer,
+    pub(crate) editor: Editor,
     pub(crate) logins: Logins,
     /// True if the port refuses anonymous viewers, whatever the cluster's users say.
     pub(crate) requires_login: bool,
@@ -50,7 +52,10 @@ impl ConsoleState {
         first: ClusterView,
         answer_bytes: usize,
     ) -> Self {
+        let editor = Editor::new(log, settings.changes);
+        let log = &for_reading(log);
         Self {
+            editor,
             clock: log.host().clock.clone(),
             explorer: Explorer::new(log).with_schemas(settings.schemas),
             requires_login: logins.requires_login,
@@ -74,4 +79,10 @@ impl ConsoleState {
     pub(crate) fn is_log_unavailable(&self) -> bool {
         self.views.borrow().health() == ClusterHealth::Unavailable
     }
+}
+
+/// A handle that appends nothing and fills no hole.
+pub(crate) fn for_reading(log: &Log) -> Log {
+    let options = log.options().clone().with_resolve_holes(false);
+    log.without_appends().with_options(options)
 }

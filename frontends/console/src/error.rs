@@ -7,7 +7,9 @@ use milonga_explorer::ExploreError;
 use milonga_frontend_server::login::LoginError;
 use serde_json::json;
 
-/// The reason why a request has no answer. No request changes the log.
+use crate::changes::ChangeError;
+
+/// The reason why a request has no answer. Only [`ChangeError`] may follow a change of the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConsoleError {
     #[error("a login is required")]
@@ -36,6 +38,8 @@ pub(crate) enum ConsoleError {
     NoPath,
     #[error(transparent)]
     Explore(#[from] ExploreError),
+    #[error(transparent)]
+    Change(#[from] ChangeError),
 }
 
 impl From<LoginError> for ConsoleError {
@@ -70,6 +74,7 @@ impl IntoResponse for ConsoleError {
             Self::UsersUnreadable | Self::Timeout | Self::Explore(Unavailable(_)) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
+            Self::Change(error) => error.status_and_code(),
         };
 
         let mut body = json!({"code": code, "error": self.to_string()});

@@ -9,7 +9,7 @@ use milonga_frontend_server::listener::ClientListener;
 use milonga_host::BoxFuture;
 
 use crate::browser::SessionCookie;
-use crate::context::{Console, ConsoleState};
+use crate::context::{Console, ConsoleState, for_reading};
 use crate::routes::router;
 use crate::settings::ConsoleSettings;
 use crate::watcher::Watcher;
@@ -18,8 +18,8 @@ const OBSERVE_EVERY: Duration = Duration::from_secs(1);
 /// Deadline for the layout servers: the loss of their quorum must show soon.
 const OBSERVE_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The front end for browsers. It appends nothing and repairs nothing, and so it is not listed
-/// among the cluster's front ends.
+/// The front end for browsers. It repairs nothing and appends only the changes of its viewers, and
+/// so it is not listed among the cluster's front ends.
 pub struct ConsoleServer {
     console: Console,
     listener: ClientListener,
@@ -34,12 +34,11 @@ impl ConsoleServer {
         listener: ClientListener,
         settings: ConsoleSettings,
     ) -> BoxFuture<'static, Self> {
-        let log = log.without_appends().with_options(
+        let log = log.with_options(
             log.options()
                 .clone()
                 .with_maintain(false)
-                .with_reconfigure(false)
-                .with_resolve_holes(false),
+                .with_reconfigure(false),
         );
 
         let address = listener.address();
@@ -49,7 +48,7 @@ impl ConsoleServer {
 
         Box::pin(async move {
             let deadline = log.options().deadline.min(OBSERVE_DEADLINE);
-            let mut watcher = Watcher::new(log.with_deadline(deadline));
+            let mut watcher = Watcher::new(for_reading(&log).with_deadline(deadline));
             let first = watcher.observe().await;
             // The other half is for the small answers, which always fit.
             let answer_bytes = listener.message_bytes() / 2;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::access::ViewerProofs;
+use crate::changes::offered_actions;
 use crate::context::Console;
 use crate::error::ConsoleError;
 use crate::sessions::BrowserLogin;
@@ -42,6 +43,10 @@ pub(crate) enum SessionView {
         users_revision: u64,
         /// `None` for a viewer who may not see the cluster.
         health: Option<ClusterHealth>,
+        /// The changes that pages offer.
+        changes: Vec<&'static str>,
+        /// The reason why the viewer can change nothing, whatever its grants are.
+        read_only: Option<String>,
     },
 }
 
@@ -58,7 +63,12 @@ pub(crate) async fn describe(
     };
 
     let user = viewer.rights.client().principal.name().map(str::to_owned);
+    let admission = console.editor.admit(&viewer.rights.client().principal);
     Ok(Json(SessionView::Admitted {
+        changes: admission
+            .as_ref()
+            .map_or(vec![], |()| offered_actions(&viewer.rights)),
+        read_only: admission.err().map(|why| why.to_string()),
         can_log_out: user.is_some() && proofs.secret.is_some(),
         user,
         users_revision: viewer.rights.policy().revision(),

@@ -15,7 +15,7 @@ use crate::access::{AccessRule, ViewerProofs};
 use crate::context::Console;
 use crate::data::explore;
 use crate::error::ConsoleError;
-use crate::{assets, browser, cluster, login};
+use crate::{assets, browser, changes, cluster, login};
 
 const LOGIN_PATH: &str = "/api/login";
 /// Time until an answer begins.
@@ -47,6 +47,7 @@ pub(crate) fn route_table() -> Vec<(&'static str, AccessRule, MethodRouter<Conso
         ("/api/locks", Data, explore(Explorer::locks)),
         ("/api/streams", Data, explore(Explorer::streams)),
         ("/api/users", Data, explore(Explorer::users)),
+        ("/api/change", Data, post(changes::change)),
     ];
     table.extend(assets::FILES.iter().map(|&(path, text)| {
         let file = ([(header::CONTENT_TYPE, assets::media_type(path))], text);

@@ -1,5 +1,7 @@
 //! The rules of routes and the life of sessions, on a cluster in memory.
 
+mod changes;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +11,7 @@ use axum::http::{Request, header};
 use axum::response::Response;
 use futures_util::StreamExt;
 use milonga_client::{Log, Options};
+use milonga_frontend_server::login::audit::AuditEvent;
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_objects::cursors::CursorCondition;
@@ -19,10 +22,12 @@ use milonga_objects::users::{
 use milonga_objects::{Cursors, Map, Objects};
 use milonga_wire::{Position, Role};
 use miniature::{Cluster, Fault};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tower::ServiceExt;
 
 use crate::assets::FILES;
 use crate::browser::SessionCookie;
+use crate::changes::ChangePolicy;
 use crate::context::{Console, ConsoleState};
 use crate::permits::ADDRESS_PERMITS_MAX;
 use crate::routes::{route_table, router};
@@ -37,6 +42,7 @@ struct Fixture {
     objects: Objects,
     console: Console,
     peer: Peer,
+    audited: UnboundedReceiver<AuditEvent>,
 }
 
 fn password(text: &str) -> Vec<PasswordHash> {
@@ -55,21 +61,31 @@ async fn text_of(response: Response) -> String {
 
 impl Fixture {
     async fn new() -> Self {
+        Self::with(ChangePolicy::default(), true).await
+    }
+
+    async fn with(changes: ChangePolicy, requires_login: bool) -> Self {
         let cluster = Cluster::new(1, 1, 64, 1);
         let (host, caller) = cluster.connect(Role::Trusted);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        let (audit, audited) = unbounded_channel();
         let logins = LoginOptions {
-            requires_login: true,
-            audit: None,
+            requires_login,
+            audit: Some(Arc::new(move |event| drop(audit.send(event)))),
         };
         let first = Box::pin(Watcher::new(log.clone()).observe()).await;
-        let (settings, cookie) = (ConsoleSettings::default(), SessionCookie::new(1, true));
+        let settings = ConsoleSettings {
+            changes,
+            ..ConsoleSettings::default()
+        };
+        let cookie = SessionCookie::new(1, true);
         let console = ConsoleState::new(&log, settings, logins, cookie, first, 128 << 20);
         let fixture = Self {
             cluster,
             objects: Objects::new(&log),
             console: Arc::new(console),
             peer: Peer::LOCAL,
+            audited,
         };
         for name in ["root", "operator", "idle"] {
             fixture
@@ -117,12 +133,13 @@ impl Fixture {
             .uri(path)
             .header("host", "localhost:1")
             .header(header.0, header.1)
-            .extension(Arc::new(self.peer.clone()))
             .body(Body::from(body));
-        router(&self.console)
-            .oneshot(request.unwrap())
-            .await
-            .unwrap()
+        self.call(request.unwrap()).await
+    }
+
+    async fn call(&self, mut request: Request<Body>) -> Response {
+        request.extensions_mut().insert(Arc::new(self.peer.clone()));
+        router(&self.console).oneshot(request).await.unwrap()
     }
 
     async fn ask(&self, cookie: &str, path: &str) -> Response {
@@ -187,6 +204,10 @@ async fn every_route_refuses_those_whom_it_does_not_serve() {
             continue;
         }
         assert_eq!(stranger.status(), 401, "{path}");
+        if path == "/api/change" {
+            assert_eq!(it.ask(&root, path).await.status(), 405);
+            continue;
+        }
         let status = it.ask(&root, path).await.status().as_u16();
         assert!([200, 400, 404].contains(&status), "{path}: {status}");
         assert_eq!(

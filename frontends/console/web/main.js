@@ -77,7 +77,7 @@ function restoreScroll() {
 }
 
 async function checkSession() {
-  const rightsOf = (it) => JSON.stringify([it?.state, it?.user, it?.users_revision]);
+  const rightsOf = (it) => JSON.stringify([it?.state, it?.user, it?.users_revision, it?.read_only]);
   const before = session;
   try {
     const answer = await get("api/session", {}, AbortSignal.timeout(SESSION_TIMEOUT_MS));
@@ -98,7 +98,7 @@ function showDisconnected(error) {
 
 function focusSearch(event) {
   const field = main.querySelector(".filters input");
-  if (event.key !== "/" || !field || event.target.matches("input, select")) return;
+  if (event.key !== "/" || !field || event.target.closest("input, select, dialog")) return;
   event.preventDefault();
   field.focus();
 }

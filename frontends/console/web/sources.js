@@ -19,11 +19,14 @@ const KINDS = {
 };
 
 // Calls `draw` with the page's query, in which a source is chosen, and with a field for that choice.
-export function withSource(view, parameter, draw) {
+// `onChosen` gets that source, if it exists.
+export function withSource(view, parameter, draw, onChosen) {
   const { label, usual, empty } = KINDS[parameter];
   return view.load(async () => {
-    const names = (await view.list(`api/${parameter}s`, { limit: SOURCES_MAX })).items.map((it) => it.name);
+    const { items } = await view.list(`api/${parameter}s`, { limit: SOURCES_MAX });
+    const names = items.map((it) => it.name);
     const chosen = view.params[parameter] ?? (names.includes(usual) ? usual : names.find((it) => !it.startsWith("milonga/")));
+    onChosen?.(items.find((it) => it.name === chosen));
     if (chosen == null) return emptyState(...empty);
     const options = [...new Set([...names, chosen])].map((name) => [name, name]);
     const field = (options.length > 1 || chosen !== usual) && selectField(parameter, label, options, chosen);

@@ -16,7 +16,7 @@ const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g;
 
 const hex = (data) => Array.from(data, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
-function bytesOf(blob) {
+export function bytesOf(blob) {
   if (blob.text != null) return new TextEncoder().encode(blob.text);
   return Uint8Array.from(atob(blob.base64), (character) => character.charCodeAt(0));
 }
@@ -32,6 +32,8 @@ export function preview(blob) {
   }
   return element("span.data", blob.text.slice(0, PREVIEW_CHARACTERS), (blob.is_cut || blob.text.length > PREVIEW_CHARACTERS) && "…");
 }
+
+export const previewText = (text) => preview(text == null ? null : { text, size: text.length });
 
 // The first reasons why some of these keys and values are not decoded.
 export function decodingNotes(blobs) {

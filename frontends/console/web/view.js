@@ -25,6 +25,10 @@ export class View {
     this.#requests.abort();
   }
 
+  whenClosed(listener) {
+    this.#requests.signal.addEventListener("abort", listener);
+  }
+
   // The parameters of pages have the names of the API's, so these are the default query.
   get(path, query = this.params) {
     return get(path, { at: this.params.at, ...query }, this.#requests.signal);

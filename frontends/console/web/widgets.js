@@ -34,8 +34,10 @@ export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1
 // Shows the parts between backticks as code.
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? element("code", part) : part));
 
-export function heading(title, { parent, about } = {}) {
-  return element("div.heading", parent && element("div.parent", parent, " /"), element("h1", title), about && note(about));
+export function heading(title, { parent, about, actions } = {}) {
+  return element("div.heading",
+    element("div", parent && element("div.parent", parent, " /"), element("h1", title), about && note(about)),
+    actions && element("div.actions", actions));
 }
 
 // An object from labels to values.

@@ -368,7 +368,15 @@ impl Logins {
         )
     }
 
-    fn audit(&self, name: Option<&str>, address: IpAddr, does: String, refused: Option<String>) {
+    /// Logs what the client `name` does, with the reason if it was `refused`. No argument may hold
+    /// a secret.
+    pub fn audit(
+        &self,
+        name: Option<&str>,
+        address: IpAddr,
+        does: String,
+        refused: Option<String>,
+    ) {
         tracing::info!(target: "audit", name, %address, does, refused);
         if let Some(sink) = &self.options.audit {
             sink(AuditEvent {

@@ -60,8 +60,13 @@ impl Args for FrontendFlags {
 
 impl FromArgMatches for FrontendFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut asked = AskedFrontend::read_all(matches)?;
+        for front_end in &mut asked {
+            front_end.allow_anonymous_changes();
+        }
+
         Ok(Self {
-            asked: AskedFrontend::read_all(matches)?,
+            asked,
             plaintext: matches.get_flag("plaintext"),
         })
     }

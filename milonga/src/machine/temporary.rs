@@ -36,6 +36,9 @@ pub(super) fn prepare(settings: &mut MachineSettings, output: OutputFormat) -> O
             options: vec![],
         }));
     }
+    for front_end in &mut *asked {
+        front_end.allow_anonymous_changes();
+    }
     choose_ports(asked).map_err(Failure::failed)?;
 
     let addresses = asked.iter().map(|it| (it.kind.name, it.listen.to_string()));

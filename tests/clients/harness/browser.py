@@ -15,7 +15,7 @@ SKIPPED = 77
 # Cards scroll rather than widen the page, so they are checked, too.
 OVERFLOWING = """[document.documentElement, ...document.querySelectorAll(".card")]
     .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.innerText.slice(0, 80))"""
-UNLABELLED = """[...document.querySelectorAll("a, button, input, select")]
+UNLABELLED = """[...document.querySelectorAll("a, button, input, select, textarea")]
     .filter((it) => !(it.labels?.[0] ?? it).textContent.trim()).map((it) => it.outerHTML)"""
 
 

@@ -5,6 +5,7 @@ import { count, number } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { withSource } from "../sources.js";
 import { emptyState, facts, faint, heading, lines, link, pagedTable, section, stateBadge, withBar } from "../widgets.js";
+import { resetGroupButton } from "./topic-changes.js";
 
 export function groupsPage(view) {
   return [heading("Groups"), withSource(view, "namespace", (query, sourceField) => [
@@ -28,8 +29,11 @@ export function groupList(view, query) {
 
 export function groupPage(view) {
   const { namespace } = view.params;
-  return [heading(view.params.group, { parent: link("groups", { namespace }, "Groups") }), view.follow(async () => {
+  let firstTopic = null;
+  const actions = resetGroupButton(view, () => firstTopic);
+  return [heading(view.params.group, { parent: link("groups", { namespace }, "Groups"), actions }), view.follow(async () => {
     const { group, members, offsets } = await view.get("api/group");
+    firstTopic = offsets.items[0]?.topic;
     const unreadLink = ({ topic, partition, offset }) =>
       offset == null || offset < 0 ? null : link("topic", { namespace, topic, partition, offset, order: "oldest" }, number(offset));
     return [

@@ -1,23 +1,27 @@
 // The keys of etcd and of maps, and one key with its history.
 
-import { element } from "../dom.js";
+import { readOnlyNote } from "../changes.js";
+import { element, fill } from "../dom.js";
 import { bytes, number } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { hrefWith } from "../route.js";
 import { withSource } from "../sources.js";
 import { keyLink, preview, valueViewer } from "../values.js";
 import { emptyState, facts, heading, link, note, pagedTable, positionLink, section, stateBadge } from "../widgets.js";
+import { keyButtons, newKeyButton } from "./key-changes.js";
 
 export const leaseLink = (keyspace, lease) => lease && link("lease", { keyspace, lease }, element("span.data", lease));
 
 export function keysPage(view) {
-  return [heading("Keys"), withSource(view, "keyspace", (query, sourceField) => [
+  const actions = element("div.buttons");
+  const offerChanges = (source) => fill(actions, source?.kind !== "map" && newKeyButton(view, source?.name ?? view.params.keyspace));
+  return [heading("Keys", { actions }), withSource(view, "keyspace", (query, sourceField) => [
     filters([sourceField, searchField("prefix", "Key begins with", "case-sensitive")]),
     view.load(async () => {
       const advice = query.prefix ? "No key that you may see begins with this. The search is case-sensitive." : "There are none here that you may see.";
       return pagedTable(await view.list("api/keys", query), keyColumns(query.keyspace), emptyState("No keys", advice));
     }),
-  ])];
+  ], offerChanges), readOnlyNote(view)];
 }
 
 export function keyColumns(keyspace) {
@@ -34,9 +38,12 @@ export function keyPage(view) {
   const { keyspace, key, key_base64, revision, cursor } = view.params;
   const query = { keyspace, key, key_base64 };
   const parent = link("keys", { keyspace }, `Keys of ${keyspace ?? "etcd"}`);
-  return [heading(key ?? (key_base64 ? "A binary key" : "The empty key"), { parent }), view.load(async () => {
+  const actions = element("div.buttons");
+  return [heading(key ?? (key_base64 ? "A binary key" : "The empty key"), { parent, actions }), view.load(async () => {
     const { exists, history, compacted } = await view.get("api/key", { ...query, cursor });
     const [shown] = (await view.get("api/key", { ...query, revision, whole: true })).history.items;
+    // Only the keys of maps have positions.
+    fill(actions, exists && !revision && shown?.value && shown.position == null && keyButtons(view, shown));
     const versionLink = (it) => element("a.quiet", { href: hrefWith({ revision: it.revision, cursor }) }, preview(it.value));
     return [
       shown && facts({

@@ -1,6 +1,7 @@
 // Topics, and one topic with its records, partitions, groups and settings.
 
-import { element } from "../dom.js";
+import { readOnlyNote } from "../changes.js";
+import { element, fill } from "../dom.js";
 import { bytes, number } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { href } from "../route.js";
@@ -8,6 +9,7 @@ import { withSource } from "../sources.js";
 import { badge, emptyState, facts, faint, heading, link, pagedTable, positionLink, table, tabs, withBar } from "../widgets.js";
 import { groupList } from "./groups.js";
 import { recordList } from "./records.js";
+import { createTopicButton, sendRecordButton, settingButton } from "./topic-changes.js";
 
 const TABS = [
   ["records", "Records", recordList],
@@ -17,7 +19,7 @@ const TABS = [
 ];
 
 export function topicsPage(view) {
-  return [heading("Topics"), withSource(view, "namespace", (query, sourceField) => [
+  return [heading("Topics", { actions: createTopicButton(view) }), withSource(view, "namespace", (query, sourceField) => [
     filters([sourceField, searchField("filter", "Name contains")]),
     view.load(async () => {
       const part = await view.list("api/topics", query);
@@ -27,16 +29,18 @@ export function topicsPage(view) {
         ["Partitions", (it) => number(it.partitions), "number"],
         ["Size", (it) => (it.bytes == null ? null : withBar(bytes(it.bytes), it.bytes, most)), "number"],
         ["Created at position", (it) => positionLink(it.created), "number"],
-      ], emptyState("No topics", query.filter ? "No topic that you may see has this in its name." : "Create one with a Kafka client, or ask for a grant."));
+      ], emptyState("No topics", query.filter ? "No topic that you may see has this in its name." : "Create one, or ask for a grant."));
     }),
-  ])];
+  ]), readOnlyNote(view)];
 }
 
 export function topicPage(view) {
   const { namespace, topic, tab } = view.params;
   const [current, , draw] = TABS.find(([name]) => name === tab) ?? TABS[0];
-  return [heading(topic, { parent: link("topics", { namespace }, "Topics") }), view.load(async () => {
+  const actions = element("div.buttons");
+  return [heading(topic, { parent: link("topics", { namespace }, "Topics"), actions }), view.load(async () => {
     const found = await view.get("api/topic", { namespace, topic, limit: 1 });
+    fill(actions, sendRecordButton(view, found.topic));
     return [
       facts({
         Partitions: number(found.topic.partitions),
@@ -65,11 +69,12 @@ function partitionList(view) {
   });
 }
 
-function settingList(_view, { settings }) {
+function settingList(view, { settings }) {
   if (!settings) return emptyState("You may not see the settings", "They need the right `DescribeConfigs` on this topic.");
   return table(settings.toSorted((a, b) => a.is_default - b.is_default), [
     ["Setting", (it) => it.name, "wide"],
     ["Value", (it) => element("span.data", it.value)],
     ["Source", (it) => (it.is_default ? faint("default") : badge("this topic", "topic"))],
+    ...(settingButton(view, settings[0]) ? [["Action", (it) => settingButton(view, it), "number"]] : []),
   ]);
 }

@@ -6,7 +6,7 @@ use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::Log;
-use milonga_console::{ConsoleServer, ConsoleSettings};
+use milonga_console::{ChangePolicy, ConsoleServer, ConsoleSettings};
 use milonga_frontend_server::listener::ClientListener;
 use serde_json::json;
 
@@ -37,10 +37,23 @@ struct ConsoleOptions {
     /// Listen address. Remote viewers need TLS, and a login or a certificate.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9750")]
     listen: SocketAddr,
+    /// The viewers who may send records, and change topics, keys and offsets, within their grants.
+    #[arg(long, value_name = "VIEWERS", default_value = "users")]
+    changes: ChangingViewers,
     #[command(flatten)]
     registry: RegistryFlag,
     #[command(flatten)]
     port: PortOptions,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum ChangingViewers {
+    /// The console only reads.
+    None,
+    /// Those with a login or a certificate.
+    Users,
+    /// Also anonymous ones, including all visitors of a proxy or a tunnel.
+    All,
 }
 
 impl FrontendRole for ConsoleOptions {
@@ -67,6 +80,11 @@ impl FrontendRole for ConsoleOptions {
     ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
         Box::pin(async move {
             let settings = ConsoleSettings {
+                changes: match self.changes {
+                    ChangingViewers::None => ChangePolicy::None,
+                    ChangingViewers::Users => ChangePolicy::Users,
+                    ChangingViewers::All => ChangePolicy::All,
+                },
                 schemas: self.registry.decoder(&log.host().clock),
             };
             let server = ConsoleServer::open(log, listener, settings).await;

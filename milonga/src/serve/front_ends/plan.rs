@@ -62,6 +62,14 @@ impl AskedFrontend {
         Ok(asked.collect())
     }
 
+    /// Lets anonymous viewers of a console make changes, as the other front ends of a cluster for
+    /// development let anonymous clients write.
+    pub(crate) fn allow_anonymous_changes(&mut self) {
+        if self.kind.name == "console" {
+            self.add_default("changes=all".to_owned());
+        }
+    }
+
     /// Adds an option, unless one of that name was given.
     fn add_default(&mut self, option: String) {
         if self.options.iter().all(|it| key_of(it) != key_of(&option)) {
