@@ -135,6 +135,20 @@ class ConsoleChecks:
             viewer.sees("tango-shoes")
             expect(viewer.main.get_by_text("Next page")).to_be_in_viewport()
 
+    def check_timeline_filters(self):
+        with self.viewer() as viewer:
+            events = viewer.main.get_by_role("listitem")
+            viewer.open("timeline")
+            viewer.enter("Key begins with", "/shop/config/")
+            expect(events).to_have_count(2)
+            viewer.enter("Or topic", "payments")
+            viewer.sees('"method":"card"', "free_from")
+            expect(viewer.main).not_to_contain_text("Carlos")
+            self.inspect(viewer, "laptop-filtered")
+            viewer.open(f"group?group={PRIVATE}")
+            viewer.click("In the timeline")
+            expect(events).to_have_count(1)
+
     def check_keyboard(self):
         for viewport in (LAPTOP, PHONE):
             with self.viewer(viewport=viewport) as viewer:

@@ -2,5 +2,6 @@
 
 mod changes;
 pub(crate) mod event;
+pub(crate) mod filter;
 pub(crate) mod outcomes;
 pub(crate) mod requests;

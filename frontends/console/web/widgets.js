@@ -21,6 +21,7 @@ const ERROR_TITLES = {
 
 export const link = (page, params, ...text) => element("a", { href: href(page, params) }, text);
 export const buttonLink = (url, text) => element("a.button", { href: url }, text);
+export const timelineButton = (filter) => buttonLink(href("timeline", filter), "In the timeline");
 export const positionLink = (position) => link("position", { position }, number(position));
 export const faint = (...text) => element("span.faint", text);
 export const note = (...text) => element("p.note", text);

@@ -19,6 +19,13 @@ pub struct TimelineQuery {
     pub revision: Option<i64>,
     /// The keyspace of etcd that has `revision`; `etcd` by default.
     pub keyspace: Option<String>,
+    /// Lists only events that change a key with this prefix, or concern `topic` or `group`. They
+    /// keep their other changes.
+    pub prefix: Option<String>,
+    /// The name of a topic, in any namespace. See `prefix`.
+    pub topic: Option<String>,
+    /// The name of a group, in any namespace. See `prefix`.
+    pub group: Option<String>,
     /// Also shows heartbeats, renewals, snapshots, junk and the like.
     pub housekeeping: bool,
     /// The cursor from the previous page.

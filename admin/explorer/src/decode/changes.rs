@@ -30,6 +30,8 @@ pub(super) struct ChangeList {
     pub(super) is_visible: bool,
     /// True once a change was added that is not housekeeping.
     pub(super) is_notable: bool,
+    /// The visible effects that the filter has matched.
+    pub(super) matches: usize,
     pub(super) unpacked_bytes: usize,
 }
 

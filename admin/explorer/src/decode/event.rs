@@ -10,6 +10,7 @@ use milonga_objects::users::Operation::Read;
 use milonga_wire::{Position, StreamId};
 
 use super::changes::{ChangeList, WriteFacts, change_of};
+use super::filter::SubjectFilter;
 use super::outcomes::{ObjectOutcomes, outcome_of, record_outcome};
 use crate::api::page::Blob;
 use crate::api::timeline::{Change, Event, Outcome};
@@ -23,6 +24,7 @@ pub(crate) struct EventDecoder<'a> {
     pub(crate) outcomes: ObjectOutcomes,
     /// Partitions that are no change feeds, or whose sources the viewer may read (AUTH-14).
     pub(crate) readable_partitions: BTreeSet<StreamId>,
+    pub(crate) filter: Option<SubjectFilter<'a>>,
     /// The changes to leave out of each event, those to show, and the bytes of their values.
     pub(crate) skip: usize,
     pub(crate) limit: usize,
@@ -43,6 +45,7 @@ impl<'a> EventDecoder<'a> {
             stream_names: BTreeMap::new(),
             outcomes: ObjectOutcomes::new(),
             readable_partitions: BTreeSet::new(),
+            filter: None,
             skip: 0,
             limit,
             bytes_max,
@@ -68,7 +71,19 @@ impl<'a> EventDecoder<'a> {
         })
     }
 
-    /// `None` if the viewer may see nothing of it.
+    /// False if the filter matches nothing of a write, whatever its outcome is.
+    pub(crate) fn may_match(&self, write: &RecordedWrite) -> bool {
+        let (Some(filter), Some(object)) = (self.filter, self.names.fed_by(write.stream)) else {
+            return self.filter.is_none();
+        };
+        requested(object, write).iter().any(|it| {
+            // Only replay tells the keys that the end of a lease deletes.
+            let is_vague = matches!(it.subject, Subject::Lease(_)) && !it.is_housekeeping;
+            is_vague && filter.has_keys() || filter.matches(object, it)
+        })
+    }
+
+    /// `None` if the viewer may see nothing of it, or nothing that the filter matches.
     pub(crate) fn decode(
         &mut self,
         entry: &Entry,
@@ -119,7 +134,8 @@ impl<'a> EventDecoder<'a> {
             | EntryKind::Unknown => None,
         };
 
-        (list.is_visible || self.viewer.sees_all()).then(|| Event {
+        let is_wanted = list.matches > 0 || self.filter.is_none();
+        (is_wanted && (list.is_visible || self.viewer.sees_all())).then(|| Event {
             position: entry.position.0,
             time_ms: entry.time_ms(),
             term,
@@ -183,7 +199,10 @@ impl<'a> EventDecoder<'a> {
                 match object.scope {
                     _ if viewer.sees_all() || effect.value.is_none() => list.add(&facts, effect),
                     ObjectScope::Topic { .. }
-                        if !self.readable_partitions.contains(&write.stream) => {}
+                        if !self.readable_partitions.contains(&write.stream) =>
+                    {
+                        continue;
+                    }
                     // A reader of a key gets only the values that it has had.
                     ObjectScope::Keyspace if verdict.0 != Outcome::Applied => {
                         list.add(
@@ -196,6 +215,8 @@ impl<'a> EventDecoder<'a> {
                     }
                     _ => list.add(&facts, effect),
                 }
+                list.matches +=
+                    usize::from(self.filter.is_some_and(|it| it.matches(object, effect)));
             }
         }
 

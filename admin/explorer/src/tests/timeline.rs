@@ -426,3 +426,42 @@ async fn a_key_its_record_its_offset_and_its_change_feed_are_one_event() {
         "the idle partitions of the feed are left out"
     );
 }
+
+/// The end of a lease names no key, and a range only its first. EXPLORE-1: a filter on a hidden
+/// key must not tell which transactions have changed it.
+#[tokio::test(start_paused = true)]
+async fn a_filter_lists_the_events_with_a_visible_change_of_its_subjects() {
+    let world = World::new();
+    let (etcd, mut kafka) = (world.etcd().await, KafkaClient::start(&world.log).await);
+    for topic in ["t", "u"] {
+        kafka.create(topic, 1).await;
+        kafka.produce(topic, 0, &["x"]).await;
+        kafka.commit(&format!("{topic}-readers"), topic, 1).await;
+    }
+    etcd.grant(7).await;
+    etcd.put("k/leased", "1", 7).await;
+    etcd.call("lease/revoke", json!({"ID": 7})).await;
+    etcd.put("other", "2", 0).await;
+    let both = StoreTransaction::new().put("k/a", "3").put("other", "4");
+    Store::new(&world.log).transact(&both).await.unwrap();
+    etcd.delete("a", "l").await;
+    let limited = world
+        .user("ann", &[allow(Operation::Read, ResourceKind::Key, "other")])
+        .await;
+
+    for (rights, mut query, expected) in [
+        (&world.root, json!({"prefix": "k/"}), 4),
+        (&world.root, json!({"topic": "t"}), 3),
+        (&world.root, json!({"group": "u-readers"}), 1),
+        (
+            &world.root,
+            json!({"prefix": "other", "group": "u-readers"}),
+            3,
+        ),
+        (&limited, json!({"prefix": "k/"}), 0),
+    ] {
+        query["limit"] = 1.into();
+        let events = list!(world, rights, timeline, query);
+        assert_eq!(events.len(), expected, "{query}: {:?}", lines(&events));
+    }
+}

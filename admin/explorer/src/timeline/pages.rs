@@ -15,6 +15,7 @@ use crate::api::error::{Answer, ExploreError};
 use crate::api::page::Order;
 use crate::api::timeline::{Event, PositionQuery, TimelinePage, TimelineQuery};
 use crate::decode::event::EventDecoder;
+use crate::decode::filter::SubjectFilter;
 use crate::inquiry::Inquiry;
 use crate::paging::{
     NESTED_MAX, SCAN_BYTES_MAX, VALUE_BYTES_MAX, decode_cursor, encode_cursor, limit_of, sizes_of,
@@ -64,6 +65,7 @@ impl Inquiry {
         let mut scan = LogScan::new(self.log(), span, is_forward);
         let mut decoder =
             EventDecoder::new(&self.viewer, &self.names, (NESTED_MAX, VALUE_BYTES_MAX));
+        decoder.filter = SubjectFilter::of(query);
         let mut entries = self.select(query, &mut scan, &mut decoder).await?;
         self.find_outcomes(&mut decoder, &mut entries, time).await?;
 
@@ -174,6 +176,8 @@ impl Inquiry {
                 decoder
                     .decode(&entry, content.as_ref())
                     .is_some_and(|it| query.housekeeping || !it.is_housekeeping)
+            } else if !writes.iter().any(|it| decoder.may_match(it)) {
+                false
             } else {
                 query.housekeeping && self.viewer.sees_all()
                     || writes

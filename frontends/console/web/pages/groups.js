@@ -4,7 +4,7 @@ import { element } from "../dom.js";
 import { count, number } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { withSource } from "../sources.js";
-import { emptyState, facts, faint, heading, lines, link, pagedTable, section, stateBadge, withBar } from "../widgets.js";
+import { emptyState, facts, faint, heading, lines, link, pagedTable, section, stateBadge, timelineButton, withBar } from "../widgets.js";
 import { resetGroupButton } from "./topic-changes.js";
 
 export function groupsPage(view) {
@@ -30,7 +30,7 @@ export function groupList(view, query) {
 export function groupPage(view) {
   const { namespace } = view.params;
   let firstTopic = null;
-  const actions = resetGroupButton(view, () => firstTopic);
+  const actions = [timelineButton({ group: view.params.group }), resetGroupButton(view, () => firstTopic)];
   return [heading(view.params.group, { parent: link("groups", { namespace }, "Groups"), actions }), view.follow(async () => {
     const { group, members, offsets } = await view.get("api/group");
     firstTopic = offsets.items[0]?.topic;

@@ -7,7 +7,7 @@ import { filters, searchField } from "../forms.js";
 import { hrefWith } from "../route.js";
 import { withSource } from "../sources.js";
 import { keyLink, preview, valueViewer } from "../values.js";
-import { emptyState, facts, heading, link, note, pagedTable, positionLink, section, stateBadge } from "../widgets.js";
+import { emptyState, facts, heading, link, note, pagedTable, positionLink, section, stateBadge, timelineButton } from "../widgets.js";
 import { keyButtons, newKeyButton } from "./key-changes.js";
 
 export const leaseLink = (keyspace, lease) => lease && link("lease", { keyspace, lease }, element("span.data", lease));
@@ -39,7 +39,7 @@ export function keyPage(view) {
   const query = { keyspace, key, key_base64 };
   const parent = link("keys", { keyspace }, `Keys of ${keyspace ?? "etcd"}`);
   const actions = element("div.buttons");
-  return [heading(key ?? (key_base64 ? "A binary key" : "The empty key"), { parent, actions }), view.load(async () => {
+  return [heading(key ?? (key_base64 ? "A binary key" : "The empty key"), { parent, actions: [key && timelineButton({ prefix: key }), actions] }), view.load(async () => {
     const { exists, history, compacted } = await view.get("api/key", { ...query, cursor });
     const [shown] = (await view.get("api/key", { ...query, revision, whole: true })).history.items;
     // Only the keys of maps have positions.

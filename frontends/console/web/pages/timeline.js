@@ -2,7 +2,7 @@
 
 import { element } from "../dom.js";
 import { count, dateTime, number } from "../format.js";
-import { checkField, filters, numberField, orderField, timeField } from "../forms.js";
+import { checkField, filters, numberField, orderField, searchField, timeField } from "../forms.js";
 import { href, hrefWith } from "../route.js";
 import { isLive, liveButton, tail } from "../tail.js";
 import { keyLink, preview, valueViewer } from "../values.js";
@@ -19,7 +19,9 @@ export function timelinePage(view) {
   const { params } = view;
   const hasStart = params.from || params.time_ms || params.revision || params.order;
   const query = { ...params, from: hasStart ? params.from : params.at };
+  const isFiltered = params.prefix || params.topic || params.group;
   const fields = [
+    element("div.subjects", searchField("prefix", "Key begins with"), searchField("topic", "Or topic"), searchField("group", "Or group")),
     numberField("from", "From position", "any"),
     timeField("time_ms", "From time"),
     orderField(),
@@ -35,7 +37,9 @@ export function timelinePage(view) {
       const drawNew = (events) => draw(dropRepeats(list, events));
       const gaps = trimNote(part.has_trimmed);
       if (isLive(view)) return [tail(view, { path: "api/timeline", query, cursor: part.tail, list, draw: drawNew }), gaps, list];
-      const empty = emptyState("No changes here", "Changes that you may see appear once they are written. Try `milonga kv put colour red`.");
+      const empty = emptyState("No changes here", isFiltered
+        ? "None that you may see fits. Topics and groups need their whole names, and upper and lower case differ."
+        : "Changes that you may see appear once they are written. Try `milonga kv put colour red`.");
       return [
         gaps,
         part.items.length > 0 ? list : emptyPart(part, empty),

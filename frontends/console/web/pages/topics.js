@@ -6,7 +6,7 @@ import { bytes, number } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { href } from "../route.js";
 import { withSource } from "../sources.js";
-import { badge, emptyState, facts, faint, heading, link, pagedTable, positionLink, table, tabs, withBar } from "../widgets.js";
+import { badge, emptyState, facts, faint, heading, link, pagedTable, positionLink, table, tabs, timelineButton, withBar } from "../widgets.js";
 import { groupList } from "./groups.js";
 import { recordList } from "./records.js";
 import { createTopicButton, sendRecordButton, settingButton } from "./topic-changes.js";
@@ -40,7 +40,7 @@ export function topicPage(view) {
   const actions = element("div.buttons");
   return [heading(topic, { parent: link("topics", { namespace }, "Topics"), actions }), view.load(async () => {
     const found = await view.get("api/topic", { namespace, topic, limit: 1 });
-    fill(actions, sendRecordButton(view, found.topic));
+    fill(actions, timelineButton({ topic }), sendRecordButton(view, found.topic));
     return [
       facts({
         Partitions: number(found.topic.partitions),
