@@ -18,6 +18,19 @@ from playwright.sync_api import expect
 PASSWORD = "a long pass phrase"
 REVOCATION_MS = 5000
 TAIL_ROWS_MAX = 200
+# The lines of an element, as they are laid out.
+LINES = """(element) => {
+  const lines = new Map(), range = new Range();
+  for (const text of [...element.childNodes].filter((it) => it instanceof Text)) {
+    for (let at = 0; at < text.length; at += 1) {
+      range.setStart(text, at);
+      range.setEnd(text, at + 1);
+      const { bottom } = range.getBoundingClientRect();
+      lines.set(bottom, (lines.get(bottom) ?? "") + text.data[at]);
+    }
+  }
+  return [...lines.values()];
+}"""
 
 # The name of a page, its route, and a text that it must show.
 PAGES = [
@@ -149,6 +162,22 @@ class ConsoleChecks:
             viewer.click("In the timeline")
             expect(events).to_have_count(1)
 
+    def check_long_keys(self):
+        """A long value squeezes no key, and its lines end between its fields."""
+        key = "/registry/deployments/checkout/payments-gateway"
+        fields = [f'"field_number_{number}":"accepted"' for number in range(5)]
+        self.shop.etcd.put({key.encode(): f"{{{','.join(fields)}}}".encode()})
+        with self.viewer() as viewer:
+            viewer.open("keys")
+            viewer.click("/registry/")
+            viewer.click("deployments/")
+            self.inspect(viewer, "laptop-folder")
+            assert viewer.rows.locator("[data-title=Key] .data").evaluate(LINES) == [key]
+            *upper, _ = viewer.rows.locator("[data-title=Value] .data").evaluate(LINES)
+            assert upper and all(it.endswith(",") for it in upper), upper
+            viewer.click("All keys")
+            viewer.sees("/shop/config")
+
     def check_keyboard(self):
         for viewport in (LAPTOP, PHONE):
             with self.viewer(viewport=viewport) as viewer:
@@ -256,7 +285,7 @@ class ConsoleChecks:
         with self.viewer() as operator:
             operator.open("topics")
             staff_order = json.loads(clerk.fetch("api/records?topic=orders&search=staff")[1])["items"][0]["position"]
-            filtered = ["topics", "groups", "keyspaces", "keys", "leases", "locks", "streams?all=true"]
+            filtered = ["topics", "groups", "keyspaces", "keys", "folders", "leases", "locks", "streams?all=true"]
             filtered += [
                 f"{it}={staff_order}" for it in ("position?position", "keys?at", "timeline?housekeeping=true&from")
             ]

@@ -20,7 +20,7 @@ use crate::api::kafka::{
 use crate::api::keys::{
     KeyPage, KeyQuery, KeyRow, KeysQuery, LeaseQuery, LeaseRow, LeasesQuery, LockRow, LocksQuery,
 };
-use crate::api::page::Page;
+use crate::api::page::{Blob, Page};
 use crate::api::streams::{SourceRow, SourcesQuery, StreamsQuery};
 use crate::api::timeline::{Event, PositionQuery, TimelinePage, TimelineQuery};
 use crate::api::users::{UsersPage, UsersQuery};
@@ -141,6 +141,16 @@ impl Explorer {
             inquiry
                 .keyspace(query.keyspace.as_deref())?
                 .keys(&query)
+                .await
+        })
+    }
+
+    /// Lists the folders just below a prefix that have keys which the viewer may read.
+    pub fn folders(&self, rights: &Rights, query: KeysQuery) -> PendingAnswer<'_, Page<Blob>> {
+        self.run(rights, query.at, |inquiry| async move {
+            inquiry
+                .keyspace(query.keyspace.as_deref())?
+                .folders(&query)
                 .await
         })
     }

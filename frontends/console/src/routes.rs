@@ -41,6 +41,7 @@ pub(crate) fn route_table() -> Vec<(&'static str, AccessRule, MethodRouter<Conso
         ("/api/group", Data, explore(Explorer::group)),
         ("/api/keyspaces", Data, explore(Explorer::keyspaces)),
         ("/api/keys", Data, explore(Explorer::keys)),
+        ("/api/folders", Data, explore(Explorer::folders)),
         ("/api/key", Data, explore(Explorer::key)),
         ("/api/leases", Data, explore(Explorer::leases)),
         ("/api/lease", Data, explore(Explorer::lease)),

@@ -13,6 +13,16 @@ const DEPTH_MAX = 20;
 const REASONS_MAX = 3;
 const FORMAT_NAMES = { avro: "Avro", protobuf: "Protobuf", json: "JSON Schema" };
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g;
+const AFTER_COMMA = /(?<=,)(?=["{[])/;
+const AFTER_SLASH = /(?<=[^/]\/)/;
+const BREAKS_MAX = 12;
+
+// Lets lines break at these places, so that they need not break within a word.
+function breakable(text, places) {
+  const parts = text.split(places);
+  const rest = parts.splice(BREAKS_MAX).join("");
+  return [parts.map((part, index) => [index > 0 && element("wbr"), part]), rest];
+}
 
 const hex = (data) => Array.from(data, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
@@ -30,7 +40,8 @@ export function preview(blob) {
     const data = bytesOf(blob);
     return element("span.data.binary", hex(data.subarray(0, PREVIEW_BYTES)), data.length > PREVIEW_BYTES && "…");
   }
-  return element("span.data", blob.text.slice(0, PREVIEW_CHARACTERS), (blob.is_cut || blob.text.length > PREVIEW_CHARACTERS) && "…");
+  const shown = breakable(blob.text.slice(0, PREVIEW_CHARACTERS), AFTER_COMMA);
+  return element("span.data", shown, (blob.is_cut || blob.text.length > PREVIEW_CHARACTERS) && "…");
 }
 
 export const previewText = (text) => preview(text == null ? null : { text, size: text.length });
@@ -46,8 +57,8 @@ const undecoded = ({ schema, error }) => `Bytes that name schema ${schema} are n
 const schemaName = ({ format, name, schema }) => [FORMAT_NAMES[format], name, `schema ${schema}`].filter(Boolean).join(" · ");
 
 export function keyLink(keyspace, key, params = {}) {
-  if (key.is_cut) return preview(key);
-  return link("key", { keyspace, key: key.text, key_base64: key.base64, ...params }, preview(key));
+  const whole = key.text ? element("span.data", breakable(key.text, AFTER_SLASH), key.is_cut && "…") : preview(key);
+  return key.is_cut ? whole : link("key", { keyspace, key: key.text, key_base64: key.base64, ...params }, whole);
 }
 
 // A whole value, with a choice of formats.

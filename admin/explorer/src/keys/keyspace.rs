@@ -1,5 +1,7 @@
 //! The lists of keys and leases.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use milonga_objects::inspect::read_value;
 use milonga_objects::map::{MapState, MapValue};
@@ -18,7 +20,7 @@ use crate::paging::{
 use crate::viewer::Viewer;
 
 /// Keys that one page examines. Deleted ones stay until a compaction.
-const SCANNED_KEYS_MAX: usize = 100_000;
+pub(super) const SCANNED_KEYS_MAX: usize = 100_000;
 
 /// A keyspace or a map, for one query.
 pub(crate) struct OpenKeyspace<'a> {
@@ -112,27 +114,40 @@ impl OpenKeyspace<'_> {
         let mut items = vec![];
         let mut scanned = 0;
 
-        while let Some(found) = store
-            .first_key(&first)
-            .filter(|it| it.key.starts_with(prefix))
-        {
-            first = [&found.key, &[0][..]].concat();
-            if !self.viewer.sees_key(&found.key) {
-                let Some(boundary) = boundaries.range::<Vec<u8>, _>(&first..).next() else {
-                    break;
-                };
-                first.clone_from(boundary);
-            } else if scanned == SCANNED_KEYS_MAX || items.len() == limit && found.value.is_some() {
+        while let Some(found) = self.first_visible(store, prefix, first, &boundaries) {
+            if scanned == SCANNED_KEYS_MAX || items.len() == limit && found.value.is_some() {
                 return Page {
                     items,
                     next: Some(encode_cursor(&found.key)),
                 };
-            } else {
-                scanned += 1;
-                items.extend(found.value.is_some().then_some(found));
             }
+
+            first = [&found.key, &[0][..]].concat();
+            scanned += 1;
+            items.extend(found.value.is_some().then_some(found));
         }
         Page { items, next: None }
+    }
+
+    /// The first key from `first` on that has `prefix`, and that the viewer may see. It may be
+    /// deleted. `boundaries` are those of the viewer's grants.
+    pub(super) fn first_visible(
+        &self,
+        store: &dyn KeyStore,
+        prefix: &[u8],
+        mut first: Vec<u8>,
+        boundaries: &BTreeSet<Vec<u8>>,
+    ) -> Option<StoredVersion> {
+        loop {
+            let found = store
+                .first_key(&first)
+                .filter(|it| it.key.starts_with(prefix))?;
+            if self.viewer.sees_key(&found.key) {
+                return Some(found);
+            }
+            let after = [&found.key, &[0][..]].concat();
+            first.clone_from(boundaries.range(after..).next()?);
+        }
     }
 
     pub(super) fn is_map(&self) -> bool {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use milonga_objects::users::{Operation, ResourceKind};
 use milonga_objects::{Lock, Map, RetentionPolicy};
 use serde_json::json;
 
-use super::world::{World, lines, texts};
+use super::world::{World, allow, lines, texts};
 use crate::{ExploreError, KeyRow, Outcome};
 
 fn values(rows: &[KeyRow]) -> String {
@@ -222,4 +223,36 @@ async fn a_copy_that_is_far_behind_starts_from_a_newer_snapshot() {
         .damage(world.cluster.layout().units[0].name.as_str(), skipped.0);
 
     assert_eq!(values(&list!(world, keys, {"keyspace": "m"})), "2");
+}
+
+/// EXPLORE-1. `/a0` is the first key after the folder `/a/`.
+#[tokio::test(start_paused = true)]
+async fn a_folder_is_listed_once_if_it_has_a_visible_key() {
+    let world = World::new();
+    let etcd = world.etcd().await;
+    for key in [
+        "/a/1",
+        "/a/x/2",
+        "/a/y/3",
+        "/a0/4",
+        "/b",
+        "/deleted/5",
+        "c/6",
+    ] {
+        etcd.put(key, "", 0).await;
+    }
+    etcd.delete("/deleted/5", "").await;
+    let limited = world
+        .user("ann", &[allow(Operation::Read, ResourceKind::Key, "/a/y")])
+        .await;
+
+    for (rights, prefix, expected) in [
+        (&world.root, "", "/a/ /a0/ c/"),
+        (&world.root, "/a/", "/a/x/ /a/y/"),
+        (&limited, "", "/a/"),
+        (&limited, "/a/", "/a/y/"),
+    ] {
+        let folders = list!(world, rights, folders, {"prefix": prefix, "limit": 1});
+        assert_eq!(texts(&folders, |it| Some(it)), expected);
+    }
 }

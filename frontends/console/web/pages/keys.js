@@ -7,7 +7,7 @@ import { filters, searchField } from "../forms.js";
 import { hrefWith } from "../route.js";
 import { withSource } from "../sources.js";
 import { keyLink, preview, valueViewer } from "../values.js";
-import { emptyState, facts, heading, link, note, pagedTable, positionLink, section, stateBadge, timelineButton } from "../widgets.js";
+import { emptyState, facts, faint, heading, link, note, pagedTable, positionLink, section, stateBadge, timelineButton } from "../widgets.js";
 import { keyButtons, newKeyButton } from "./key-changes.js";
 
 export const leaseLink = (keyspace, lease) => lease && link("lease", { keyspace, lease }, element("span.data", lease));
@@ -17,6 +17,7 @@ export function keysPage(view) {
   const offerChanges = (source) => fill(actions, source?.kind !== "map" && newKeyButton(view, source?.name ?? view.params.keyspace));
   return [heading("Keys", { actions }), withSource(view, "keyspace", (query, sourceField) => [
     filters([sourceField, searchField("prefix", "Key begins with", "case-sensitive")]),
+    view.load(async () => folderLinks(query.prefix ?? "", await view.get("api/folders", { ...query, cursor: null }))),
     view.load(async () => {
       const advice = query.prefix ? "No key that you may see begins with this. The search is case-sensitive." : "There are none here that you may see.";
       return pagedTable(await view.list("api/keys", query), keyColumns(query.keyspace), emptyState("No keys", advice));
@@ -24,9 +25,21 @@ export function keysPage(view) {
   ], offerChanges), readOnlyNote(view)];
 }
 
+// The folders around a prefix, and those just below it.
+function folderLinks(prefix, { items, next }) {
+  const url = (path) => hrefWith({ prefix: path });
+  const names = prefix.match(/[^][^/]*\/?/g) ?? [];
+  const around = names.map((name, rank) => element("a.data", { href: url(names.slice(0, rank + 1).join("")) }, name));
+  const below = items.filter((it) => it.text != null && !it.is_cut)
+    .map(({ text }) => element("a.button.folder", { href: url(text) }, text.slice(prefix.length)));
+  return (prefix || below.length > 0) && element("nav.buttons", { "aria-label": "Folders" },
+    element("a", { href: url(null) }, "All keys"), around.length > 0 && element("span", around), below,
+    next && faint("There may be more. Enter the beginning of a key."));
+}
+
 export function keyColumns(keyspace) {
   return [
-    ["Key", (it) => keyLink(keyspace, it.key), "wide"],
+    ["Key", (it) => keyLink(keyspace, it.key), "wide long-key"],
     ["Value", (it) => preview(it.value), "wide"],
     ["Size", (it) => bytes(it.value?.size), "number"],
     ["Revision", (it) => revisionLink(keyspace, it), "number"],

@@ -48,7 +48,7 @@ function recordColumns({ namespace, topic }) {
     ["Offset", (it) => element("a", { href: url(it) }, number(it.offset)), "number"],
     ["Position", (it) => positionLink(it.position), "number"],
     ["Time", (it) => dateTime(it.time_ms), "time"],
-    ["Key", (it) => preview(it.key)],
+    ["Key", (it) => preview(it.key), "short-key"],
     ["Value", (it) => [
       ["open", "aborted"].includes(it.transaction) && [stateBadge(it.transaction), " "],
       element("a.quiet", { href: url(it), tabindex: -1 }, preview(it.value)),
