@@ -178,6 +178,17 @@ class ConsoleChecks:
             viewer.click("All keys")
             viewer.sees("/shop/config")
 
+    def check_topic_list(self):
+        self.cluster.run("topic", "create", "stock", "--changes", "map:shop", "--set", "retention.ms=3600000")
+        with self.viewer() as viewer:
+            viewer.open("topics")
+            expect(viewer.rows.filter(has_text="oddities").locator("[data-title=Records]")).to_have_text("6")
+            expect(viewer.rows.filter(has_text="stock").locator("[data-title=Retention]")).to_contain_text("1 h")
+            self.inspect(viewer, "laptop-feed")
+            viewer.click("map:shop")
+            viewer.sees("order/1041")
+        self.cluster.run("topic", "delete", "stock")
+
     def check_keyboard(self):
         for viewport in (LAPTOP, PHONE):
             with self.viewer(viewport=viewport) as viewer:

@@ -33,8 +33,8 @@ mod viewer;
 pub use api::error::ExploreError;
 pub use api::kafka::{
     Assignment, GroupPage, GroupQuery, GroupRow, GroupsQuery, MemberRow, OffsetRow, PartitionRow,
-    RecordHeader, RecordRow, RecordsPage, RecordsQuery, Setting, TopicPage, TopicQuery, TopicRow,
-    TopicsQuery, TransactionState,
+    RecordHeader, RecordRow, RecordsPage, RecordsQuery, Setting, TopicDetails, TopicPage,
+    TopicQuery, TopicRetention, TopicRow, TopicTotals, TopicsQuery, TransactionState,
 };
 pub use api::keys::{
     KeyPage, KeyQuery, KeyRow, KeysQuery, LeaseQuery, LeaseRow, LeasesQuery, LockClaim, LockRow,

@@ -38,6 +38,7 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     embed!("/pages/streams.js"),
     embed!("/pages/timeline.js"),
     embed!("/pages/topic-changes.js"),
+    embed!("/pages/topic-facts.js"),
     embed!("/pages/topics.js"),
     embed!("/pages/users.js"),
 ];

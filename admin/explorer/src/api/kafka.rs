@@ -12,6 +12,8 @@ pub struct TopicsQuery {
     pub namespace: Option<String>,
     /// A part of the name.
     pub filter: Option<String>,
+    /// Adds [`TopicRow::details`], which loads partitions.
+    pub details: bool,
     /// Shows the state just after this position, instead of the present.
     pub at: Option<u64>,
     /// The cursor from the previous page.
@@ -31,6 +33,42 @@ pub struct TopicRow {
     pub created: u64,
     /// The bytes of one copy, a few seconds ago; `None` for a past state.
     pub bytes: Option<u64>,
+    /// Its totals and main settings, if the query has asked for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub details: Option<TopicDetails>,
+}
+
+/// The totals and the main settings of a topic.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize)]
+pub struct TopicDetails {
+    /// `None` if that takes too many partitions, or one cannot be read.
+    pub totals: Option<TopicTotals>,
+    /// `None` without the right to see its settings.
+    pub retention: Option<TopicRetention>,
+    /// The source of a change feed. It needs the same right.
+    pub source: Option<String>,
+}
+
+/// The sums over the partitions of a topic. The markers of transactions have offsets, too.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
+pub struct TopicTotals {
+    /// The offsets that are kept, including those that a compaction has emptied.
+    pub kept: u64,
+    /// The offsets that were ever written.
+    pub written: u64,
+    /// The bytes of the batches that are kept.
+    pub bytes: u64,
+}
+
+/// The rules by which a topic deletes records.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+pub struct TopicRetention {
+    /// True if it keeps only the newest record of each key.
+    pub is_compacted: bool,
+    /// The age at which records are deleted, if any.
+    pub age_ms: Option<u64>,
+    /// The size of a partition beyond which they are deleted, if any.
+    pub partition_bytes: Option<u64>,
 }
 
 /// One topic, with a page of its partitions.
@@ -41,6 +79,8 @@ pub struct TopicQuery {
     pub namespace: Option<String>,
     /// Its name.
     pub topic: String,
+    /// Adds [`TopicRow::details`], which loads partitions.
+    pub details: bool,
     /// Shows the state just after this position, instead of the present.
     pub at: Option<u64>,
     /// The cursor from the previous page.

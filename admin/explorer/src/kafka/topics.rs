@@ -71,7 +71,7 @@ impl OpenNamespace<'_> {
         });
         let Page { items, next } = page.await?;
         Ok(Page {
-            items: self.topic_rows(items).await,
+            items: self.topic_rows(items, query.details).await?,
             next,
         })
     }
@@ -105,7 +105,7 @@ impl OpenNamespace<'_> {
         };
 
         Ok(TopicPage {
-            topic: self.topic_rows(vec![topic]).await.remove(0),
+            topic: self.topic_rows(vec![topic], query.details).await?.remove(0),
             settings,
             partitions,
         })
@@ -176,8 +176,12 @@ impl OpenNamespace<'_> {
         })
     }
 
-    /// Sizes come from the log units, so no partition is loaded for them.
-    async fn topic_rows(&self, topics: Vec<TopicInfo>) -> Vec<TopicRow> {
+    /// Sizes come from the log units, so partitions are loaded only for details.
+    async fn topic_rows(&self, topics: Vec<TopicInfo>, has_details: bool) -> Answer<Vec<TopicRow>> {
+        let mut details = self
+            .details(if has_details { &topics } else { &[] })
+            .await?
+            .into_iter();
         let survey = match self.inquiry.at {
             None => self.inquiry.survey().await.ok(),
             Some(_) => None,
@@ -194,8 +198,9 @@ impl OpenNamespace<'_> {
                 partitions: topic.partitions,
                 created: topic.created.0,
                 bytes,
+                details: details.next(),
             }
         };
-        topics.into_iter().map(row).collect()
+        Ok(topics.into_iter().map(row).collect())
     }
 }

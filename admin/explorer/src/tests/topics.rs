@@ -268,3 +268,36 @@ async fn groups_of_all_kinds_have_members_and_lag() {
     }
     assert_eq!(list!(world, groups, {"topic": "t"}).len(), 3);
 }
+
+/// EXPLORE-1, EXPLORE-4. The source of a feed is one of its settings.
+#[tokio::test(start_paused = true)]
+async fn details_sum_up_few_partitions_and_need_the_right_to_settings() {
+    let (world, mut kafka) = with_topic(2).await;
+    kafka.create("many", 1_000).await;
+    kafka.create_feed("feed", "etcd:/a/").await;
+    kafka.produce("t", 0, &["a", "b"]).await;
+    kafka.produce("t", 1, &["c"]).await;
+    let limited = world
+        .user(
+            "ann",
+            &[allow(Operation::Describe, ResourceKind::Topic, "feed")],
+        )
+        .await;
+
+    let all = list!(world, topics, {"details": true});
+    let partitions = ask!(world, topic, {"topic": "t"}).partitions.items;
+    let hidden = list!(world, &limited, topics, {"details": true});
+
+    let [feed, many, plain] = [0, 1, 2].map(|it| all[it].details.clone().unwrap());
+    let totals = plain.totals.unwrap();
+    assert_eq!(
+        (totals.kept, totals.bytes),
+        (3, partitions[0].bytes + partitions[1].bytes)
+    );
+    assert_eq!(
+        (many.totals, feed.source.as_deref()),
+        (None, Some("etcd:/a/"))
+    );
+    let hidden = hidden[0].details.clone().unwrap();
+    assert_eq!((hidden.source, hidden.retention), (None, None));
+}

@@ -10,6 +10,7 @@ import { badge, emptyState, facts, faint, heading, link, pagedTable, positionLin
 import { groupList } from "./groups.js";
 import { recordList } from "./records.js";
 import { createTopicButton, sendRecordButton, settingButton } from "./topic-changes.js";
+import { recordCount, retentionText, sizeOf, sourceLink, topicLink } from "./topic-facts.js";
 
 const TABS = [
   ["records", "Records", recordList],
@@ -22,13 +23,14 @@ export function topicsPage(view) {
   return [heading("Topics", { actions: createTopicButton(view) }), withSource(view, "namespace", (query, sourceField) => [
     filters([sourceField, searchField("filter", "Name contains")]),
     view.load(async () => {
-      const part = await view.list("api/topics", query);
-      const most = Math.max(...part.items.map((it) => it.bytes));
+      const part = await view.list("api/topics", { ...query, details: true });
+      const most = Math.max(...part.items.map(sizeOf));
       return pagedTable(part, [
-        ["Topic", (it) => link("topic", { namespace: query.namespace, topic: it.name }, it.name), "wide"],
+        ["Topic", (it) => topicLink(query.namespace, it), "wide"],
         ["Partitions", (it) => number(it.partitions), "number"],
-        ["Size", (it) => (it.bytes == null ? null : withBar(bytes(it.bytes), it.bytes, most)), "number"],
-        ["Created at position", (it) => positionLink(it.created), "number"],
+        ["Records", recordCount, "number"],
+        ["Size", (it) => (sizeOf(it) == null ? null : withBar(bytes(sizeOf(it)), sizeOf(it), most)), "number"],
+        ["Retention", retentionText],
       ], emptyState("No topics", query.filter ? "No topic that you may see has this in its name." : "Create one, or ask for a grant."));
     }),
   ]), readOnlyNote(view)];
@@ -39,13 +41,15 @@ export function topicPage(view) {
   const [current, , draw] = TABS.find(([name]) => name === tab) ?? TABS[0];
   const actions = element("div.buttons");
   return [heading(topic, { parent: link("topics", { namespace }, "Topics"), actions }), view.load(async () => {
-    const found = await view.get("api/topic", { namespace, topic, limit: 1 });
-    fill(actions, timelineButton({ topic }), sendRecordButton(view, found.topic));
+    const found = await view.get("api/topic", { namespace, topic, limit: 1, details: true });
+    fill(actions, timelineButton({ topic }), !found.topic.details.source && sendRecordButton(view, found.topic));
     return [
       facts({
         Partitions: number(found.topic.partitions),
-        "Size of one copy": found.topic.bytes == null ? null : link("streams", { filter: topic }, bytes(found.topic.bytes)),
-        Cleanup: found.settings?.find((it) => it.name === "cleanup.policy")?.value,
+        Records: recordCount(found.topic),
+        "Size of one copy": sizeOf(found.topic) == null ? null : link("streams", { filter: topic }, bytes(sizeOf(found.topic))),
+        Retention: retentionText(found.topic),
+        "Change feed of": sourceLink(found.topic),
         "Created at position": positionLink(found.topic.created),
       }),
       tabs("Parts of the topic", TABS.map(([name, label]) => [label, href("topic", { namespace, topic, tab: name }), name === current])),
