@@ -28,6 +28,7 @@ mod object;
 pub mod offline;
 mod outcome;
 mod pin;
+mod progress;
 mod retry;
 mod store;
 pub(crate) mod stored;
@@ -45,6 +46,7 @@ pub use self::outcome::{
     BackupError, BackupNotice, MissingRecords, OfflineBackupError, OfflineBackupNotice,
     OpenBackupError, StoreError,
 };
+pub use self::progress::{BackupProgress, read_progress};
 pub use self::retry::with_read_retries;
 pub use self::store::{BackupStore, Creation, SharedStore, StoreFuture};
 pub use self::stored::RestoreTarget;

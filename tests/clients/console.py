@@ -11,6 +11,7 @@ import subprocess
 from pathlib import Path
 
 from console_shop import MARKUP, PRIVATE, Shop
+from harness import wait_until
 from harness.browser import LAPTOP, PHONE, Viewer, chromium
 from harness.cluster import Cluster
 from playwright.sync_api import expect
@@ -255,6 +256,23 @@ class ConsoleChecks:
             viewer.page.route(re.compile("api/timeline"), lambda route: route.fulfill(json=repeated))
             viewer.sees("sent again")
             assert viewer.main.get_by_text("Osvaldo").count() == 1
+
+    def check_overview(self):
+        backup = self.cluster.home / "backup"
+        with self.viewer(self.cluster.add_front_end("console", "--backup", backup)) as viewer:
+            viewer.open("overview")
+            viewer.sees("has no finished backup")
+            expect(viewer.main.locator("[data-title=Group]").first).to_have_text("billing")
+            self.cluster.run("cluster", "backup", backup)
+            self.shop.kafka.create("clicks", 1)
+
+            def is_busiest():
+                self.shop.produce("clicks", [(None, "click")])
+                return viewer.main.locator("[data-title=Topic]").first.inner_text() == "clicks"
+
+            wait_until(is_busiest, 60, "the rate of a small topic")
+            viewer.sees("s old")
+            self.inspect(viewer, "laptop-activity")
 
     def check_other_sites(self):
         for headers, status in [({}, 200), ({"Host": "evil.example"}, 403), ({"Origin": "http://evil.example"}, 403)]:

@@ -27,6 +27,7 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     embed!("/values.js"),
     embed!("/view.js"),
     embed!("/widgets.js"),
+    embed!("/pages/activity.js"),
     embed!("/pages/cluster.js"),
     embed!("/pages/groups.js"),
     embed!("/pages/key-changes.js"),

@@ -11,6 +11,7 @@ use milonga_host::sync::{Mutex, watch};
 use milonga_objects::Objects;
 use tokio::sync::Semaphore;
 
+use crate::backup::BackupReader;
 use crate::browser::SessionCookie;
 use crate::changes::Editor;
 use crate::permits::{AnswerMemory, RequestPermits};
@@ -28,6 +29,7 @@ pub(crate) struct ConsoleState {
     pub(crate) clock: Clock,
     pub(crate) explorer: Explorer,
     pub(crate) editor: Editor,
+    pub(crate) backup: Option<BackupReader>,
     pub(crate) logins: Logins,
     /// True if the port refuses anonymous viewers, whatever the cluster's users say.
     pub(crate) requires_login: bool,
@@ -56,6 +58,9 @@ impl ConsoleState {
         let log = &for_reading(log);
         Self {
             editor,
+            backup: settings
+                .backup
+                .map(|it| BackupReader::new(it, log.caller().cluster)),
             clock: log.host().clock.clone(),
             explorer: Explorer::new(log).with_schemas(settings.schemas),
             requires_login: logins.requires_login,

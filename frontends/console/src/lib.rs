@@ -11,6 +11,7 @@
 
 mod access;
 mod assets;
+mod backup;
 mod browser;
 mod changes;
 mod cluster;

@@ -15,7 +15,7 @@ use crate::access::{AccessRule, ViewerProofs};
 use crate::context::Console;
 use crate::data::explore;
 use crate::error::ConsoleError;
-use crate::{assets, browser, changes, cluster, login};
+use crate::{assets, backup, browser, changes, cluster, login};
 
 const LOGIN_PATH: &str = "/api/login";
 /// Time until an answer begins.
@@ -31,6 +31,7 @@ pub(crate) fn route_table() -> Vec<(&'static str, AccessRule, MethodRouter<Conso
         ("/status.json", Cluster, get(cluster::status)),
         ("/events", Cluster, get(cluster::events)),
         ("/api/samples", Cluster, get(cluster::samples)),
+        ("/api/backup", Cluster, get(backup::describe)),
         ("/api/timeline", Data, explore(Explorer::timeline)),
         ("/api/position", Data, explore(Explorer::position)),
         ("/api/namespaces", Data, explore(Explorer::namespaces)),

@@ -1,5 +1,6 @@
 //! The settings of a console, beside those of its port.
 
+use milonga_admin::backup::SharedStore;
 use milonga_schemas::SchemaDecoder;
 
 use crate::changes::ChangePolicy;
@@ -11,4 +12,6 @@ pub struct ConsoleSettings {
     pub changes: ChangePolicy,
     /// Decodes the records that name a schema.
     pub schemas: Option<SchemaDecoder>,
+    /// The backup whose age the overview shows. It is only read.
+    pub backup: Option<SharedStore>,
 }

@@ -217,7 +217,7 @@ async fn every_route_refuses_those_whom_it_does_not_serve() {
             405,
             "{path}"
         );
-        if ["/status.json", "/events", "/api/samples"].contains(&path) {
+        if ["/status.json", "/events", "/api/samples", "/api/backup"].contains(&path) {
             assert_eq!(it.ask(&idle, path).await.status(), 403, "{path}");
         }
     }

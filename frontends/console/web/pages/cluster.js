@@ -42,6 +42,8 @@ export function clusterPage(view) {
       facts({
         Health: healthBadge(status.health),
         Term: status.term,
+        "End of the log": link("timeline", {}, number(status.end)),
+        "Trimmed below": number(status.trimmed),
         "Copies wanted": status.replicas,
         "Copies required": status.min_replicas,
         Writes: status.writes,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use milonga_buckets::BackupLocation;
 use milonga_client::Log;
 use milonga_console::{ChangePolicy, ConsoleServer, ConsoleSettings};
 use milonga_frontend_server::listener::ClientListener;
@@ -12,7 +13,8 @@ use serde_json::json;
 
 use super::port::PortOptions;
 use super::role::{FrontendKind, FrontendRole, OpenFrontend};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
+use crate::serve::local_path::path_or_bucket;
 use crate::serve::schema_registry::RegistryFlag;
 
 pub(super) const KIND: FrontendKind = FrontendKind {
@@ -40,6 +42,9 @@ struct ConsoleOptions {
     /// The viewers who may send records, and change topics, keys and offsets, within their grants.
     #[arg(long, value_name = "VIEWERS", default_value = "users")]
     changes: ChangingViewers,
+    /// Shows the age of the backup in this directory, or in `s3://BUCKET/PREFIX`. It is only read.
+    #[arg(long, value_name = "BACKUP", value_parser = path_or_bucket())]
+    backup: Option<BackupLocation>,
     #[command(flatten)]
     registry: RegistryFlag,
     #[command(flatten)]
@@ -79,6 +84,7 @@ impl FrontendRole for ConsoleOptions {
         listener: ClientListener,
     ) -> LocalBoxFuture<'a, Outcome<OpenFrontend>> {
         Box::pin(async move {
+            let backup = self.backup.as_ref().map(BackupLocation::open).transpose();
             let settings = ConsoleSettings {
                 changes: match self.changes {
                     ChangingViewers::None => ChangePolicy::None,
@@ -86,6 +92,7 @@ impl FrontendRole for ConsoleOptions {
                     ChangingViewers::All => ChangePolicy::All,
                 },
                 schemas: self.registry.decoder(&log.host().clock),
+                backup: backup.map_err(|why| Failure::usage(why).about("--backup"))?,
             };
             let server = ConsoleServer::open(log, listener, settings).await;
             let url = server.url();
