@@ -19,8 +19,8 @@ use crate::serve::front_ends::role::FrontendRole;
 use crate::serve::front_ends::table::FRONT_ENDS;
 use crate::serve::limits::read_limits;
 
-/// The readiness and the metrics of a front end, once it has started.
-type LateProbes = Arc<OnceLock<(ServingCheck, Arc<dyn Fn() + Send + Sync>)>>;
+/// The readiness of a front end, once it has started.
+type LateCheck = Arc<OnceLock<ServingCheck>>;
 
 #[derive(Debug)]
 pub(super) struct FrontEndCommand(Box<dyn FrontendRole>);
@@ -72,8 +72,8 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let log = context.cluster.connect()?;
 
     // Before the front end joins the others: clients would wait for one that does not start.
-    let probes = LateProbes::default();
-    let admin = serve_admin(role, &log, metrics, &probes).await?;
+    let check = LateCheck::default();
+    let admin = serve_admin(role, &log, metrics, check.clone()).await?;
 
     let early = role.must_hand_over().then(catch_signals);
     let (config, budget) = (context.cluster.config()?, read_limits().budget_alone());
@@ -81,7 +81,7 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
     let mut opened = role.open(&log, listener).await?;
     let shutdown = early.unwrap_or_else(catch_signals)?;
 
-    let _ = probes.set((opened.check.clone(), opened.report_metrics.clone()));
+    let _ = check.set(opened.check.clone());
     opened.notices.iter().for_each(notice);
     if let Some(admin) = admin {
         opened.printed["admin"] = json!(admin);
@@ -106,19 +106,17 @@ async fn serve_admin(
     role: &dyn FrontendRole,
     log: &Log,
     metrics: MetricsRegistry,
-    probes: &LateProbes,
+    check: LateCheck,
 ) -> Outcome<Option<SocketAddr>> {
     let Some(address) = role.admin() else {
         return Ok(None);
     };
 
-    let (checked, scraped) = (probes.clone(), probes.clone());
-    let metrics = metrics.with_transient(move || scraped.get().map_or((), |(_, report)| report()));
     let writer = log.with_space(role.required_space());
     let ready = Arc::new(move || {
-        let own = checked
+        let own = check
             .get()
-            .map_or(Err("starting".to_owned()), |(check, _)| check());
+            .map_or(Err("starting".to_owned()), |check| check());
         let log = writer.clone();
         async move { check_front_end(&log, own).await }.boxed()
     });

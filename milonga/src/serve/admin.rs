@@ -4,7 +4,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
@@ -17,6 +17,7 @@ use milonga_host::{BoxFuture, Clock, Tasks};
 use milonga_node::READY_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 
 use super::bounded::{self, LIFETIME};
 use super::{process, threads};
@@ -33,6 +34,8 @@ const UPKEEP: Duration = Duration::from_secs(5);
 
 const ANSWER_MAX: u64 = 4 << 20;
 
+const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// Beginning of the CPU time's type line.
 const CPU: &str = "# TYPE process_cpu_seconds_total";
 
@@ -47,13 +50,31 @@ pub(crate) fn local_check(
     Arc::new(move || Box::pin(std::future::ready(check())))
 }
 
+/// Sets the metrics whose labels come and go, for one scrape. It may block briefly.
+pub(crate) type MetricsReport = dyn Fn() + Send + Sync;
+
+/// The reports of the front ends that run in this process.
+static REPORTS: Mutex<Vec<Weak<MetricsReport>>> = Mutex::new(vec![]);
+
+/// Adds `report` to the scrapes of this process's admin endpoints, until it is dropped.
+pub(crate) fn add_report(report: &Arc<MetricsReport>) {
+    let mut reports = REPORTS.lock();
+    reports.retain(|it| it.strong_count() > 0);
+    reports.push(Arc::downgrade(report));
+}
+
+/// Runs all reports. A recorder forgets no series, so each scrape has a new one.
+fn render_reports() -> String {
+    let reports: Vec<_> = REPORTS.lock().iter().filter_map(Weak::upgrade).collect();
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || reports.iter().for_each(|report| report()));
+    recorder.handle().render()
+}
+
 /// The metrics of this process. Clones share them.
 #[derive(Clone)]
 pub(crate) struct MetricsRegistry {
     handle: PrometheusHandle,
-    /// Sets metrics whose labels come and go. A recorder forgets none, so each scrape has a new
-    /// one.
-    transient: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 impl MetricsRegistry {
@@ -79,37 +100,36 @@ impl MetricsRegistry {
         metrics::describe_gauge!("milonga_build_info", "1, with the version of the program.");
         metrics::gauge!("milonga_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         process::describe();
-        let transient = None;
-        let metrics = Self { handle, transient };
+        let metrics = Self { handle };
         *installed = Some(metrics.clone());
         Ok(metrics)
     }
 
-    /// Adds the metrics that `report` sets when it is called for a scrape.
-    pub(crate) fn with_transient(self, report: impl Fn() + Send + Sync + 'static) -> Self {
-        Self {
-            transient: Some(Arc::new(report)),
-            ..self
-        }
-    }
-
-    /// All metrics in the Prometheus format, with those of the process (`process_…`).
-    pub(crate) fn render(&self) -> String {
+    /// The metrics that last, in the Prometheus format, with those of the process (`process_…`).
+    fn render(&self) -> String {
         process::collect();
-        let mut text = self.handle.render();
-        if let Some(report) = &self.transient {
-            let recorder = PrometheusBuilder::new().build_recorder();
-            metrics::with_local_recorder(&recorder, &**report);
-            text += &recorder.handle().render();
-        }
+        let text = self.handle.render();
         // The recorder's counters are integers, so this one is a gauge there.
         text.replacen(&format!("{CPU} gauge"), &format!("{CPU} counter"), 1)
     }
 
-    /// All metrics as an HTTP response.
+    /// The response at a port for clients. It lacks the reports, which name topics and groups.
     pub(crate) fn response(&self) -> impl IntoResponse + use<> {
-        let plain = "text/plain; version=0.0.4; charset=utf-8";
-        ([(header::CONTENT_TYPE, plain)], self.render())
+        ([(header::CONTENT_TYPE, METRICS_TYPE)], self.render())
+    }
+
+    /// The response of an admin endpoint. Reports walk all groups, so they must not run on the
+    /// thread of the servers.
+    async fn response_with_reports(self) -> Result<impl IntoResponse, StatusCode> {
+        static TURN: Semaphore = Semaphore::const_new(1);
+        let turn = TURN.acquire().await;
+
+        let rendered = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            self.render() + &render_reports()
+        });
+        let text = rendered.await.or(Err(StatusCode::INTERNAL_SERVER_ERROR))?;
+        Ok(([(header::CONTENT_TYPE, METRICS_TYPE)], text))
     }
 }
 
@@ -158,10 +178,7 @@ pub(crate) async fn ask(address: &str, path: &str) -> io::Result<String> {
 }
 
 fn routes(metrics: MetricsRegistry, ready: ReadinessCheck, clock: Clock) -> Router {
-    let render = move || {
-        let response = metrics.response();
-        async move { response }
-    };
+    let render = move || metrics.response_with_reports();
     let readyz = move || async move {
         let checked = clock.within(READY_TIMEOUT, ready()).await;
         let late = "the cluster does not answer; see `milonga cluster status`";
@@ -247,19 +264,20 @@ mod tests {
 
     /// Regression: each consumer group that ever existed stayed in all scrapes.
     #[test]
-    fn a_transient_metric_is_shown_only_while_it_is_reported() {
+    fn a_series_is_shown_only_while_it_is_reported() {
         let is_first = AtomicBool::new(true);
-        let metrics = MetricsRegistry::install().unwrap().with_transient(move || {
+        let report: Arc<MetricsReport> = Arc::new(move || {
             let group = is_first.swap(false, Ordering::Relaxed).to_string();
             metrics::gauge!("milonga_trial_lag", "first" => group).set(1.0);
         });
-        let has_first = || {
-            metrics
-                .render()
-                .contains("milonga_trial_lag{first=\"true\"} 1")
-        };
+        add_report(&report);
 
-        assert_eq!([has_first(), has_first()], [true, false]);
+        let scrapes = [render_reports(), render_reports()];
+        drop(report);
+
+        assert!(scrapes[1].contains("milonga_trial_lag{first=\"false\"} 1"));
+        assert!(!scrapes[1].contains("milonga_trial_lag{first=\"true\"}"));
+        assert!(!render_reports().contains("milonga_trial_lag"));
     }
 
     #[tokio::test]

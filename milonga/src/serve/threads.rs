@@ -9,6 +9,7 @@
 //! etcd, kafka, …      one front end; `threads` gives it more        the front end starts again
 //! audit               the audit log of servers, or of a front end   as for those
 //! metrics             folds samples into buckets
+//! one of a pool       renders one scrape at a time                  the scrape fails
 //! ```
 //! Keys and partitions have separate threads, replays and connections, so that a small write does
 //! not wait behind bulk. A machine's front ends take their tokens, queue their writes and make

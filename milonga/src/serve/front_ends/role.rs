@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::listeners::ListenerPlan;
 use super::port::{PortOptions, protect};
 use crate::failure::{Failure, Outcome};
+use crate::serve::admin::add_report;
 
 /// A front end as the command line knows it.
 #[derive(Debug)]
@@ -187,6 +188,7 @@ impl OpenFrontend {
 
     /// Serves clients until `stop`, and then finishes the requests in flight.
     pub(crate) async fn run(self, stop: StopSignal) -> Outcome {
+        add_report(&self.report_metrics);
         (self.serve)(stop).await
     }
 }
