@@ -61,6 +61,12 @@ fn describe() {
 impl ClientMetrics {
     pub(crate) fn new() -> Self {
         describe();
+        // A counter that appears with its first event would show no increase.
+        counter!("milonga_client_holes_filled_total").increment(0);
+        for reason in ["taken", "term"] {
+            counter!("milonga_client_append_retries_total", "reason" => reason).increment(0);
+        }
+
         let append = |phase: &'static str| histogram!("milonga_client_append_duration_seconds", "phase" => phase);
         Self {
             token: append("token"),
