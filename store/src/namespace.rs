@@ -22,6 +22,7 @@ use crate::keys::DEFAULT_KEYSPACE;
 use crate::topics::catalog::{Catalog, CatalogOutcome, CatalogUpdate, TopicEntry};
 use crate::topics::error::KafkaError;
 use crate::topics::replicas::{AssuredCopies, ReplicaCounts};
+use crate::topics::traffic::{RecordVolume, TopicTraffic, TrafficDirection};
 use crate::topics::transaction_table::TransactionTable;
 use crate::transaction::{Transactor, TransactorLifetime};
 
@@ -35,6 +36,7 @@ pub struct Namespace {
     pub transactions: View<TransactionTable>,
     /// Writes keys for writable change feeds. It loads the keyspace at its first use.
     pub keys: Transactor,
+    traffic: TopicTraffic,
 }
 
 impl Namespace {
@@ -56,6 +58,7 @@ impl Namespace {
             catalog,
             transactions,
             keys: Transactor::new(objects, DEFAULT_KEYSPACE, TransactorLifetime::Server),
+            traffic: TopicTraffic::default(),
         })
     }
 
@@ -82,6 +85,21 @@ impl Namespace {
     /// Reads a topic in that copy.
     pub fn topic<T>(&self, name: &str, read: impl FnOnce(&TopicEntry) -> T) -> Option<T> {
         self.read_stale(|catalog| catalog.topics.get(name).map(read))
+    }
+
+    /// Counts a write or a read of one partition for the metrics of its topic.
+    pub fn count_traffic(
+        &self,
+        topic: &str,
+        direction: TrafficDirection,
+        outcome: Result<RecordVolume, KafkaError>,
+    ) {
+        self.traffic.count(&self.catalog, topic, direction, outcome);
+    }
+
+    /// Adds those counts to the metrics: see [`TopicTraffic::report`].
+    pub fn report_traffic(&self) {
+        self.traffic.report(&self.catalog);
     }
 
     /// Reads the catalogue with everything acknowledged before this call.

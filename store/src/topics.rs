@@ -43,6 +43,7 @@ pub mod snapshot_plan;
 #[cfg(test)]
 pub(crate) mod stored_tests;
 pub mod time_marks;
+pub mod traffic;
 pub mod transaction_table;
 
 /// The namespace of front ends that are given no other.

@@ -43,7 +43,8 @@ const CONTROL: i16 = 1 << 5;
 pub struct BatchHeader {
     /// Offsets that it covers: one for each record, unless a compaction removed some.
     pub records: u32,
-    count: u32,
+    /// Records that it holds.
+    pub(crate) count: u32,
     /// Latest time of its records, in milliseconds since 1970.
     pub latest_ms: i64,
     first_ms: i64,

@@ -30,6 +30,7 @@ use crate::topics::open::open_partition;
 use crate::topics::partition::{Partition, PartitionUpdate};
 use crate::topics::producers::SendOrder;
 use crate::topics::replicas::AssuredCopies;
+use crate::topics::traffic::{RecordVolume, TopicTraffic, TrafficDirection};
 use crate::topics::transaction_table::TransactionTable;
 use crate::topics::{DEFAULT_NAMESPACE, namespace_admin};
 
@@ -47,6 +48,7 @@ pub struct Transactor {
     namespace: Mutex<Option<(View<Catalog>, View<TransactionTable>)>>,
     partitions: Arc<PartitionTable>,
     compacted_bytes: Mutex<CompactedBytes>,
+    traffic: TopicTraffic,
 }
 
 /// The kind of process that runs transactions.
@@ -70,7 +72,8 @@ enum AttemptResult {
     /// It writes nothing, and has its answer.
     Answered(StoreOutcome),
     /// It writes. The flag is set if the keyspace gets an update, which has the missing results.
-    Planned(StoreOutcome, bool),
+    /// The list has the topic and the volume of each batch.
+    Planned(StoreOutcome, bool, Vec<(String, RecordVolume)>),
     /// It writes nothing, since these partitions have no objects yet.
     Unopened(Vec<PlannedBatch>),
 }
@@ -87,6 +90,7 @@ impl Transactor {
             namespace: Mutex::default(),
             partitions: Arc::default(),
             compacted_bytes: Mutex::default(),
+            traffic: TopicTraffic::default(),
         }
     }
 
@@ -191,14 +195,21 @@ impl Transactor {
                 .builder()
                 .run(|write| self.attempt(write, transaction, context))
                 .await?;
-            let (mut outcome, has_update) = match done.value {
+            let (mut outcome, has_update, sent) = match done.value {
                 AttemptResult::Answered(outcome) => return Ok(outcome),
-                AttemptResult::Planned(outcome, has_update) => (outcome, has_update),
+                AttemptResult::Planned(outcome, has_update, sent) => (outcome, has_update, sent),
                 AttemptResult::Unopened(batches) => {
                     Box::pin(open_partitions(context.catalog, &batches)).await?;
                     continue;
                 }
             };
+
+            if let Some(catalog) = context.catalog {
+                for (topic, volume) in sent {
+                    self.traffic
+                        .count(catalog, &topic, TrafficDirection::In, Ok(volume));
+                }
+            }
 
             outcome.position = done.position;
             match done.position.filter(|_| has_update) {
@@ -220,6 +231,15 @@ impl Transactor {
         Err(StoreError::Unavailable(
             "the partitions of the records kept changing".to_owned(),
         ))
+    }
+
+    /// Adds the records that its transactions have sent to the metrics of their topics: see
+    /// [`TopicTraffic::report`].
+    pub fn report_traffic(&self) {
+        let namespace = self.namespace.lock().clone();
+        if let Some((catalog, _)) = namespace {
+            self.traffic.report(&catalog);
+        }
     }
 
     /// Reads a committed offset, with everything acknowledged before this call.
@@ -334,7 +354,9 @@ impl Transactor {
                 },
             );
         }
-        for (stream, PlannedBatch { batch, .. }) in streams.into_iter().zip(plan.batches) {
+        let mut sent = vec![];
+        for (stream, PlannedBatch { topic, batch, .. }) in streams.into_iter().zip(plan.batches) {
+            sent.push((topic, RecordVolume::of_batch(&batch)));
             let order = SendOrder::Unknown;
             write.update_stream::<Partition>(stream, &PartitionUpdate::Append { batch, order });
         }
@@ -347,7 +369,7 @@ impl Transactor {
                 write.update(catalog, &CatalogUpdate::SetOffset(name, offset));
             }
         }
-        Ok(AttemptResult::Planned(plan.outcome, has_update))
+        Ok(AttemptResult::Planned(plan.outcome, has_update, sent))
     }
 
     /// As at etcd's front ends, transactions in flight may exceed the quota.

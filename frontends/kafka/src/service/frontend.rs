@@ -134,10 +134,10 @@ impl Frontend {
         metrics::group_lag(&self.services)
     }
 
-    /// Sets the gauge `milonga_kafka_group_lag`. Groups come and go, so use a new recorder each
-    /// time.
-    pub fn report_lag(&self) {
-        metrics::report_lag(&self.services);
+    /// Sets the metrics that name topics and groups: lags, traffic and the delays of feeds. Those
+    /// names come and go, so use a new recorder for each scrape.
+    pub fn report_metrics(&self) {
+        metrics::report(&self.services);
     }
 }
 

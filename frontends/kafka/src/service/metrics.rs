@@ -33,9 +33,10 @@ pub(crate) fn group_lag(services: &Services) -> BTreeMap<String, u64> {
     total
 }
 
-/// Sets the gauge `milonga_kafka_group_lag`. Groups come and go, so use a new recorder each
+/// Sets the metrics that name topics and groups. Those come and go, so use a new recorder each
 /// time.
-pub(crate) fn report_lag(services: &Services) {
+pub(crate) fn report(services: &Services) {
+    services.namespace.report_traffic();
     metrics::describe_gauge!(
         "milonga_kafka_group_lag",
         "Records that a consumer group has not read, by partition."

@@ -200,6 +200,8 @@ impl FrontendRole for EtcdOptions {
             }
 
             self.prepare_keys(&frontend, snapshot, &mut opened).await?;
+            let scraped = frontend.transactor().clone();
+            opened.report_metrics = Arc::new(move || scraped.report_traffic());
             opened.check = Arc::new(move || {
                 if frontend.is_cut_off() {
                     return Err("the keyspace cannot be read from the log".to_owned());

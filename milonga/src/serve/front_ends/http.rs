@@ -1,6 +1,7 @@
 //! Assembles the front end that serves only the log's HTTP API.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
@@ -77,11 +78,14 @@ impl FrontendRole for HttpOptions {
 
             let server = HttpServer::new(log, listener, self.advertise.clone());
             let url = server.url();
-            Ok(OpenFrontend::new(
+            let scraped = server.transactor().clone();
+            let mut opened = OpenFrontend::new(
                 format!("the log is served at {url}/v1/log"),
                 json!({ "url": url, "admin": null }),
                 |stop| server.run(stop).map(Ok),
-            ))
+            );
+            opened.report_metrics = Arc::new(move || scraped.report_traffic());
+            Ok(opened)
         })
     }
 }

@@ -151,7 +151,7 @@ impl FrontendRole for KafkaOptions {
             );
             let log = log.clone();
             opened.check = Arc::new(move || check_serving(&log, &checked).map_err(str::to_owned));
-            opened.report_metrics = Arc::new(move || scraped.report_lag());
+            opened.report_metrics = Arc::new(move || scraped.report_metrics());
             if is_new {
                 opened
                     .notices

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use milonga_host::Clock;
 use milonga_objects::users::Operation;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::index::{LoadedPages, Lookup};
@@ -20,6 +20,7 @@ use milonga_store::topics::page::{BatchEntry, IndexPage};
 use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::partition_handle::batches::BatchRead;
+use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::messages::records::{
@@ -187,7 +188,8 @@ async fn read_partitions(
     };
 
     let read_committed = request.isolation_level == READ_COMMITTED;
-    with_keys(keys, read_found(clock, found, read_committed).await)
+    let answers = read_found(&services.namespace, found, read_committed).await;
+    with_keys(keys, answers)
 }
 
 /// Tries to sync the copies, unless the last sync is at most `age_max` old. True if it has tried.
@@ -228,7 +230,7 @@ fn withhold_forbidden(context: RequestContext<'_>, found: &mut ByTopic<(i32, Fou
 
 /// Reads the batches that were found.
 async fn read_found(
-    clock: &Clock,
+    namespace: &Namespace,
     mut found: ByTopic<(i32, FoundPartition)>,
     read_committed: bool,
 ) -> ByTopic<FetchedPartition> {
@@ -243,7 +245,7 @@ async fn read_found(
     }
 
     let together = BatchRead::read_together(reads.iter_mut().flatten().collect());
-    let _ = clock.within(COMMON_READ_MAX, together).await;
+    let _ = namespace.clock().within(COMMON_READ_MAX, together).await;
     let stored = futures_util::stream::iter(reads)
         .map(finish_read)
         .buffered(CONCURRENT_ANSWERS_MAX)
@@ -252,8 +254,10 @@ async fn read_found(
         .await;
 
     let mut stored = stored.into_iter();
-    map_each(found, |_, (number, found)| {
+    map_each(found, |topic, (number, found)| {
         let read = stored.next().expect("each partition has a result");
+        let read = found.batches.as_ref().map_err(|it| *it).and(read);
+        namespace.count_traffic(topic, TrafficDirection::Out, volume_of(&read));
         answer_with(number, found, read, read_committed)
     })
 }
@@ -265,13 +269,17 @@ async fn finish_read(read: Option<BatchRead<'_>>) -> StoredBatches {
     }
 }
 
+fn volume_of(read: &StoredBatches) -> Result<RecordVolume, KafkaError> {
+    let batches = read.as_ref().map_err(|it| *it)?.iter();
+    Ok(batches.map(|(_, it)| RecordVolume::of_batch(it)).sum())
+}
+
 fn answer_with(
     partition: i32,
     found: FoundPartition,
     read: StoredBatches,
     read_committed: bool,
 ) -> FetchedPartition {
-    let read = found.batches.and(read);
     let [high_watermark, last_stable_offset, log_start_offset] =
         if read.is_ok() { found.bounds } else { [-1; 3] };
     let diverging_epoch = found.is_diverged.then_some(EpochEnd {

@@ -14,6 +14,7 @@ use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
 use milonga_store::topics::producers::SendOrder;
 use milonga_store::topics::replicas::AssuredCopies;
 use milonga_store::topics::settings::{CHANGES, batch_limits, replicas_min};
+use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 use milonga_wire::Position;
 use tokio::sync::oneshot;
 
@@ -43,6 +44,8 @@ struct PendingBatch {
     append_ms: Option<i64>,
     /// The copies that it needs before it is acknowledged.
     copies_min: u32,
+    /// All that it adds to its topic.
+    volume: RecordVolume,
 }
 
 /// A batch that is on all replicas.
@@ -51,6 +54,7 @@ struct StoredBatch {
     offset: u64,
     append_ms: Option<i64>,
     log_start: u64,
+    volume: RecordVolume,
 }
 
 /// The fields of a request that apply to all its batches.
@@ -119,8 +123,8 @@ pub(crate) async fn produce(
 
     let knows_storage_errors = request.knows_storage_errors.holds();
     let knows_abortable = request.knows_transaction_abortable.holds();
-    let clock = services.namespace.clock().clone();
-    let began = clock.now();
+    let namespace = services.namespace.clone();
+    let began = namespace.clock().now();
     Box::pin(async move {
         let has_begun = added.unwrap_or_default().are_written().await;
         let outcomes = answer_each(queued, |_, (partition, pending)| async move {
@@ -138,7 +142,10 @@ pub(crate) async fn produce(
             (partition, stored, message)
         })
         .await;
-        count_request(header.api, clock.now().since(began));
+        count_request(header.api, namespace.clock().now().since(began));
+        for (topic, (_, stored, _)) in entries_in(&outcomes) {
+            namespace.count_traffic(topic, TrafficDirection::In, stored.map(|it| it.volume));
+        }
 
         if options.acks == 0 {
             let error = entries_in(&outcomes).find_map(|(_, (_, stored, _))| stored.err());
@@ -193,6 +200,7 @@ async fn await_stored(
         offset,
         mut append_ms,
         copies_min,
+        volume,
     } = pending?;
     // A write that was cut off may have taken place.
     let offset = offset.await.unwrap_or(Err(KafkaError::TimedOut))?;
@@ -215,6 +223,7 @@ async fn await_stored(
         offset,
         append_ms,
         log_start,
+        volume,
     })
 }
 
@@ -305,6 +314,8 @@ async fn write(
             offset,
             append_ms: None,
             copies_min,
+            // The feed counts them when it copies their changes.
+            volume: RecordVolume::default(),
         });
     }
 
@@ -323,6 +334,7 @@ async fn write(
         offset,
         append_ms,
         copies_min,
+        volume: RecordVolume::of_batch(&batch),
     })
 }
 

@@ -7,11 +7,14 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use milonga_objects::users::Operation;
+use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch;
 use milonga_store::topics::consumer_group::PartitionId;
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
+use milonga_store::topics::share::partition::length;
+use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::messages::share_groups::{
@@ -88,6 +91,7 @@ pub(super) async fn fetch(
         }
     }
 
+    count_traffic(&context.services.namespace, &found);
     let batches = found.values().flatten().flat_map(|it| &it.batches);
     let bytes = batches.map(|(_, it)| it.len()).sum();
     *memory = context.services.response_budget.take(bytes);
@@ -348,6 +352,19 @@ impl<'a> SessionTurn<'a> {
             tokio::task::coop::consume_budget().await;
         }
         (handles, failed)
+    }
+}
+
+/// Counts only the records that were acquired, although their batches may hold more.
+fn count_traffic(namespace: &Namespace, found: &Acquisitions) {
+    for ((id, _), taken) in found {
+        let key = TopicKey::Id(*id);
+        let topic = namespace.read_stale(|it| Some(it.find_topic(&key).ok()?.0.to_owned()));
+        let volume = taken.as_ref().map_err(|it| *it).map(|it| RecordVolume {
+            bytes: it.batches.iter().map(|(_, it)| it.len() as u64).sum(),
+            records: it.counts.iter().map(|(offsets, _)| length(offsets)).sum(),
+        });
+        namespace.count_traffic(&topic.unwrap_or_default(), TrafficDirection::Out, volume);
     }
 }
 

@@ -13,6 +13,7 @@ use milonga_store::topics::producers::SendOrder;
 use milonga_store::topics::settings::CHANGES;
 use milonga_store::topics::share::dead_letters::{DeadLetters, Letterhead};
 use milonga_store::topics::share::partition::{EndedDelivery, ShareUpdate};
+use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 use milonga_wire::StreamId;
 
 use super::handle::ShareHandle;
@@ -66,11 +67,14 @@ impl ShareHandle {
             let written = async {
                 let letterbox = Box::pin(self.open_dead_letter_partition(topic)).await?;
                 let letters = Box::pin(self.build_letters(settings, &mut dead)).await?;
-                Ok(Box::pin(self.commit(letters, letterbox)).await?)
+                Ok::<_, AdminError>(Box::pin(self.commit(letters, letterbox)).await?)
             };
-            written
-                .await
-                .inspect_err(|it: &AdminError| self.note_obstacle(it))?;
+            let written = written.await;
+
+            let outcome = written.as_ref().copied().map_err(|it| it.error);
+            self.namespace
+                .count_traffic(topic, TrafficDirection::In, outcome);
+            written.inspect_err(|it| self.note_obstacle(it))?;
             *self.obstacle.lock() = None;
         }
         Ok(())
@@ -166,14 +170,21 @@ impl ShareHandle {
     }
 
     /// Appends one record that ends the deliveries and has their letters, unless one has ended.
-    async fn commit(&self, dead: DeadLetters, letterbox: StreamId) -> Result<(), KafkaError> {
+    /// Returns the volume of the letters.
+    async fn commit(
+        &self,
+        dead: DeadLetters,
+        letterbox: StreamId,
+    ) -> Result<RecordVolume, KafkaError> {
         let end = ShareUpdate::End(dead.ended.clone());
         if dead.letters.is_empty() {
-            return self.update(&end).await;
+            return self.update(&end).await.map(|()| RecordVolume::default());
         }
 
+        let batch = of_records(&dead.letters);
+        let volume = RecordVolume::of_batch(&batch);
         let append = PartitionUpdate::Append {
-            batch: of_records(&dead.letters),
+            batch,
             order: SendOrder::Unknown,
         };
         let _writing = self.writing.write().await;
@@ -184,6 +195,6 @@ impl ShareHandle {
             Ok::<_, KafkaError>(())
         });
         committed.await?;
-        Ok(())
+        Ok(volume)
     }
 }
