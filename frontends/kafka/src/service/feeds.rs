@@ -8,6 +8,7 @@
 //!   until then.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,11 +28,13 @@ use milonga_store::topics::partition::{ChangeId, Partition, PartitionUpdate};
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::partitioner::partition_of;
 use milonga_store::topics::settings::CHANGES;
+use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 use milonga_wire::{Position, Refusal};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::service::membership::Membership;
 use crate::service::partitions::Partitions;
+use crate::state::feed_delay::FeedDelay;
 
 /// Pause after a failure, and longest wait for the source of a new topic.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -44,6 +47,9 @@ const CHANGE_BYTES_MAX: usize = 1_000_000;
 /// A feed writes into the reserve of a full disk until that has shrunk by this fraction.
 const RESERVE_FRACTION: u64 = 8;
 
+/// Records by the number of their partition.
+type PartitionRecords = BTreeMap<usize, Vec<TopicRecord>>;
+
 /// The change feeds that this front end runs. They end when this is dropped.
 pub(crate) struct Feeds {
     namespace: Arc<Namespace>,
@@ -53,7 +59,13 @@ pub(crate) struct Feeds {
     /// of a map can delay its replay (AUTH-42).
     maps: Objects,
     /// The feeds, by the name of their topic and the position that created it.
-    running: Mutex<BTreeMap<(String, Position), DropGuard>>,
+    running: Mutex<BTreeMap<(String, Position), RunningFeed>>,
+}
+
+/// A feed, which ends when this is dropped.
+struct RunningFeed {
+    delay: Arc<Mutex<FeedDelay>>,
+    _end: DropGuard,
 }
 
 impl Feeds {
@@ -75,6 +87,18 @@ impl Feeds {
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         self.running.lock().is_empty()
+    }
+
+    /// The topics whose feeds run here, each with the time by which it is behind its source.
+    pub(crate) fn delays(&self) -> Vec<(String, Duration)> {
+        let now_ms = self.namespace.clock().wall_ms();
+        let delay_of =
+            |feed: &RunningFeed| Duration::from_millis(feed.delay.lock().delay_ms(now_ms));
+        self.running
+            .lock()
+            .iter()
+            .map(|((topic, _), feed)| (topic.clone(), delay_of(feed)))
+            .collect()
     }
 
     /// Runs the feeds of the topics that this front end owns.
@@ -101,7 +125,13 @@ impl Feeds {
 
             let ended = CancellationToken::new();
             let name = key.0.clone();
-            running.insert(key, ended.clone().drop_guard());
+            let delay = Arc::new(Mutex::new(FeedDelay::new(self.namespace.clock().wall_ms())));
+            let started = RunningFeed {
+                delay: delay.clone(),
+                _end: ended.clone().drop_guard(),
+            };
+            running.insert(key, started);
+
             let owner = Arc::downgrade(self);
             let host = self.namespace.log().host().clone();
             self.namespace
@@ -112,7 +142,8 @@ impl Feeds {
                     let feeds = async {
                         let mut last = String::new();
                         let mut failures = 0;
-                        while let Err(why) = feed(&owner, &name, &topic, &source).await {
+                        while let Err(why) = feed(&owner, &name, &topic, &source, &delay).await {
+                            delay.lock().note_behind(host.clock.wall_ms(), None);
                             failures = if why == last { failures + 1 } else { 1 };
                             if failures % FAILURES_PER_WARNING == 2 {
                                 tracing::warn!(name, why, "a change feed keeps failing");
@@ -250,6 +281,7 @@ async fn feed(
     name: &str,
     topic: &TopicEntry,
     source: &str,
+    delay: &Mutex<FeedDelay>,
 ) -> Result<(), String> {
     let failed = |error: KafkaError| format!("{error:?}");
     let Some(opening) = owner.upgrade() else {
@@ -283,8 +315,10 @@ async fn feed(
         .await?;
     drop(opening);
 
+    let clock = &objects.log().host().clock;
     let mut fed = align(&partitions).await.map_err(failed)?;
     let mut last = None;
+    delay.lock().note_open(clock.wall_ms());
     while let Some(next) = changes.try_next().await? {
         let numbered = next.into_iter().map(|(at, record)| {
             let id = ChangeId::after(last, at);
@@ -294,55 +328,85 @@ async fn feed(
         let new: Vec<_> = numbered.filter(|(id, _)| Some(*id) > fed).collect();
 
         let mut next = new.into_iter().peekable();
-        let now_ms = objects.log().host().clock.wall_ms().cast_signed();
-        while let Some(&(mut upto, _)) = next.peek() {
-            let mut bytes = 0;
-            let mut records: BTreeMap<usize, Vec<TopicRecord>> = BTreeMap::new();
-            while let Some((id, record)) = next.next_if(|(_, record)| {
-                bytes += record.bytes();
-                bytes <= BYTES_MAX || records.is_empty()
-            }) {
-                let partition = partition_of(&record, partitions.len());
-                let record = TopicRecord {
-                    time_ms: Some(record.time_ms).filter(|it| *it > 0).unwrap_or(now_ms),
-                    ..record
-                };
-                records.entry(partition).or_default().push(record);
-                upto = id;
-            }
+        let now_ms = clock.wall_ms();
+        while let Some((_, oldest)) = next.peek() {
+            let oldest_ms = u64::try_from(oldest.time_ms).ok().filter(|it| *it > 0);
+            delay.lock().note_behind(now_ms, oldest_ms);
 
-            let mut writes = Writes::new();
-            for (number, partition) in partitions.iter().enumerate() {
-                let update = PartitionUpdate::Feed {
-                    after: fed,
-                    upto,
-                    batch: records.get(&number).map(|records| of_records(records)),
-                };
-                writes.update(&partition.view, &update);
-            }
-
-            if partitions.iter().any(|it| it.view.is_removed()) {
-                return Err("a partition was removed".to_owned());
-            }
-            let bytes = records
-                .values()
-                .flatten()
-                .map(|record| record.bytes() as u64)
-                .sum();
-            let written = append_with_room(objects, writes, bytes).await;
-            written.map_err(|error| error.to_string())?;
+            let (upto, records) = take_changes(&mut next, partitions.len(), now_ms.cast_signed());
+            let volume = write_changes(objects, &partitions, (fed, upto), &records).await?;
 
             let now = last_changes(&partitions).await;
-            if owner.strong_count() == 0 {
+            let Some(feeds) = owner.upgrade() else {
                 return Ok(());
-            }
+            };
             if now.map_err(failed)?.iter().any(|now| *now != Some(upto)) {
                 return Err("another front end feeds it".to_owned());
             }
             fed = Some(upto);
+
+            delay.lock().note_copied(clock.wall_ms());
+            let namespace = &feeds.namespace;
+            namespace.count_traffic(name, TrafficDirection::In, Ok(volume));
         }
     }
     Ok(())
+}
+
+/// Takes the changes for one record of the log, of which there must be one. Returns the id of the
+/// last, and the records by partition.
+fn take_changes(
+    changes: &mut Peekable<impl Iterator<Item = (ChangeId, TopicRecord)>>,
+    partitions: usize,
+    now_ms: i64,
+) -> (ChangeId, PartitionRecords) {
+    let mut upto = changes.peek().expect("the caller has seen a change").0;
+    let mut bytes = 0;
+    let mut records = PartitionRecords::new();
+    while let Some((id, record)) = changes.next_if(|(_, record)| {
+        bytes += record.bytes();
+        bytes <= BYTES_MAX || records.is_empty()
+    }) {
+        let partition = partition_of(&record, partitions);
+        let record = TopicRecord {
+            time_ms: Some(record.time_ms).filter(|it| *it > 0).unwrap_or(now_ms),
+            ..record
+        };
+        records.entry(partition).or_default().push(record);
+        upto = id;
+    }
+    (upto, records)
+}
+
+/// Appends one record that takes all partitions from the change `after` to the change `upto`.
+async fn write_changes(
+    objects: &Objects,
+    partitions: &[Arc<PartitionHandle>],
+    (after, upto): (Option<ChangeId>, ChangeId),
+    records: &PartitionRecords,
+) -> Result<RecordVolume, String> {
+    let mut writes = Writes::new();
+    let mut volumes = vec![];
+    for (number, partition) in partitions.iter().enumerate() {
+        let batch = records.get(&number).map(|records| of_records(records));
+        volumes.extend(batch.as_deref().map(RecordVolume::of_batch));
+        writes.update(
+            &partition.view,
+            &PartitionUpdate::Feed { after, upto, batch },
+        );
+    }
+
+    if partitions.iter().any(|it| it.view.is_removed()) {
+        return Err("a partition was removed".to_owned());
+    }
+    let bytes = records
+        .values()
+        .flatten()
+        .map(|record| record.bytes() as u64)
+        .sum();
+    let written = append_with_room(objects, writes, bytes).await;
+    written.map_err(|error| error.to_string())?;
+    Ok(volumes.into_iter().sum())
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Metrics of a front end.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -7,6 +8,10 @@ use milonga_store::topics::partition::Partition;
 
 use crate::protocol::request::ApiKey;
 use crate::service::services::Services;
+
+const FEED_DELAY: &str = "milonga_kafka_feed_delay_seconds";
+/// Feeds whose delays are shown at one front end, the longest first.
+const FEED_SERIES_MAX: usize = 2_000;
 
 /// A group, and topic and number of a partition that it reads.
 type GroupPartition = (String, String, i32);
@@ -36,6 +41,7 @@ pub(crate) fn group_lag(services: &Services) -> BTreeMap<String, u64> {
 /// Sets the metrics that name topics and groups. Those come and go, so use a new recorder each
 /// time.
 pub(crate) fn report(services: &Services) {
+    metrics::describe_gauge!(FEED_DELAY, "Time by which a change feed is behind.");
     services.namespace.report_traffic();
     metrics::describe_gauge!(
         "milonga_kafka_group_lag",
@@ -47,6 +53,15 @@ pub(crate) fn report(services: &Services) {
         // Exact up to 2^53.
         #[allow(clippy::cast_precision_loss)]
         metrics::gauge!("milonga_kafka_group_lag", &labels).set(records as f64);
+    }
+
+    // Another front end runs its feeds while it is offline.
+    if !services.membership.is_offline() {
+        let mut delays = services.feeds.delays();
+        delays.sort_by_key(|(_, delay)| Reverse(*delay));
+        for (topic, delay) in delays.into_iter().take(FEED_SERIES_MAX) {
+            metrics::gauge!(FEED_DELAY, "topic" => topic).set(delay);
+        }
     }
 }
 
