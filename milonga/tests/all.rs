@@ -27,6 +27,7 @@ mod listeners;
 mod log_api;
 mod machines;
 mod majority;
+mod metrics;
 mod mirror;
 mod mistakes;
 mod moved;

@@ -4,6 +4,7 @@ pub(crate) mod acls;
 pub(crate) mod copied_records;
 pub(crate) mod feed_delay;
 pub(crate) mod fetch_sessions;
+pub(crate) mod lag_series;
 pub(crate) mod retries;
 pub(crate) mod share;
 pub(crate) mod topic_rules;

@@ -2,19 +2,23 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_store::topics::browse::CatalogReader;
+use milonga_store::topics::catalog::PartitionName;
 use milonga_store::topics::partition::Partition;
 
 use crate::protocol::request::ApiKey;
 use crate::service::services::Services;
+use crate::state::lag_series::{GroupLags, series_of, total_lag};
 
+const LAG: &str = "milonga_kafka_group_lag";
 const FEED_DELAY: &str = "milonga_kafka_feed_delay_seconds";
+/// Series of lags at one front end.
+const LAG_SERIES_MAX: usize = 10_000;
 /// Feeds whose delays are shown at one front end, the longest first.
 const FEED_SERIES_MAX: usize = 2_000;
-
-/// A group, and topic and number of a partition that it reads.
-type GroupPartition = (String, String, i32);
 
 /// Describes the metrics. Call it once a recorder is installed.
 pub(crate) fn describe() {
@@ -29,30 +33,18 @@ pub(crate) fn count_request(api: ApiKey, took: Duration) {
         .record(took.as_secs_f64());
 }
 
-/// Records that each consumer group has not read, in the partitions that this front end serves.
-pub(crate) fn group_lag(services: &Services) -> BTreeMap<String, u64> {
-    let mut total = BTreeMap::new();
-    for ((group, ..), records) in lag(services) {
-        *total.entry(group).or_default() += records;
-    }
-    total
-}
-
 /// Sets the metrics that name topics and groups. Those come and go, so use a new recorder each
 /// time.
 pub(crate) fn report(services: &Services) {
+    metrics::describe_gauge!(LAG, "Records that a group has not read, by partition.");
     metrics::describe_gauge!(FEED_DELAY, "Time by which a change feed is behind.");
     services.namespace.report_traffic();
-    metrics::describe_gauge!(
-        "milonga_kafka_group_lag",
-        "Records that a consumer group has not read, by partition."
-    );
-    for ((group, topic, partition), records) in lag(services) {
-        let partition = partition.to_string();
+
+    for ([group, topic, partition], records) in series_of(lags(services), LAG_SERIES_MAX) {
         let labels = [("group", group), ("topic", topic), ("partition", partition)];
         // Exact up to 2^53.
         #[allow(clippy::cast_precision_loss)]
-        metrics::gauge!("milonga_kafka_group_lag", &labels).set(records as f64);
+        metrics::gauge!(LAG, &labels).increment(records as f64);
     }
 
     // Another front end runs its feeds while it is offline.
@@ -65,36 +57,58 @@ pub(crate) fn report(services: &Services) {
     }
 }
 
-/// Lag of each group, by partition.
-fn lag(services: &Services) -> Vec<(GroupPartition, u64)> {
-    let mut all = vec![];
-    for (partition, handle) in services.partitions.list() {
-        let topic = &handle.topic;
-        if !services.membership.leads(topic, partition) {
-            continue;
-        }
+/// Records that each group has not read, in the partitions that this front end leads.
+pub(crate) fn group_lag(services: &Services) -> BTreeMap<String, u64> {
+    let mut total = BTreeMap::<_, u64>::new();
+    for ((group, _), partitions) in lags(services) {
+        let sum = total.entry(group.to_string()).or_default();
+        *sum = sum.saturating_add(total_lag(&partitions));
+    }
+    total
+}
 
-        let (_, end) = handle.view.read_stale(Partition::bounds);
-        let name = (topic.clone(), partition);
-        services.namespace.read_stale(|catalog| {
-            let found = catalog.topics.get(topic);
-            let is_same = found.is_some_and(|topic| topic.created == handle.created);
-            let groups = catalog.groups.iter().filter(|_| is_same);
-            all.extend(groups.filter_map(|(group, saved)| {
-                // Some clients commit numbers with a special meaning.
-                let offset = u64::try_from(saved.offsets.get(&name)?.offset).unwrap_or(0);
-                let name = (group.clone(), topic.clone(), partition);
-                Some((name, end.saturating_sub(offset)))
-            }));
+/// The lags in the partitions that this front end leads, so that each is reported once. It has none
+/// while it is offline, since the others then take its partitions over.
+fn lags(services: &Services) -> GroupLags {
+    let mut lags = GroupLags::new();
+    if services.membership.is_offline() {
+        return lags;
+    }
+    let mut add = |group, topic, lag| lags.entry((group, topic)).or_default().push(lag);
+
+    // The cleaner opens each led partition that was ever used.
+    let bounds: BTreeMap<_, _> = services
+        .partitions
+        .list()
+        .into_iter()
+        .filter(|(number, handle)| services.partitions.leads(*number, handle))
+        .filter_map(|(number, handle)| {
+            let bounds = handle.view.read_local(Partition::bounds).ok()?;
+            Some(((handle.created, number), bounds))
+        })
+        .collect();
+
+    // One group at a time, since requests wait for the lock of the catalogue.
+    let namespace = &services.namespace;
+    let groups: Vec<Arc<str>> =
+        namespace.read_stale(|it| it.groups.keys().map(|name| Arc::from(&**name)).collect());
+    for group in groups {
+        let offsets: Vec<_> = namespace.read_stale(|catalog| {
+            let all = CatalogReader::new(catalog).offsets(&group, PartitionName::default());
+            all.filter(|it| bounds.contains_key(&(it.topic.created, it.partition)))
+                .collect()
         });
+        for it in offsets {
+            let (start, end) = bounds[&(it.topic.created, it.partition)];
+            // Some clients commit numbers with a special meaning.
+            let offset = it.offset.map_or(start, |it| u64::try_from(it).unwrap_or(0));
+            let lag = (it.partition, end.saturating_sub(offset));
+            add(group.clone(), it.topic.name, lag);
+        }
     }
 
-    for share in services.shares.list() {
-        let name = &share.name;
-        all.push((
-            (name.group.to_string(), name.topic.clone(), name.number),
-            share.lag(),
-        ));
+    for (name, lag) in services.shares.lags(&bounds) {
+        add(name.group, name.topic, (name.number, lag));
     }
-    all
+    lags
 }

@@ -19,6 +19,7 @@ use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::open::{CONCURRENT_PARTITIONS_MAX, open_in_topic};
 use milonga_store::topics::partition::Partition;
 use milonga_store::topics::share::partition::SharePartition;
+use milonga_wire::Position;
 
 use self::handle::ShareHandle;
 use crate::service::membership::Membership;
@@ -36,6 +37,9 @@ pub(crate) struct Shares {
     partitions: Arc<Partitions>,
     sessions: Mutex<ShareSessions>,
     handles: Mutex<BTreeMap<GroupPartition, Arc<ShareHandle>>>,
+    /// The led partitions that were reset, and had not been read at the last cleanup. They have no
+    /// objects yet.
+    unread: Mutex<Vec<ShareName>>,
 }
 
 /// Ends the sessions of a connection when it is dropped.
@@ -65,6 +69,7 @@ impl Shares {
             partitions,
             sessions: Mutex::default(),
             handles: Mutex::default(),
+            unread: Mutex::default(),
         }
     }
 
@@ -183,10 +188,31 @@ impl Shares {
             }
             None => None,
         };
-        Ok(saved.or(name
-            .origin
-            .offset
-            .map(|it| (it, end.saturating_sub(it.max(start))))))
+        Ok(saved.or(name.origin.offset.zip(name.origin.lag(start..end))))
+    }
+
+    /// The lags in the partitions that this front end leads. `bounds` has their first and next
+    /// offsets, by the position that created their topic, and number.
+    pub(crate) fn lags(
+        &self,
+        bounds: &BTreeMap<(Position, i32), (u64, u64)>,
+    ) -> Vec<(ShareName, u64)> {
+        let mut handles = self.handles.lock().clone();
+        handles.retain(|_, it| self.is_current(it));
+        let mut unread = self.unread.lock().clone();
+        unread.retain(|it| {
+            !handles.contains_key(&key_of(it)) && self.namespace.read_stale(|all| all.has_share(it))
+        });
+
+        let unread = unread.into_iter().filter_map(|name| {
+            let (start, end) = *bounds.get(&(name.created, name.number))?;
+            let lag = name.origin.lag(start..end)?;
+            Some((name, lag))
+        });
+        let open = handles.values();
+        open.filter_map(|it| Some((it.name.clone(), it.lag()?)))
+            .chain(unread)
+            .collect()
     }
 
     /// Removes the objects that deleted groups and reset offsets have left behind. Opens the others
@@ -206,15 +232,16 @@ impl Shares {
             .filter(|(_, it)| it.kind == SharePartition::KIND && folders.contains(&it.parent))
             .map(|(object, _)| object)
             .collect();
-        if unused.is_empty() {
-            return Ok(());
-        }
 
         // Read after the listing: a share partition enters the catalogue before its object exists.
-        let mut used: Vec<_> = namespace
+        let all: Vec<_> = namespace
             .read(|it| it.shares.partitions().collect())
             .await?;
-        used.retain(|it| unused.remove(&it.object(&namespace.name)));
+        let (used, mut unread): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|it| unused.remove(&it.object(&namespace.name)));
+        unread.retain(|it| it.origin.offset.is_some() && self.check_leader(it).is_ok());
+        *self.unread.lock() = unread;
 
         for object in unused {
             if self.membership.owns(object) {
@@ -223,8 +250,8 @@ impl Shares {
         }
 
         let open = |name: ShareName| async move {
-            let id = (topic_id(&name.topic, name.created), name.number);
-            let _ = self.open(&name.group, id).await;
+            let (group, id) = key_of(&name);
+            let _ = self.open(&group, id).await;
         };
         stream::iter(used)
             .for_each_concurrent(CONCURRENT_PARTITIONS_MAX, open)
@@ -257,4 +284,9 @@ impl Shares {
             .filter(|_| self.membership.leads(&name.topic, name.number))
             .ok_or(KafkaError::NotReadable)
     }
+}
+
+fn key_of(name: &ShareName) -> GroupPartition {
+    let id = (topic_id(&name.topic, name.created), name.number);
+    (name.group.clone(), id)
 }

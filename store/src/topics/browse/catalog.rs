@@ -109,6 +109,11 @@ impl OffsetInfo {
 pub struct CatalogReader<'a>(pub(crate) &'a Catalog);
 
 impl<'a> CatalogReader<'a> {
+    /// Reads a catalogue that is loaded already.
+    pub fn new(catalog: &'a Catalog) -> Self {
+        Self(catalog)
+    }
+
     /// The names of the topics from `first` on.
     pub fn topics_from(self, first: &str) -> impl Iterator<Item = &'a str> {
         self.0

@@ -4,6 +4,7 @@
 //! assignments are therefore not stored: they follow from the members and topics of each epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,14 @@ pub struct ShareOrigin {
     pub since: Position,
     /// `None` leaves it to `share.auto.offset.reset`, at the first fetch.
     pub offset: Option<u64>,
+}
+
+impl ShareOrigin {
+    /// The number of `offsets` that a group has to read before its first fetch; `None` if that
+    /// fetch decides.
+    pub fn lag(&self, offsets: Range<u64>) -> Option<u64> {
+        Some(offsets.end.saturating_sub(self.offset?.max(offsets.start)))
+    }
 }
 
 /// A topic in which a group has offsets.

@@ -227,6 +227,14 @@ async fn create(front: &Frontend, topic: &str) {
     created.unwrap();
 }
 
+fn offset_only(offset: i64) -> CommittedOffset {
+    CommittedOffset {
+        offset,
+        leader_epoch: -1,
+        metadata: String::new(),
+    }
+}
+
 fn member(id: &str, generation: i32) -> MemberName {
     MemberName {
         group: "g".to_owned(),

@@ -53,10 +53,14 @@ impl ShareHandle {
         }
     }
 
-    /// The records that the group has not finished, according to this front end's copies.
-    pub(crate) fn lag(&self) -> u64 {
+    /// The records that the group has not finished, according to this front end's copies; `None`
+    /// if it has no start yet.
+    pub(super) fn lag(&self) -> Option<u64> {
         let (start, end) = self.source.view.read_stale(Partition::bounds);
-        self.view.read_stale(|it| it.lag(start..end))
+        let started = self
+            .view
+            .read_stale(|it| it.start().map(|_| it.lag(start..end)));
+        started.or(self.name.origin.lag(start..end))
     }
 
     pub(super) fn settings(&self) -> ShareSettings {

@@ -2,6 +2,7 @@
 
 use milonga_store::topics::names::TopicId;
 use milonga_store::topics::names::TopicPartitions;
+use milonga_store::topics::share::group::ShareGroupChange;
 use milonga_store::topics::share::partition::SharePartition;
 use miniature::Gate;
 
@@ -708,4 +709,33 @@ async fn a_member_leaves_without_writing_its_rack_or_topics() {
     let written = format!("{entries:?}");
     assert!(written.contains("leaver"), "{written}");
     assert!(!written.contains("ballast"), "{written}");
+}
+
+/// Regression: a group whose workers had not come back after a reset showed no lag.
+#[tokio::test(start_paused = true)]
+async fn a_group_has_a_lag_from_its_reset_on_and_none_at_a_front_end_that_has_left() {
+    let front = queue(&Cluster::new(1, 2, 8, 1), 5, &[]).await;
+    let change = ShareGroupChange::Reset {
+        offsets: vec![(("t".to_owned(), 0), Some(2))],
+        newest_topic: front.namespace().catalog.played(),
+    };
+    front.groups().shares.change("g", change).await.unwrap();
+    let offsets = vec![(("t".to_owned(), 0), offset_only(1))];
+    let classic = MemberName {
+        group: "classic".to_owned(),
+        ..member("", -1)
+    };
+    let committed = front.groups().commit_offsets(classic, offsets, None).await;
+    committed.unwrap();
+
+    front.cleaner().clean_up_at(0).await.unwrap();
+    assert_eq!(front.group_lag().into_values().collect::<Vec<_>>(), [4, 3]);
+
+    let mut worker = Worker::join(&front, "one").await;
+    assert_eq!(worker.fetch(1).await, [(2, 2, 1)]);
+    assert_eq!(worker.acknowledge(&[(2, 2, ACCEPT)]).await, 0);
+    assert_eq!(front.group_lag()["g"], 2);
+
+    front.hand_over().await;
+    assert_eq!(front.group_lag(), BTreeMap::new());
 }
