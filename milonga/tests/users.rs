@@ -107,10 +107,25 @@ async fn a_port_requires_logins_and_audits_those_that_fail() {
     assert_eq!(append("right"), 200);
 
     let read = || std::fs::read_to_string(&audit).unwrap();
-    Wait::until("the audit log", || read().ends_with('\n')).await;
-    let line: Value = serde_json::from_str(&read()).unwrap();
-    assert_eq!([&line["name"], &line["does"]], ["annabel", "log in"]);
+    Wait::until("the audit log", || audited(&audit).len() == 2).await;
+    assert_eq!(
+        audited(&audit),
+        ["annabel log in", "annabel write stream a"]
+    );
     assert!(!read().contains("former"));
+}
+
+/// The client, action and resource of each whole line that is not about a change of the layout.
+fn audited(path: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(path).unwrap();
+    let lines = text
+        .lines()
+        .filter_map(|it| serde_json::from_str::<Value>(it).ok());
+    let words = |line: Value| {
+        let words = ["name", "does", "resource"].map(|key| line[key].as_str());
+        words.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    };
+    lines.filter(|it| it["term"].is_null()).map(words).collect()
 }
 
 /// AUTH-30, AUTH-31. `tests/clients/company_certificates.sh` has other kinds of keys and names.

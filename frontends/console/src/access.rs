@@ -155,8 +155,10 @@ impl ViewerProofs {
         console: &Console,
     ) -> Result<StatusRights, ConsoleError> {
         let rights = self.status_rights(console).await?;
-        rights
-            .sees_cluster()
+        let is_allowed = rights
+            .rights
+            .require(Operation::Describe, Resource::CLUSTER);
+        is_allowed
             .then_some(rights)
             .ok_or(ConsoleError::ClusterDenied)
     }

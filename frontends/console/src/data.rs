@@ -54,7 +54,13 @@ async fn answer<Q: DeserializeOwned, P: Serialize>(
     Extension(permit): Extension<RequestPermit>,
     uri: Uri,
 ) -> Result<Response, ConsoleError> {
-    let page = method(&console.explorer, &rights, parse_query(&uri)?).await?;
+    let rights = rights.traced();
+    let page = method(&console.explorer, &rights, parse_query(&uri)?).await;
+    if matches!(page, Err(ExploreError::Forbidden)) {
+        rights.deny_traced();
+    }
+
+    let page = page?;
     let json = serde_json::to_vec(&page).expect("pages have only strings as keys");
     drop(page);
 

@@ -413,3 +413,25 @@ async fn a_full_disk_names_the_largest_streams_to_those_who_may_see_them() {
         }
     }
 }
+
+/// AUTH-38.
+#[tokio::test(start_paused = true)]
+async fn refused_pages_are_audited_but_filtered_ones_are_not() {
+    let mut fixture = Fixture::new().await;
+    Map::open(&fixture.objects, "stock").await.unwrap();
+    let cookie = fixture.log_in("idle").await;
+
+    for (path, status) in [
+        ("/api/keyspaces", 200),
+        ("/api/keys?keyspace=stock", 403),
+        ("/api/samples", 403),
+    ] {
+        assert_eq!(fixture.ask(&cookie, path).await.status(), status, "{path}");
+    }
+
+    let events = std::iter::from_fn(|| fixture.audited.try_recv().ok());
+    let denials: Vec<_> = events
+        .filter_map(|it| Some(format!("{} {}", it.does, it.resource?)))
+        .collect();
+    assert_eq!(denials, ["read object stock", "describe cluster"]);
+}

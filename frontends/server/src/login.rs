@@ -14,6 +14,8 @@
 
 mod attempts;
 pub mod audit;
+mod auditor;
+mod denials;
 mod error;
 pub mod grant_rows;
 pub mod passwords;
@@ -43,6 +45,8 @@ use milonga_objects::{DecideError, Objects, PlayError, TransactError};
 
 use self::attempts::LoginPace;
 use self::audit::{AuditEvent, AuditSink};
+pub use self::auditor::Auditor;
+pub use self::denials::Denial;
 pub use self::error::LoginError;
 pub use self::rights::{CertifiedName, Client, Peer, Principal, Rights, ServedData, UserLogin};
 use self::sessions::SessionTracker;
@@ -65,7 +69,7 @@ pub struct LoginOptions {
     /// Refuses anonymous clients at all listeners. Otherwise they may do everything, unless their
     /// [`Peer`] or the cluster's users require logins.
     pub requires_login: bool,
-    /// Gets failed logins and changes of users, which the process also logs.
+    /// Gets failed logins, denials and changes of users, which the process also logs.
     pub audit: Option<AuditSink>,
 }
 
@@ -101,7 +105,8 @@ pub enum RatesError {
 pub struct Logins {
     users: Users,
     served: Arc<ServedData>,
-    options: LoginOptions,
+    requires_login: bool,
+    auditor: Arc<Auditor>,
     pace: LoginPace,
     /// The last time that a request waited in vain to renew a copy without users.
     open_sync_failed: Mutex<Option<Moment>>,
@@ -119,13 +124,15 @@ impl Logins {
     /// checks them every ten seconds, to end unused sessions.
     pub fn new(objects: &Objects, served: ServedData, options: LoginOptions) -> Self {
         let users = Users::of(objects);
+        let host = objects.log().host();
         Self {
             sessions: SessionTracker::start(&users),
             reserve_turn: tokio::sync::Mutex::default(),
             users,
             served: Arc::new(served),
-            options,
-            pace: LoginPace::new(objects.log().host()),
+            requires_login: options.requires_login,
+            auditor: Auditor::new(options.audit, &host.clock, &host.tasks),
+            pace: LoginPace::new(host),
             open_sync_failed: Mutex::default(),
             renewals: Mutex::default(),
             unknown_names: Mutex::default(),
@@ -364,8 +371,9 @@ impl Logins {
             policy,
             client.clone(),
             self.served.clone(),
-            self.options.requires_login,
+            self.requires_login,
         )
+        .audited_by(self.auditor.clone())
     }
 
     /// Logs what the client `name` does, with the reason if it was `refused`. No argument may hold
@@ -377,14 +385,12 @@ impl Logins {
         does: String,
         refused: Option<String>,
     ) {
-        tracing::info!(target: "audit", name, %address, does, refused);
-        if let Some(sink) = &self.options.audit {
-            sink(AuditEvent {
-                name: name.map(str::to_owned),
-                address,
-                does,
-                refused,
-            });
-        }
+        self.auditor.record(AuditEvent {
+            name: name.map(str::to_owned),
+            address: Some(address),
+            does,
+            refused,
+            ..AuditEvent::default()
+        });
     }
 }

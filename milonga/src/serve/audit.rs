@@ -5,7 +5,8 @@
 //! ```
 //! One line per request that needs a control or admin certificate, after its answer. Refused
 //! requests are included up to a limit per second, so that they cannot fill the disk; the next line
-//! has the number of omitted ones. Front ends log failed logins and changes of users in that form.
+//! has the number of omitted ones. Failed logins, denials and changes of users come through a sink,
+//! in the same form.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -128,8 +129,8 @@ impl Service for AuditedService {
     }
 }
 
-/// Opens the audit log of a front end. Its clients do not wait for the file: events for which the
-/// queue has no room are counted as left out.
+/// Opens the audit log for the events of an auditor. Clients do not wait for the file: events for
+/// which the queue has no room are counted as left out.
 pub(crate) fn open_sink(
     server: ServerName,
     path: &Path,
@@ -143,7 +144,9 @@ pub(crate) fn open_sink(
     let run = move || {
         for event in events {
             log.left_out += unreported.swap(0, Ordering::Relaxed);
-            if let Some(line) = log.line(event.refused.is_some(), event) {
+            // A limit for all clients would let one hide the denials of another (AUTH-38).
+            let is_limited = event.refused.is_some() && !event.is_denial();
+            if let Some(line) = log.line(is_limited, event) {
                 log.write(&line);
             }
         }
@@ -206,10 +209,10 @@ impl AuditLog {
         self.line(answer.reply.is_err(), event)
     }
 
-    /// The line for an event; `None` for a refusal beyond the limit.
-    fn line(&mut self, is_refused: bool, event: impl Serialize) -> Option<String> {
+    /// The line for an event; `None` if it counts for the limit of refusals, and is beyond it.
+    fn line(&mut self, is_limited: bool, event: impl Serialize) -> Option<String> {
         let now = self.clock.wall_ms();
-        if is_refused {
+        if is_limited {
             if self.second != now / 1_000 {
                 (self.second, self.refusals) = (now / 1_000, 0);
             }

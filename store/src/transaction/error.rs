@@ -51,6 +51,14 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// True if the user lacks a grant: for a step, or for the other keys of a lease.
+    pub fn is_denial(&self) -> bool {
+        matches!(
+            self,
+            Self::Denied(_) | Self::Keys(EtcdError::PermissionDenied)
+        )
+    }
+
     /// The message for a user whose transaction has an unknown outcome.
     pub const UNKNOWN_ADVICE: &str = "the outcome of the transaction is unknown; repeat it if it has an idempotency key, or else read its keys";
 

@@ -121,6 +121,9 @@ impl Access {
 
             if is_current {
                 credentials.logins.audit_unknown_user(rights.client());
+                if rights.is_admitted() {
+                    rights.deny_by(suffice);
+                }
                 return Err(credentials.refusal(&rights));
             }
             credentials.sync().await?;
@@ -305,9 +308,11 @@ impl Admission {
         Ok(has_changed)
     }
 
+    /// Refuses a client that has lost a right since its admission.
     pub(super) fn check(&self, needed: &Requirement) -> Answer<()> {
         match &self.0 {
             Some((credentials, rights)) if !needed.is_met(rights) => {
+                rights.deny_by(|it| needed.is_met(it));
                 Err(credentials.refusal(rights))
             }
             Some(_) | None => Ok(()),
@@ -341,8 +346,12 @@ impl Admission {
         };
         let mut refusal = EtcdError::PermissionDenied;
         let suffice = |rights: &Rights| {
-            refusal = credentials.refusal(rights);
-            needed.is_met(rights)
+            let is_met = needed.is_met(rights);
+            if !is_met {
+                refusal = credentials.refusal(rights);
+                rights.deny_by(|it| needed.is_met(it));
+            }
+            is_met
         };
         credentials
             .logins

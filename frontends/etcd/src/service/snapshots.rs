@@ -118,7 +118,10 @@ impl Snapshots {
             .map_or(policy.requires_login(), Rights::requires_login);
 
         let mut users = StoredUsers::of(&policy, requires_login);
-        if admission.check(&Requirement::Admin).is_err() || !access.peer().may_send_secrets {
+        let is_admin = admission
+            .rights()
+            .is_none_or(|it| Requirement::Admin.is_met(it));
+        if !is_admin || !access.peer().may_send_secrets {
             users.remove_hashes();
         }
         if !admission.rights().is_none_or(Rights::may_see_users) {

@@ -62,20 +62,25 @@ impl StepRunner {
                 .or(Err(EtcdError::RateExceeded))?;
         }
 
+        // The keys of a lease are checked only now.
+        let traced = admission.rights().map(Rights::traced);
         let allows = |action, it: Resource<'_>| {
-            admission
-                .rights()
+            traced
+                .as_ref()
                 .is_none_or(|rights| rights.allows(action, it))
         };
-        let done = self
-            .transactor
-            .commit(&transaction, &allows)
-            .await
-            .map_err(etcd_error)?;
+        let done = self.transactor.commit(&transaction, &allows).await;
+        if let Some(rights) = traced.filter(|_| done.as_ref().is_err_and(StoreError::is_denial)) {
+            rights.deny_traced();
+        }
+        let done = done.map_err(etcd_error)?;
 
         // AUTH-21. A refusal would claim that a write has not taken place.
         let confirmed = match admission.refresh().await {
-            Ok(true) => admission.rights().map_or(Ok(()), check).map_err(etcd_error),
+            Ok(true) => admission.rights().map_or(Ok(()), |rights| {
+                let checked = transaction.check_rights(&|action, it| rights.require(action, it));
+                checked.map_err(etcd_error)
+            }),
             unchanged => unchanged.map(drop),
         };
         match confirmed {

@@ -1,5 +1,6 @@
 //! Decodes the queries, headers, paths and bodies of requests. Pure.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use axum::body::Bytes;
@@ -200,6 +201,12 @@ pub(crate) fn check_cursor_name(name: &str) -> Result<(), RequestError> {
 /// A condition in the query of a write must not be ignored.
 pub(crate) fn check_no_parameters(query: Option<&str>) -> Result<(), RequestError> {
     Parameters::decode(query, &[]).map(drop)
+}
+
+/// The first stream that a query names, even if the query is invalid.
+pub(crate) fn first_stream(query: Option<&str>) -> Option<Cow<'_, str>> {
+    let mut parameters = form_urlencoded::parse(query?.as_bytes());
+    parameters.find_map(|(name, value)| (name == "stream").then_some(value))
 }
 
 struct Parameters(Vec<(&'static str, String)>);

@@ -68,13 +68,19 @@ impl ClientAccess {
         &self.rights
     }
 
-    /// Refuses the request unless `allows` holds. Before a refusal it reads the newest grants.
-    pub(super) async fn require(&mut self, allows: impl Fn(&Self) -> bool) -> Result<(), ApiError> {
+    /// Denies `operation` on `resource` unless `allows` holds. Before that it reads the newest
+    /// grants.
+    pub(super) async fn require(
+        &mut self,
+        operation: Operation,
+        resource: Resource<'_>,
+        allows: impl Fn(&Self) -> bool,
+    ) -> Result<(), ApiError> {
         if self.holds(allows).await? {
-            Ok(())
-        } else {
-            Err(self.refusal())
+            return Ok(());
         }
+        self.rights.deny(operation, resource);
+        Err(self.refusal())
     }
 
     /// Requires a right to each stream in `texts`, which are names or ids. None stands for all.
@@ -83,35 +89,14 @@ impl ClientAccess {
         operation: Operation,
         texts: &[String],
     ) -> Result<(), ApiError> {
-        if texts.is_empty() {
-            return self
-                .require(|it| it.rights.allows(operation, ALL_STREAMS))
-                .await;
-        }
-
-        let streams: Vec<_> = texts.iter().map(|it| StreamId::of_text(it)).collect();
-        for (stream, text) in streams.iter().zip(texts) {
-            if *stream == StreamId::of_name(text) {
-                self.given.insert(*stream, text.clone());
-            }
-        }
-
-        self.look_up(streams.clone()).await?;
-        // The first record of a stream may bring its name.
-        self.looked_up.clear();
-        self.require(|it| {
-            streams
-                .iter()
-                .all(|stream| it.allows(&it.rights, operation, *stream))
-        })
-        .await
+        let streams = self.look_up_given(texts).await?;
+        self.require_record(operation, &streams).await
     }
 
     /// Checks again, after a wait, that the client may append to `streams`.
     pub(super) async fn confirm_append(&mut self, streams: &[StreamId]) -> Result<(), ApiError> {
         self.rights = self.api.logins.rights(self.rights.client()).await?;
-        self.require(|it| it.allows_record(Operation::Write, streams.iter().copied()))
-            .await
+        self.require_record(Operation::Write, streams).await
     }
 
     /// Requires the right to a cursor. For a user that is a group. The stream that it keeps must be
@@ -124,17 +109,19 @@ impl ClientAccess {
     ) -> Result<bool, ApiError> {
         // The body of a move has arrived meanwhile.
         self.rights = self.api.logins.rights(self.rights.client()).await?;
+        let group = Resource::named(ResourceKind::Group, name);
         if operation != Operation::Describe && is_managed_cursor(name) {
-            self.require(|it| !is_bound_by_grants(&it.rights)).await?;
+            self.require(operation, group, |it| !is_bound_by_grants(&it.rights))
+                .await?;
         }
 
         let cursors = self.api.cursors.stream();
         if matches!(self.rights.client().principal, Principal::User(_)) {
-            let group = Resource::named(ResourceKind::Group, name);
-            self.require(|it| it.rights.allows(operation, group))
+            self.require(operation, group, |it| it.rights.allows(operation, group))
                 .await?;
         } else if operation != Operation::Describe {
-            self.require(|it| it.may_append(cursors)).await?;
+            self.require(operation, group, |it| it.may_append(cursors))
+                .await?;
             return Ok(true);
         } else if self.allows(&self.rights, Operation::Read, cursors) {
             return Ok(true);
@@ -151,16 +138,15 @@ impl ClientAccess {
 
         let named = named.filter(|it| Some(StreamId::of_text(it)) == kept);
         let text = named.cloned().or_else(|| kept.map(|it| it.to_string()));
-        match self.require_streams(Operation::Read, text.as_slice()).await {
-            // A consumer may start before its producer has registered the name.
-            Err(ApiError::Denied)
-                if operation == Operation::Describe
-                    && kept.is_some_and(|it| self.is_unnamed(it)) =>
-            {
-                Ok(true)
-            }
-            checked => checked.map(|()| true),
+        let streams = self.look_up_given(text.as_slice()).await?;
+        // A consumer may start before its producer has registered the name.
+        let is_early = operation == Operation::Describe
+            && self.rights.is_admitted()
+            && kept.is_some_and(|it| self.is_unnamed(it));
+        if !is_early {
+            self.require_record(Operation::Read, &streams).await?;
         }
+        Ok(true)
     }
 
     pub(super) fn may_append(&self, stream: StreamId) -> bool {
@@ -193,6 +179,7 @@ impl ClientAccess {
 
         // An empty answer would move the client past records that it may read again later.
         if !self.may_follow(&self.rights, asked) {
+            self.deny_stream(&self.rights, Operation::Read, asked);
             return Err(self.refusal());
         }
         entries.retain(|entry| self.may_read(entry));
@@ -214,9 +201,62 @@ impl ClientAccess {
         self.api
             .logins
             .until_revoked(self.rights.client(), |rights| {
-                self.may_follow(rights, stream)
+                let may_follow = self.may_follow(rights, stream);
+                if !may_follow {
+                    self.deny_stream(rights, Operation::Read, stream);
+                }
+                may_follow
             })
             .await;
+    }
+
+    /// Requires the right to a record of `streams`.
+    async fn require_record(
+        &mut self,
+        operation: Operation,
+        streams: &[StreamId],
+    ) -> Result<(), ApiError> {
+        let allows = |it: &Self| it.allows_record(operation, streams.iter().copied());
+        if self.holds(allows).await? {
+            return Ok(());
+        }
+
+        let is_denied = |it: &StreamId| !self.allows(&self.rights, operation, *it);
+        self.deny_stream(
+            &self.rights,
+            operation,
+            streams.iter().copied().find(is_denied),
+        );
+        Err(self.refusal())
+    }
+
+    /// Audits the denial of a stream, by its name if that is known, or else of all.
+    fn deny_stream(&self, rights: &Rights, operation: Operation, stream: Option<StreamId>) {
+        let Some(stream) = stream else {
+            return rights.deny(operation, ALL_STREAMS);
+        };
+        let name = self.given.get(&stream).cloned();
+        let name = name.or_else(|| self.api.names.name_of(stream));
+        let text = name.unwrap_or_else(|| stream.to_string());
+        rights.deny(operation, Resource::named(ResourceKind::Stream, &text));
+    }
+
+    /// Returns the streams for `texts`, which are names or ids, and learns the facts about them.
+    async fn look_up_given(&mut self, texts: &[String]) -> Result<Vec<StreamId>, ApiError> {
+        let streams: Vec<_> = texts.iter().map(|it| StreamId::of_text(it)).collect();
+        if streams.is_empty() {
+            return Ok(streams);
+        }
+        for (stream, text) in streams.iter().zip(texts) {
+            if *stream == StreamId::of_name(text) {
+                self.given.insert(*stream, text.clone());
+            }
+        }
+
+        self.look_up(streams.clone()).await?;
+        // The first record of a stream may bring its name.
+        self.looked_up.clear();
+        Ok(streams)
     }
 
     async fn holds(&mut self, allows: impl Fn(&Self) -> bool) -> Result<bool, ApiError> {

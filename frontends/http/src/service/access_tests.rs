@@ -10,10 +10,12 @@ use axum::http::{Request, header};
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use milonga_client::{Log, Options};
+use milonga_frontend_server::login::audit::AuditEvent;
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
+use milonga_host::sync::Mutex;
 use milonga_objects::streams_of_object;
 use milonga_objects::users::Operation::{All, Read};
 use milonga_objects::users::{
@@ -33,6 +35,8 @@ use crate::protocol::DESCRIPTION;
 
 /// A front end that requires logins. Each password is `right`.
 struct Fixture {
+    /// The user, operation and resource of each audited denial.
+    denials: Arc<Mutex<Vec<String>>>,
     cluster: Cluster,
     log: Log,
     users: Users,
@@ -64,9 +68,16 @@ impl Fixture {
         let (host, caller) = cluster.connect(Role::Control);
         let memory = RequestMemory::new(256 << 20, &host.clock);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        let denials = Arc::new(Mutex::new(vec![]));
+        let sink = denials.clone();
+        let note = move |it: AuditEvent| {
+            let named = it.name.zip(it.resource);
+            let line = named.map(|(name, resource)| format!("{name} {} {resource}", it.does));
+            sink.lock().extend(line);
+        };
         let options = LoginOptions {
             requires_login: true,
-            ..LoginOptions::default()
+            audit: Some(Arc::new(note)),
         };
         let api = Arc::new(ApiState::new(&log, &memory, options));
         let users = Users::of(&milonga_objects::Objects::new(&log));
@@ -76,6 +87,7 @@ impl Fixture {
             log,
             users,
             api,
+            denials,
         };
         let hash = PasswordHash::Scram(scram_hash(ScramMechanism::Sha256, b"right", vec![1], 1));
         for name in ["idle", "other", "reader", "writer", "wide", "root"] {
@@ -529,4 +541,36 @@ async fn a_certificate_of_the_cluster_has_the_same_idempotency_keys_without_a_fr
     let again = Store::new(&fixture.log).transact(&same).await.unwrap();
 
     assert!(again.is_repeated);
+}
+
+/// AUTH-38.
+#[tokio::test(start_paused = true)]
+async fn denials_are_audited_but_filtered_records_are_not() {
+    let fixture = Fixture::new().await;
+    fixture.append("hidden", &["b"]).await;
+
+    for (user, line, status) in [
+        ("reader", "GET /v1/log", 200),
+        ("reader", "GET /v1/log/streams", 200),
+        ("reader", "POST /v1/log?stream=a x", 403),
+        ("writer", "POST /v1/log?stream=a&stream=b x", 403),
+        ("writer", "DELETE /v1/log/cursors/b", 403),
+        (
+            "idle",
+            r#"POST /v1/txn {"then":[{"put":{"key":"k","value":"v"}}]}"#,
+            403,
+        ),
+    ] {
+        assert_eq!(fixture.ask(user, line).await.status(), status, "{line}");
+    }
+
+    assert_eq!(
+        *fixture.denials.lock(),
+        [
+            "reader write stream a",
+            "writer write stream b",
+            "writer delete group b",
+            "idle write key k",
+        ]
+    );
 }

@@ -17,7 +17,7 @@ use milonga_frontend_server::login::{LoginOptions, Peer, Rights};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::roles::check_client;
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
-use milonga_objects::users::Operation;
+use milonga_objects::users::{Operation, Resource, ResourceKind};
 use milonga_store::transaction::Transactor;
 
 use super::access::{ALL_STREAMS, ClientAccess, allows_some_stream};
@@ -31,6 +31,7 @@ use super::txn::transact;
 use super::unread_body::discard_unread_body;
 use crate::protocol::DESCRIPTION;
 use crate::protocol::error::ApiError;
+use crate::protocol::request::first_stream;
 
 const REASON_BYTES_MAX: usize = 1 << 10;
 
@@ -54,6 +55,17 @@ impl RouteRule {
             Self::Admitted => rights.is_admitted(),
             Self::SomeStream(operation) => allows_some_stream(rights, operation),
             Self::AllStreams(operation) => rights.allows(operation, ALL_STREAMS),
+        }
+    }
+
+    /// The right that a refused client lacks, for the audit log. The request has `named` a stream.
+    fn missing_right(self, named: Option<&str>) -> (Operation, Resource<'_>) {
+        let kind = ResourceKind::Stream;
+        let stream = named.map_or(Resource::Any(kind), |it| Resource::named(kind, it));
+        match self {
+            Self::Public | Self::Admitted => (Operation::Describe, stream),
+            Self::SomeStream(operation) => (operation, stream),
+            Self::AllStreams(operation) => (operation, ALL_STREAMS),
         }
     }
 }
@@ -159,7 +171,12 @@ async fn check_rule(
         api.logins.audit_unknown_user(&client);
         let rights = api.logins.rights(&client).await?;
         let mut access = ClientAccess::new(api, rights);
-        access.require(|it| rule.admits(it.rights())).await?;
+        let named = first_stream(head.uri.query());
+        let (operation, resource) = rule.missing_right(named.as_deref());
+        access
+            .require(operation, resource, |it| rule.admits(it.rights()))
+            .await?;
+
         UnauthenticatedCalls::of(&head.extensions).note_admission();
         head.extensions.insert(access);
     }

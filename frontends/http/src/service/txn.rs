@@ -39,14 +39,20 @@ pub(super) async fn transact(
             .current_rights(client)
             .await?
             .serving(served.clone());
-        check(&rights).map_err(Box::new)?;
+        let checked = transaction.check_rights(&|action, it| rights.require(action, it));
+        checked.map_err(Box::new)?;
     }
 
     api.rates.admit(&rights, transaction.record_bytes()).await?;
+    // The keys of a lease are checked only now.
+    let rights = rights.traced();
     let outcome = api
         .transactor
         .transact(&transaction, &|action, it| rights.allows(action, it))
         .await;
+    if outcome.as_ref().is_err_and(StoreError::is_denial) {
+        rights.deny_traced();
+    }
     let outcome = outcome.map_err(Box::new)?;
 
     // AUTH-21. A refusal would claim that a write has not taken place.

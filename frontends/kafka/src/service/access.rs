@@ -1,4 +1,6 @@
-//! The permissions of a client, with Kafka's errors and sets of operations. Pure.
+//! The permissions of a client, with Kafka's errors and sets of operations.
+//!
+//! The methods `check_…` audit their refusals. The others only decide.
 
 use milonga_frontend_server::login::{Principal, Rights};
 use milonga_objects::users::Operation::{
@@ -53,22 +55,29 @@ impl Access {
             .is_none_or(|it| it.allows(operation, resource))
     }
 
+    /// Audits that the client is refused an operation.
+    pub(crate) fn deny(&self, operation: Operation, resource: Resource<'_>) {
+        if let Some(rights) = self.rights() {
+            rights.deny(operation, resource);
+        }
+    }
+
     pub(crate) fn check_topic(&self, operation: Operation, name: &str) -> Permission {
-        let is_allowed = self.allows(operation, Resource::named(ResourceKind::Topic, name));
+        let is_allowed = self.require(operation, topic_named(name));
         is_allowed.then_some(()).ok_or(KafkaError::TopicForbidden)
     }
 
     pub(crate) fn check_group(&self, operation: Operation, name: &str) -> Permission {
-        let is_allowed = self.allows(operation, Resource::named(ResourceKind::Group, name));
+        let is_allowed = self.require(operation, Resource::named(ResourceKind::Group, name));
         is_allowed.then_some(()).ok_or(KafkaError::GroupForbidden)
     }
 
     pub(crate) fn may_describe(&self, topic: &str) -> bool {
-        self.check_topic(Describe, topic).is_ok()
+        self.allows(Describe, topic_named(topic))
     }
 
     pub(crate) fn may_write(&self, topic: &str) -> bool {
-        self.check_topic(Write, topic).is_ok()
+        self.allows(Write, topic_named(topic))
     }
 
     /// True if the client may get a producer id.
@@ -78,7 +87,7 @@ impl Access {
     }
 
     pub(crate) fn may_create(&self, topic: &str) -> bool {
-        self.allows(Create, Resource::CLUSTER) || self.check_topic(Create, topic).is_ok()
+        self.allows(Create, Resource::CLUSTER) || self.allows(Create, topic_named(topic))
     }
 
     /// A certificate that names a topic cannot say more, so it also creates that on first use.
@@ -91,10 +100,7 @@ impl Access {
     }
 
     pub(crate) fn topic_operations(&self, name: &str) -> i32 {
-        self.operations(
-            &[Read, Write, Create, Delete, Alter],
-            Resource::named(ResourceKind::Topic, name),
-        )
+        self.operations(&[Read, Write, Create, Delete, Alter], topic_named(name))
     }
 
     pub(crate) fn group_operations(&self, name: &str) -> i32 {
@@ -111,6 +117,11 @@ impl Access {
         )
     }
 
+    fn require(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.rights()
+            .is_none_or(|it| it.require(operation, resource))
+    }
+
     /// A bit for each permitted operation, among a resource's `own` and those that all have.
     fn operations(&self, own: &[Operation], resource: Resource<'_>) -> i32 {
         own.iter()
@@ -119,4 +130,8 @@ impl Access {
             .map(|it| 1 << operation_code(*it))
             .sum()
     }
+}
+
+pub(crate) fn topic_named(name: &str) -> Resource<'_> {
+    Resource::named(ResourceKind::Topic, name)
 }

@@ -170,7 +170,7 @@ fn check_rights(
     };
     let rights = rights.serving(ServedData::Keyspace(keyspace.stream()));
     Transactor::check_key_rights(writes, &|action, it: Resource<'_>| {
-        rights.allows(action, it)
+        rights.require(action, it)
     })
 }
 

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use milonga_frontend_server::login::Rights;
-use milonga_objects::users::Operation::{self, AlterConfigs, Read, Write};
+use milonga_objects::users::Operation::{self, AlterConfigs, Create, Read, Write};
 use milonga_objects::users::{Resource, ResourceKind};
 use milonga_store::feeds::may_read_source;
 use milonga_store::namespace::Namespace;
@@ -17,21 +17,41 @@ use milonga_store::topics::settings::CHANGES;
 use milonga_wire::Position;
 
 use crate::protocol::messages::settings::{RESOURCE_GROUP, RESOURCE_TOPIC};
-use crate::service::access::{Access, Permission};
+use crate::service::access::{Access, Permission, topic_named};
 
 /// Checks permissions by this front end's copies, and notes if newer copies could matter.
 pub(crate) struct AccessGuard<'a> {
     pub(crate) access: &'a Access,
     namespace: &'a Namespace,
     needs_sync: Cell<bool>,
+    /// True if a failed check is a denial, which is audited.
+    denies: bool,
 }
 
 impl<'a> AccessGuard<'a> {
+    /// A guard whose failed checks refuse the client.
     pub(crate) fn new(access: &'a Access, namespace: &'a Namespace) -> Self {
         Self {
             access,
             namespace,
             needs_sync: Cell::new(false),
+            denies: true,
+        }
+    }
+
+    /// A guard that audits nothing: for listings, and for checks that run again if they fail.
+    pub(crate) fn silent(&self) -> Self {
+        Self {
+            denies: false,
+            ..Self::new(self.access, self.namespace)
+        }
+    }
+
+    /// The guard for the entries of a response. A client is denied only those that it has named.
+    pub(crate) fn for_entries(&self, is_listing: bool) -> Self {
+        Self {
+            denies: self.denies && !is_listing,
+            ..self.silent()
         }
     }
 
@@ -40,40 +60,48 @@ impl<'a> AccessGuard<'a> {
         self.needs_sync.get()
     }
 
-    pub(crate) fn require(&self, is_allowed: bool, refusal: KafkaError) -> Permission {
-        self.note(is_allowed.then_some(()).ok_or(refusal))
-    }
-
     pub(crate) fn cluster(&self, operation: Operation) -> Permission {
-        self.require(
-            self.access.allows(operation, Resource::CLUSTER),
-            KafkaError::ClusterForbidden,
-        )
+        self.check(operation, Resource::CLUSTER, KafkaError::ClusterForbidden)
     }
 
     /// Checks the right to list users, or their grants or quotas (AUTH-37).
     pub(crate) fn users(&self, operation: Operation) -> Permission {
         self.cluster(operation)?;
-        self.require(
-            self.access.rights().is_none_or(Rights::may_see_users),
-            KafkaError::ClusterForbidden,
-        )
+        if self.access.rights().is_none_or(Rights::may_see_users) {
+            return Ok(());
+        }
+        self.refuse(operation, Resource::CLUSTER, KafkaError::ClusterForbidden)
     }
 
     pub(crate) fn group(&self, operation: Operation, name: &str) -> Permission {
-        self.note(self.access.check_group(operation, name))
+        let resource = Resource::named(ResourceKind::Group, name);
+        self.check(operation, resource, KafkaError::GroupForbidden)
     }
 
     pub(crate) fn transaction(&self, operation: Operation, id: &str) -> Permission {
         let resource = Resource::named(ResourceKind::TransactionalId, id);
-        self.require(
-            self.access.allows(operation, resource),
-            KafkaError::TransactionForbidden,
-        )
+        self.check(operation, resource, KafkaError::TransactionForbidden)
     }
 
     pub(crate) fn topic(&self, operation: Operation, name: &str) -> Permission {
-        self.note(self.access.check_topic(operation, name))
+        self.check(operation, topic_named(name), KafkaError::TopicForbidden)
+    }
+
+    /// Checks the right to create a topic.
+    pub(crate) fn new_topic(&self, name: &str) -> Permission {
+        if self.access.may_create(name) {
+            return Ok(());
+        }
+        self.refuse(Create, topic_named(name), KafkaError::TopicForbidden)
+    }
+
+    /// Checks the right to a producer id without a transactional id.
+    pub(crate) fn new_producer(&self) -> Permission {
+        if self.access.may_produce() {
+            return Ok(());
+        }
+        let topics = Resource::Any(ResourceKind::Topic);
+        self.refuse(Write, topics, KafkaError::ClusterForbidden)
     }
 
     /// An unknown id is refused here, since the handler might find it a moment later.
@@ -105,11 +133,10 @@ impl<'a> AccessGuard<'a> {
 
     /// Checks the right to read the source of a change feed, if the topic is one (AUTH-14).
     pub(crate) fn source(&self, source: Option<&str>) -> Permission {
-        let allows = |operation, resource: Resource<'_>| self.access.allows(operation, resource);
-        self.require(
-            source.is_none_or(|it| may_read_source(it, allows)),
-            KafkaError::TopicForbidden,
-        )
+        let refusal = KafkaError::TopicForbidden;
+        let allows = |operation, it: Resource<'_>| self.check(operation, it, refusal).is_ok();
+        let is_allowed = source.is_none_or(|it| may_read_source(it, allows));
+        is_allowed.then_some(()).ok_or(refusal)
     }
 
     /// Checks the right to show or change the settings of a resource.
@@ -145,8 +172,33 @@ impl<'a> AccessGuard<'a> {
             .read_stale(|it| it.id_of(header.producer).cloned())
         {
             Some(id) => self.transaction(Write, &id),
-            None => self.require(!header.is_transactional(), KafkaError::UnknownProducer),
+            None if header.is_transactional() => self.note(Err(KafkaError::UnknownProducer)),
+            None => Ok(()),
         }
+    }
+
+    fn check(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+        refusal: KafkaError,
+    ) -> Permission {
+        if self.access.allows(operation, resource) {
+            return Ok(());
+        }
+        self.refuse(operation, resource, refusal)
+    }
+
+    fn refuse(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+        refusal: KafkaError,
+    ) -> Permission {
+        if self.denies {
+            self.access.deny(operation, resource);
+        }
+        self.note(Err(refusal))
     }
 
     fn note<T>(&self, outcome: Result<T, KafkaError>) -> Result<T, KafkaError> {

@@ -673,6 +673,7 @@ impl Transactions {
 }
 
 fn check_writable(access: &Access, partitions: &[PartitionName]) -> Result<(), KafkaError> {
-    let is_allowed = partitions.iter().all(|(topic, _)| access.may_write(topic));
-    is_allowed.then_some(()).ok_or(KafkaError::TopicForbidden)
+    partitions
+        .iter()
+        .try_for_each(|(topic, _)| access.check_topic(Operation::Write, topic))
 }

@@ -12,17 +12,31 @@ const DESCRIPTION_CHARS_MAX: usize = 4_096;
 /// Takes an event without blocking.
 pub type AuditSink = Arc<dyn Fn(AuditEvent) + Send + Sync>;
 
-/// A failed login, or a change of the users.
-#[derive(Clone, Debug, Serialize)]
+/// A failed login, a denial, or a change of the users.
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct AuditEvent {
     /// The client. An unproved name that no user has is left out: it may be a misplaced password.
     pub name: Option<String>,
-    /// The address of the client.
-    pub address: IpAddr,
+    /// The address of the client. The log's own servers do not learn it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
     /// The action, in words.
     pub does: String,
+    /// The kind and the name of the resource, for a denial.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<String>,
     /// The reason, if it failed.
     pub refused: Option<String>,
+    /// The number of this client's recent denials that have no entries of their own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suppressed: Option<u64>,
+}
+
+impl AuditEvent {
+    /// True for denials, whose rate is limited for each client already (AUTH-38).
+    pub fn is_denial(&self) -> bool {
+        self.resource.is_some() || self.suppressed.is_some()
+    }
 }
 
 /// A change in words.

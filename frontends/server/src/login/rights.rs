@@ -1,6 +1,8 @@
-//! The rights of one client at one moment. Pure.
+//! The rights of one client at one moment.
 //!
 //! A front end uses the log with its own certificate, so the servers cannot check its clients.
+//! [`Rights::allows`] only decides: it filters listings, and serves checks that are repeated on
+//! newer rights. A front end that refuses a request tells [`Rights::deny`], which audits that.
 //!
 //! - AUTH-36 A certificate that may not write all streams acts only in the groups and transactional
 //!   ids that bear its name.
@@ -9,8 +11,12 @@
 use core::net::IpAddr;
 use std::sync::Arc;
 
+use milonga_host::sync::Mutex;
 use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind, role_allows};
 use milonga_wire::{Caller, DEFAULT_LISTENER, Position, Role, StreamId};
+
+use super::auditor::Auditor;
+use super::denials::Denial;
 
 /// All that a connection tells of its client, before any request.
 #[derive(Clone, Debug)]
@@ -130,6 +136,9 @@ pub struct Rights {
     served: Arc<ServedData>,
     requires_login: bool,
     is_admitted: bool,
+    auditor: Option<Arc<Auditor>>,
+    /// The last check that has failed, if these rights are [traced](Self::traced).
+    last_failed: Option<Arc<Mutex<Option<Denial>>>>,
 }
 
 impl Rights {
@@ -160,7 +169,14 @@ impl Rights {
             served,
             requires_login,
             is_admitted,
+            auditor: None,
+            last_failed: None,
         }
+    }
+
+    pub(super) fn audited_by(mut self, auditor: Arc<Auditor>) -> Self {
+        self.auditor = Some(auditor);
+        self
     }
 
     /// The rights of the same client at a front end for other data.
@@ -171,9 +187,9 @@ impl Rights {
         }
     }
 
-    /// Decides whether the client may do something.
+    /// Decides whether the client may do something. It audits nothing.
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.is_admitted
+        let is_allowed = self.is_admitted
             && match &self.client.principal {
                 Principal::Anonymous => true,
                 Principal::Member(caller) => {
@@ -185,7 +201,48 @@ impl Rights {
                     operation,
                     resource,
                 ),
-            }
+            };
+
+        if let Some(last) = self.last_failed.as_ref().filter(|_| !is_allowed) {
+            *last.lock() = Some(Denial::new(operation, resource));
+        }
+        is_allowed
+    }
+
+    /// Like [`Self::allows`], for a final check whose failure refuses the request. It audits that.
+    pub fn require(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let is_allowed = self.allows(operation, resource);
+        if !is_allowed {
+            self.deny(operation, resource);
+        }
+        is_allowed
+    }
+
+    /// Audits that the client is refused an operation (AUTH-38). The lack of a login is no denial.
+    pub fn deny(&self, operation: Operation, resource: Resource<'_>) {
+        self.audit(Denial::new(operation, resource));
+    }
+
+    /// The same rights for code that makes several checks, and only tells that it refuses. They and
+    /// their clones remember the last failed check for [`Self::deny_traced`].
+    pub fn traced(&self) -> Self {
+        Self {
+            last_failed: Some(Arc::default()),
+            ..self.clone()
+        }
+    }
+
+    /// Like [`Self::deny`], for the last failed check of [traced](Self::traced) rights.
+    pub fn deny_traced(&self) {
+        let last = self.last_failed.as_ref().and_then(|it| it.lock().take());
+        self.audit(last.unwrap_or_else(Denial::of_internal_data));
+    }
+
+    /// Like [`Self::deny`], for a `check` that has failed. It runs again, to find the cause.
+    pub fn deny_by<T>(&self, check: impl FnOnce(&Self) -> T) {
+        let traced = self.traced();
+        check(&traced);
+        traced.deny_traced();
     }
 
     /// False for a certificate from which the log withholds the users (AUTH-37). Other clients
@@ -223,6 +280,13 @@ impl Rights {
     /// The users by which these rights are decided.
     pub fn policy(&self) -> &AccessPolicy {
         &self.policy
+    }
+
+    fn audit(&self, denial: Denial) {
+        let name = self.client.principal.name().filter(|_| self.is_admitted);
+        if let Some((auditor, name)) = self.auditor.as_ref().zip(name) {
+            auditor.deny(name, Some(self.client.address), denial);
+        }
     }
 
     /// False if the name or the streams in a certificate rule out what its role allows.

@@ -7,8 +7,11 @@ use milonga_objects::users::UsersUpdate;
 use milonga_objects::users::{PasswordHash, ROOT, ResourceKind, ScramMechanism};
 use milonga_wire::{Caller, Role, StreamId};
 use miniature::{Cluster, Fault};
+use serde_json::json;
 
 use super::attempts::{ADDRESS_PAUSE, NAME_PAUSE};
+use super::auditor::DENIAL_PERIOD;
+use super::denials::LOGGED_MAX;
 use super::passwords::{hash_password, scram_hash, verify};
 use super::queues::{AttemptQueues, QueueKey};
 use super::*;
@@ -24,6 +27,13 @@ pub(super) fn front_end(cluster: &Cluster) -> Logins {
         ServedData::Streams,
         LoginOptions::default(),
     )
+}
+
+fn audited_front_end(sink: AuditSink) -> Logins {
+    let mut logins = front_end(&Cluster::new(1, 1, 8, 1));
+    let host = logins.users.log().host();
+    logins.auditor = Auditor::new(Some(sink), &host.clock, &host.tasks);
+    logins
 }
 
 fn client(principal: Principal) -> Client {
@@ -137,10 +147,9 @@ async fn no_client_is_admitted_by_a_copy_that_is_old_or_not_loaded() {
 /// AUTH-6. The clock is simulated.
 #[tokio::test(start_paused = true)]
 async fn wrong_passwords_are_slow_and_audited_and_lock_no_user_out() {
-    let mut logins = front_end(&Cluster::new(1, 1, 8, 1));
     let events = Arc::new(Mutex::new(vec![]));
     let sink = events.clone();
-    logins.options.audit = Some(Arc::new(move |event| sink.lock().push(event.name)));
+    let logins = audited_front_end(Arc::new(move |event| sink.lock().push(event.name)));
     add_ann(&logins).await;
     let attempt = async |name: String, password: &str, address| {
         let began = logins.clock().now();
@@ -348,10 +357,9 @@ async fn a_cached_token_serves_no_other_and_ends_with_its_password() {
 /// AUTH-6.
 #[tokio::test(start_paused = true)]
 async fn certificates_without_a_user_are_audited_within_bounds() {
-    let mut logins = front_end(&Cluster::new(1, 1, 8, 1));
     let events = Arc::new(Mutex::new(vec![]));
     let sink = events.clone();
-    logins.options.audit = Some(Arc::new(move |event| sink.lock().extend(event.name)));
+    let logins = audited_front_end(Arc::new(move |event| sink.lock().extend(event.name)));
     let ann = add_ann(&logins).await;
     let mut ghost = client(logins.admit_name("ghost").await.unwrap());
 
@@ -366,4 +374,46 @@ async fn certificates_without_a_user_are_audited_within_bounds() {
         logins.audit_unknown_user(&ghost);
     }
     assert_eq!(events.lock().len(), 1 + UNKNOWN_NAMES_MAX);
+}
+
+/// AUTH-38.
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_denials_is_counted_and_hides_none_of_another_user() {
+    let events = Arc::new(Mutex::new(vec![]));
+    let sink = events.clone();
+    let logins = audited_front_end(Arc::new(move |event| sink.lock().push(event)));
+    let deny = async |name: &str, topic: &str| {
+        let user = client(logins.admit_name(name).await.unwrap());
+        let topic = Resource::named(ResourceKind::Topic, topic);
+        assert!(
+            !logins
+                .rights(&user)
+                .await
+                .unwrap()
+                .require(Operation::Write, topic)
+        );
+    };
+    for name in ["ann", "bob"] {
+        change(&logins, PolicyChange::AddUser(name.into(), vec![])).await;
+    }
+
+    for number in 0..1_000 {
+        deny("ann", &(number / 2).to_string()).await;
+    }
+    deny("bob", "t").await;
+    logins.clock().sleep(DENIAL_PERIOD + SECOND).await;
+    deny("ann", "0").await;
+
+    let lines: Vec<_> = events.lock().iter().map(|it| json!(it)).collect();
+    let denied = |name: &str, resource: &str| {
+        json!({"name": name, "address": HERE, "does": "write", "resource": resource,
+            "refused": "permission denied"})
+    };
+    let counted = json!({"name": "ann", "address": HERE, "does": "further operations",
+        "refused": "permission denied", "suppressed": 1_000 - LOGGED_MAX});
+    assert_eq!(lines[1], denied("ann", "topic 1"));
+    assert_eq!(
+        lines[LOGGED_MAX..],
+        [denied("bob", "topic t"), counted, denied("ann", "topic 0")]
+    );
 }

@@ -34,7 +34,7 @@ pub(crate) struct PortOptions {
     plaintext_passwords: bool,
     #[command(flatten)]
     certificates: CertificateFiles,
-    /// Audit log file: one JSON object per failed login, and per change of users through this port.
+    /// Audit log file: one JSON object per failed login, denial and change of users at this port.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
     audit: Option<PathBuf>,
     /// Threads that serve clients. Raise it if one core is the limit; each request then costs more.

@@ -35,12 +35,12 @@ pub(crate) struct RequestContext<'a> {
 }
 
 impl RequestContext<'_> {
-    /// Runs checks, and again on current copies if one fails. Also returns the permissions that
-    /// have decided.
+    /// Runs checks, and again on current copies if one fails. Only those failures are audited. Also
+    /// returns the permissions that have decided.
     pub(crate) async fn decide<T>(self, check: impl Fn(&AccessGuard<'_>) -> T) -> (T, Access) {
         let namespace = &self.services.namespace;
         {
-            let guard = AccessGuard::new(self.access, namespace);
+            let guard = AccessGuard::new(self.access, namespace).silent();
             let outcome = check(&guard);
             if !guard.needs_sync() {
                 return (outcome, self.access.clone());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use milonga_objects::users::Operation;
 use milonga_store::topics::catalog::{
     Catalog, ListedBroker, TopicEntry, TopicLeaders, WorkDivision,
 };
@@ -17,7 +18,7 @@ use crate::protocol::messages::cluster::{
     ENDPOINT_BROKERS, MetadataBroker, MetadataPartition, MetadataRequest, MetadataRequestTopic,
     MetadataResponse, MetadataTopic, PartitionCursor,
 };
-use crate::service::access::Access;
+use crate::service::access::{Access, topic_named};
 use crate::service::membership::Membership;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
@@ -141,6 +142,7 @@ async fn create_on_use(context: RequestContext<'_>, name: String) -> TopicLookup
     let created = if context.access.may_create_on_use(&name) {
         context.services.topics.create_on_use(&name).await
     } else {
+        context.access.deny(Operation::Create, topic_named(&name));
         Err(KafkaError::TopicForbidden)
     };
     match created {
@@ -352,16 +354,21 @@ fn controller_of(membership: &Membership, brokers: &BTreeMap<i32, ListedBroker>)
 
 /// Leaves forbidden topics out of a listing, and refuses those that were asked for (AUTH-10).
 fn hide_topics(access: &Access, keys: Option<&BTreeSet<TopicKey>>, found: &mut Vec<TopicLookup>) {
-    let is_visible = |lookup: &TopicLookup| match lookup {
-        Ok(TopicOutline { name, .. }) | Err((TopicKey::Name(name), _)) => access.may_describe(name),
-        Err((TopicKey::Id(_), _)) => true,
-    };
     let Some(keys) = keys else {
-        return found.retain(is_visible);
+        return found.retain(|it| name_in(it).is_none_or(|name| access.may_describe(name)));
     };
     for (key, lookup) in keys.iter().zip(found) {
-        if !is_visible(lookup) {
-            *lookup = Err((key.clone(), KafkaError::TopicForbidden));
+        if let Some(name) = name_in(lookup)
+            && let Err(error) = access.check_topic(Operation::Describe, name)
+        {
+            *lookup = Err((key.clone(), error));
         }
+    }
+}
+
+fn name_in(lookup: &TopicLookup) -> Option<&str> {
+    match lookup {
+        Ok(TopicOutline { name, .. }) | Err((TopicKey::Name(name), _)) => Some(name),
+        Err((TopicKey::Id(_), _)) => None,
     }
 }

@@ -105,7 +105,15 @@ async fn configure_group(
         }
     }
 
-    let settings = check_changes_by(context.latest_access().user(), given, changes)?;
+    let access = context.latest_access();
+    let user = access.user().map(|(name, rights)| (name, rights.traced()));
+    let author = user.as_ref().map(|(name, rights)| (*name, rights));
+    let settings = check_changes_by(author, given, changes).inspect_err(|refusal| {
+        if let Some((_, rights)) = author.filter(|_| refusal.error == KafkaError::TopicForbidden) {
+            rights.deny_traced();
+        }
+    })?;
+
     let why = "the settings of all groups are too large together; delete those of unused groups";
     namespace
         .read_stale(|it| it.changed_settings(group, settings.clone()))

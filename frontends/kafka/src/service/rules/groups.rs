@@ -43,6 +43,7 @@ fn check_member(guard: &AccessGuard<'_>, group: &str, topics: Option<&[String]>)
 impl AccessRule for ListGroupsRequest {
     fn screen(&mut self, _: &AccessGuard<'_>) -> Verdict<Self::Response> {
         amend(|response: &mut Self::Response, guard| {
+            let guard = guard.silent();
             if guard.cluster(Describe).is_err() {
                 response
                     .groups

@@ -116,6 +116,7 @@ impl AccessRule for OffsetFetchRequest {
 
 /// Leaves forbidden topics out of a listing, and refuses those that were asked for.
 fn hide_offsets(guard: &AccessGuard<'_>, topics: &mut ByTopicKey<FetchedOffset>, is_listing: bool) {
+    let guard = guard.for_entries(is_listing);
     let hidden = take_keyed(
         topics,
         |it| guard.keyed_topic(Describe, it),
@@ -172,12 +173,14 @@ impl AccessRule for DescribeShareOffsetsRequest {
 
         amend(move |response: &mut Self::Response, guard| {
             for group in &mut response.groups {
+                let is_listing = listed.contains(&group.group_id);
+                let guard = guard.for_entries(is_listing);
                 let hidden = take(
                     &mut group.topics,
                     |it| guard.topic(Describe, &it.topic_name),
                     no_share_offsets,
                 );
-                if !listed.contains(&group.group_id) {
+                if !is_listing {
                     group.topics.extend(hidden);
                 }
             }

@@ -2,7 +2,6 @@
 
 use milonga_objects::users::Operation::{Alter, ClusterAction, Delete, Describe, DescribeConfigs};
 use milonga_objects::users::Resource;
-use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::settings::CHANGES;
 
@@ -93,10 +92,7 @@ impl AccessRule for DeleteRecordsRequest {
 impl AccessRule for CreateTopicsRequest {
     fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
         let check = |topic: &NewTopic| {
-            guard.require(
-                guard.access.may_create(&topic.name),
-                KafkaError::TopicForbidden,
-            )?;
+            guard.new_topic(&topic.name)?;
             topic
                 .configs
                 .iter()
@@ -111,7 +107,7 @@ impl AccessRule for CreateTopicsRequest {
 
         amend(|response: &mut Self::Response, guard| {
             for topic in response.topics.iter_mut().filter(|it| it.error_code == 0) {
-                if let Err(error) = guard.topic(DescribeConfigs, &topic.name) {
+                if let Err(error) = guard.silent().topic(DescribeConfigs, &topic.name) {
                     *topic = CreatedTopic {
                         name: std::mem::take(&mut topic.name),
                         topic_id: topic.topic_id,

@@ -25,7 +25,7 @@ impl AccessRule for InitProducerIdRequest {
     fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
         let permission = match &self.transactional_id {
             Some(id) => guard.transaction(Write, id),
-            None => guard.require(guard.access.may_produce(), KafkaError::ClusterForbidden),
+            None => guard.new_producer(),
         };
         let Err(error) = permission else {
             return Verdict::Allowed;
@@ -108,6 +108,7 @@ impl AccessRule for DescribeTransactionsRequest {
 impl AccessRule for ListTransactionsRequest {
     fn screen(&mut self, _: &AccessGuard<'_>) -> Verdict<Self::Response> {
         amend(|response: &mut Self::Response, guard| {
+            let guard = guard.silent();
             response
                 .transactions
                 .retain(|it| guard.transaction(Describe, &it.transactional_id).is_ok());

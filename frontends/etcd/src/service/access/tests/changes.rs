@@ -1,6 +1,8 @@
 //! Rights and keys that change at another front end, while a client is served.
 
 use milonga_frontend_server::login::LoginOptions;
+use milonga_frontend_server::login::audit::AuditEvent;
+use milonga_host::sync::Mutex;
 
 use super::*;
 use crate::protocol::PutRequest;
@@ -235,4 +237,53 @@ async fn passwords_and_tokens_are_refused_where_others_could_read_them() {
         let answer = it.next(&mut response.into_body().into_data_stream()).await;
         assert!(error_of(&answer).contains("plain text"), "{answer}");
     }
+}
+
+/// AUTH-38.
+#[tokio::test(start_paused = true)]
+async fn denials_are_audited_with_the_key_or_the_topic_that_lacks_a_grant() {
+    let mut it = GuardedCluster::new().await;
+    let events = Arc::new(Mutex::new(vec![]));
+    let sink = events.clone();
+    let options = LoginOptions {
+        requires_login: true,
+        audit: Some(Arc::new(move |event| sink.lock().push(event))),
+    };
+    let log = it.front.replica.view().log().clone();
+    it.front = Frontend::open_for_port(&log, "etcd", info(), options, 1 << 20)
+        .await
+        .unwrap();
+    let put = |key| json!({"requestPut": {"key": base64(key)}});
+
+    let range = json!({"key": base64("a"), "range_end": base64("c")});
+    it.post("reader", "kv/range", range).await;
+    it.post("writer", "kv/txn", json!({"success": [put("a"), put("b")]}))
+        .await;
+    it.post(
+        "writer",
+        "kv/txn",
+        json!({"success": [put("milonga:send/t")]}),
+    )
+    .await;
+    it.post("stranger", "lease/revoke", json!({"ID": 7})).await;
+    it.post("stranger", "auth/user/delete", json!({"name": "root"}))
+        .await;
+    it.post("anonymous", "kv/put", json!({"key": base64("a")}))
+        .await;
+    it.succeed("writer", "lease/revoke", json!({"ID": 7})).await;
+
+    let line = |it: &AuditEvent| {
+        let [name, resource] = [&it.name, &it.resource].map(|it| it.clone().unwrap());
+        format!("{name} {} {resource}", it.does)
+    };
+    assert_eq!(
+        events.lock().iter().map(line).collect::<Vec<_>>(),
+        [
+            "reader read keys a..c",
+            "writer write key b",
+            "writer write topic t",
+            "stranger write key a/7",
+            "stranger alter cluster",
+        ]
+    );
 }

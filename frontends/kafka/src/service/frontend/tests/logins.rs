@@ -1,12 +1,14 @@
 //! Logins and permissions. Users change at another copy than the front end's, which thus lags.
 
 mod data;
+mod denials;
 mod every_request;
 mod management;
 mod sessions;
 
 use std::collections::BTreeSet;
 
+use milonga_frontend_server::login::audit::AuditEvent;
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_objects::users::Operation::{All, AlterConfigs, Create, Read, Write};
 use milonga_objects::users::{
@@ -31,8 +33,8 @@ struct LoginBench {
     front: Frontend,
     users: Users,
     cluster: Cluster,
-    /// The reasons of the refusals that were audited.
-    refusals: Arc<Mutex<Vec<String>>>,
+    /// The refusals that were audited.
+    refusals: Arc<Mutex<Vec<AuditEvent>>>,
 }
 
 impl LoginBench {
@@ -47,7 +49,9 @@ impl LoginBench {
         options.logins.requires_login = true;
         let refusals = Arc::new(Mutex::new(vec![]));
         let sink = refusals.clone();
-        options.logins.audit = Some(Arc::new(move |event| sink.lock().extend(event.refused)));
+        options.logins.audit = Some(Arc::new(move |event: AuditEvent| {
+            sink.lock().extend(event.refused.is_some().then_some(event));
+        }));
         options.sasl = sasl(&log.host().clock).await;
         let front = Frontend::open(&log, options).await.unwrap();
         for topic in ["t", "dlq.t"] {

@@ -99,7 +99,7 @@ fn refusals(api: ApiKey) -> [i16; 4] {
     }
 }
 
-/// AUTH-10.
+/// AUTH-10, AUTH-38.
 #[tokio::test(start_paused = true)]
 async fn each_version_of_each_request_needs_its_grants() {
     let mut wrong = vec![];
@@ -119,6 +119,13 @@ async fn each_version_of_each_request_needs_its_grants() {
                 if ![TOPIC, GROUP, CLUSTER, TXN].into_iter().all(is_right) {
                     wrong.push(format!("{api:?} {version} for {user}: {response}"));
                 }
+            }
+        }
+
+        for ((user, _), code) in USERS.into_iter().zip(refusals(api).into_iter().chain([0])) {
+            let is_denial = |it: &AuditEvent| it.is_denial() && it.name.as_deref() == Some(user);
+            if bench.refusals.lock().iter().any(is_denial) != (code != 0) {
+                wrong.push(format!("{api:?} for {user}: the audit log differs"));
             }
         }
     }
