@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use milonga_wire::StreamId;
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::etcd::Frontend;
+use crate::support::fleet::Fleet;
 use crate::support::load::Wait;
 use crate::support::{Cluster, Ran};
 
@@ -126,6 +128,42 @@ fn audited(path: &str) -> Vec<String> {
         words.into_iter().flatten().collect::<Vec<_>>().join(" ")
     };
     lines.filter(|it| it["term"].is_null()).map(words).collect()
+}
+
+/// AUTH-38. These clients pass no front end.
+#[tokio::test]
+async fn a_machine_audits_the_changes_of_a_command_and_the_denials_of_a_native_client() {
+    let mut fleet = Fleet::new();
+    let audit = fleet.path("audit");
+    fleet.start(1, &["--new-cluster", "--audit", &audit]);
+    let run = |line: &str| fleet.run(1, &line.split(' ').collect::<Vec<_>>());
+    let certs = fleet.path("1/certs");
+    let file = std::fs::read_to_string(fleet.path("1/milonga.toml")).unwrap();
+    let append_as = |name: &str, role: &str| {
+        run(&format!(
+            "certs issue --dir {certs} --name {name} --role {role}"
+        ))
+        .done();
+        let own = fleet.path(&format!("1/{name}.toml"));
+        std::fs::write(&own, file.replace("admin.", &format!("{name}."))).unwrap();
+        crate::support::run(&["--cluster", &own, "log", "append", "x", "--stream", "b"])
+    };
+
+    run("user add annabel --no-password").done();
+    run("user grant annabel write --stream a").done();
+    assert_ne!(append_as("annabel", "user").code, 0);
+    assert_ne!(append_as("shop", "writer --stream a").code, 0);
+
+    let stream = StreamId::of_name("b");
+    let grants = "Allow Read Stream a, Allow Write Stream a";
+    let expected = [
+        "admin append: add user annabel".to_owned(),
+        format!(r#"admin append: for User("annabel") revoke [] and grant [{grants}]"#),
+        format!("annabel write stream {stream}"),
+        format!("shop write stream {stream}"),
+    ];
+    Wait::until("the last line", || audited(&audit).contains(&expected[3])).await;
+    assert_eq!(audited(&audit), expected);
 }
 
 /// AUTH-30, AUTH-31. `tests/clients/company_certificates.sh` has other kinds of keys and names.

@@ -78,7 +78,7 @@ pub(crate) struct MachineSettings {
     #[arg(long, env = "MILONGA_ADMIN", value_name = "ADDR", value_parser = parse_admin)]
     pub(super) admin: Option<SocketAddr>,
     /// Audit log file: one JSON object per request that needs a control or admin certificate,
-    /// per failed login, and per change of users through a front end.
+    /// per failed login, per denial, and per change of users.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
     pub(super) audit: Option<PathBuf>,
     /// Most connections from the clients of one name, to all servers of this machine.

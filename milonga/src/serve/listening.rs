@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use milonga_frontend_server::login::Auditor;
 use milonga_host::ServerHandle;
 use milonga_node::{Ending, Node, Roles};
 use milonga_wire::{Address, ServerName};
 
 use super::admin::{self, MetricsRegistry, ReadinessCheck};
+use super::audit::open_sink;
 use super::endpoint::Endpoint;
 use super::platform::{NodeResources, ProcessPlatform};
 use crate::failure::Outcome;
@@ -32,7 +34,10 @@ impl ListeningNode {
         admin: Option<SocketAddr>,
     ) -> Outcome<Self> {
         let Endpoint { host, caller, .. } = &endpoint;
+        let open = |path| open_sink(caller.name.clone(), path, host.clock.clone(), &host.tasks);
+        let sink = resources.audit.as_deref().map(open).transpose()?;
         let platform = Arc::new(ProcessPlatform {
+            auditor: Auditor::new(sink, &host.clock, &host.tasks),
             resources,
             credentials: endpoint.credentials.clone(),
             clock: host.clock.clone(),

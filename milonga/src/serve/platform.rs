@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use milonga_frontend_server::login::Auditor;
 use milonga_host::fs::FsDisk;
 use milonga_host::{
     Clock, CredentialFiles, Credentials, Disk, DiskThreads, InlineJobs, Service, Tasks,
@@ -11,6 +12,7 @@ use milonga_node::{CaretakerFactory, Platform, PlatformError, ProcessLimits, Run
 use milonga_wire::ServerName;
 
 use super::audit::AuditedService;
+use super::client_audit::ClientAudit;
 use super::client_thread::ClientThread;
 use super::endpoint::Endpoint;
 use super::limits::read_limits;
@@ -53,6 +55,8 @@ pub(super) struct ProcessPlatform {
     pub(super) credentials: Credentials,
     pub(super) clock: Clock,
     pub(super) tasks: Tasks,
+    /// Shared by all servers, so that a client has one allowance of denials.
+    pub(super) auditor: Arc<Auditor>,
 }
 
 impl Platform for ProcessPlatform {
@@ -89,6 +93,7 @@ impl Platform for ProcessPlatform {
         name: &ServerName,
         service: Arc<dyn Service>,
     ) -> Result<Arc<dyn Service>, PlatformError> {
+        let service = Arc::new(ClientAudit::new(service, self.auditor.clone()));
         let Some(path) = &self.resources.audit else {
             return Ok(service);
         };

@@ -61,7 +61,8 @@ pub(crate) struct SharedSettings {
     /// Most connections from the clients of one name.
     #[arg(long, value_name = "N")]
     client_connections: Option<InRange<1>>,
-    /// Audit log file: one JSON object per request that needs a control or admin certificate.
+    /// Audit log file: one JSON object per request that needs a control or admin certificate,
+    /// per denial, and per change of users.
     #[arg(long, value_name = "FILE")]
     audit: Option<SettingPath>,
 }

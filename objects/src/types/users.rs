@@ -23,6 +23,7 @@ mod tests;
 use std::ops::Range;
 use std::sync::Arc;
 
+use milonga_client::Entry;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,8 @@ pub use self::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
 use self::sessions::SessionTable;
 pub use self::sessions::{LoginSession, TokenDigest};
 pub use self::streams::{StreamOwners, is_reserved_stream_name};
+use crate::codec::decode;
+use crate::inspect::RecordContent;
 use crate::{DecideError, ImageError, ImageReader, ImageWriter, Object, Objects, View};
 
 /// The users of a cluster.
@@ -100,6 +103,20 @@ impl UsersState {
     /// The stream that feeds it.
     pub fn stream() -> StreamId {
         StreamId::of_name(Self::KIND)
+    }
+
+    /// The changes of users, roles and grants that a record asks for. Replay may refuse them.
+    pub fn changes_in(entry: &Entry) -> Vec<PolicyChange> {
+        let writes = RecordContent::parse(entry).unwrap_or_default().writes;
+        let own = writes.into_iter().filter(|it| it.stream == Self::stream());
+        own.filter_map(|it| match decode(&it.update?).ok()? {
+            UsersUpdate::Change(change) => Some(change),
+            UsersUpdate::BeginSession(..)
+            | UsersUpdate::RenewSession(_)
+            | UsersUpdate::EnsureDecoyKey(_)
+            | UsersUpdate::EndSessions(_) => None,
+        })
+        .collect()
     }
 
     /// Users, roles and grants. A clone is cheap, and can be asked without the lock of the objects.
