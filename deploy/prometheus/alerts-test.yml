@@ -100,3 +100,35 @@ tests:
             exp_annotations:
               summary: "a write or sync of unit-2 failed"
               fix: "check the disk, then restart it; or `milonga cluster remove unit NAME --now` (disk-failed)"
+  # `busy` has a steady lag, and `stuck` a growing one that moves to another machine.
+  - interval: 1m
+    input_series:
+      - {series: 'milonga_kafka_group_lag{instance="a",group="busy"}', values: "5000x60"}
+      - {series: 'milonga_kafka_group_lag{instance="a",group="stuck"}', values: "0+500x30 stale"}
+      - {series: 'milonga_kafka_group_lag{instance="b",group="stuck"}', values: "_x32 16000+500x28"}
+      - {series: 'milonga_kafka_topic_errors_total{topic="t",direction="in",code="10"}', values: "0+5x60"}
+      - {series: 'milonga_kafka_topic_errors_total{topic="t",direction="in",code="7"}', values: "0x35 90x25"}
+      - {series: 'milonga_kafka_feed_delay_seconds{topic="slow"}', values: "120x60"}
+      - {series: 'milonga_kafka_feed_delay_seconds{topic="quick"}', values: "0.01x60"}
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: MilongaGroupFallsBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, group: stuck}
+            exp_annotations:
+              summary: "the group stuck is more than 1,000 records behind, and its lag keeps growing"
+              fix: "`milonga group show` lists its members and partitions; start more consumers, or delete the group"
+      - eval_time: 40m
+        alertname: MilongaTopicRefusesRecords
+        exp_alerts:
+          - exp_labels: {severity: warning, topic: t, code: "10"}
+            exp_annotations:
+              summary: "writes to t keep failing with Kafka's error 10"
+              fix: "read the logs of its producers; for the errors 29 and 53, the audit log names the user"
+      - eval_time: 40m
+        alertname: MilongaFeedBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, topic: slow}
+            exp_annotations:
+              summary: "the change feed slow is 2m 0s behind its source"
+              fix: "`milonga cluster status`; if that shows no issue, look for `change feed` in the logs of the machines"

@@ -92,6 +92,33 @@ groups:
         annotations:
           summary: "objects of {{ $labels.instance }} are {{ $value | humanize }} positions behind the log"
           fix: "give the process more CPU time, or let its objects start from snapshots (`milonga kv snapshot`)"
+      - alert: MilongaGroupFallsBehind
+        # The averages bridge the gap while another machine takes partitions over. An abandoned
+        # group fires, too, as long as its topics get records.
+        expr: |
+          avg_over_time((sum by (group) (milonga_kafka_group_lag))[5m:30s]) > 1000
+          and avg_over_time((sum by (group) (milonga_kafka_group_lag))[5m:30s])
+            > avg_over_time((sum by (group) (milonga_kafka_group_lag))[5m:30s] offset 10m)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the group {{ $labels.group }} is more than 1,000 records behind, and its lag keeps growing"
+          fix: "`milonga group show` lists its members and partitions; start more consumers, or delete the group"
+      - alert: MilongaTopicRefusesRecords
+        # A failover causes errors for less than the range of the rate.
+        expr: sum by (topic, code) (rate(milonga_kafka_topic_errors_total{direction="in"}[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "writes to {{ $labels.topic }} keep failing with Kafka's error {{ $labels.code }}"
+          fix: "read the logs of its producers; for the errors 29 and 53, the audit log names the user"
+      - alert: MilongaFeedBehind
+        expr: max by (topic) (milonga_kafka_feed_delay_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the change feed {{ $labels.topic }} is {{ $value | humanizeDuration }} behind its source"
+          fix: "`milonga cluster status`; if that shows no issue, look for `change feed` in the logs of the machines"
       - alert: MilongaMirrorBehind
         expr: milonga_mirror_lag_seconds > 60
         for: 5m

@@ -14,7 +14,7 @@
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
 # Writable feeds need Java 17 and Maven, the examples also Go 1.26.
-# Backups need micromamba and curl.
+# Backups need micromamba and curl, Prometheus Debian.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped; with MILONGA_REQUIRE_TOOLS set, that is a failure.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -130,6 +130,11 @@ kcat_packages() {
     mkdir -p "$WORK/debian" && cd "$WORK/debian" || return
     apt-get download kcat librdkafka1 libyajl2 || return
     for package in *.deb; do dpkg -x "$package" . || return; done
+}
+
+prometheus_packages() {
+    mkdir -p "$WORK/prometheus" && cd "$WORK/prometheus" || return
+    apt-get download prometheus && dpkg -x prometheus_2.42.*.deb . && harness_packages pyyaml==6.0.5
 }
 
 # A Python package carries Kafka's client for Java, so that no repository for Java is needed.
@@ -359,6 +364,7 @@ for naming in incrementing pooling; do
 done
 limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
+limit_seconds=600 try_client prometheus "$python $here/prometheus.py $MILONGA $WORK/prometheus/usr/bin" prometheus_packages
 try_client topic_commands "$python $here/topic_commands.py $MILONGA" harness_packages
 try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafka-tools $WORK/franz_login/franz_login" \
     kafka_logins_packages

@@ -32,6 +32,11 @@ class Kafka:
         topic = ConfigResource("topic", name, incremental_configs=[entry])
         self.admin.incremental_alter_configs([topic])[topic].result()
 
+    def configure_group(self, name, settings):
+        entries = [ConfigEntry(*it, incremental_operation=AlterConfigOpType.SET) for it in settings.items()]
+        group = ConfigResource("group", name, incremental_configs=entries)
+        self.admin.incremental_alter_configs([group])[group].result()
+
     def producer(self, settings=None):
         """Returns an idempotent producer that never gives up a record."""
         usual = {"enable.idempotence": True, "message.timeout.ms": 0, "queue.buffering.max.kbytes": 65536}
