@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a client, or franz-go's own tests, as FOLDER/CLIENT:
-# build_go_client.sh FOLDER sarama|franz_go|franz_login|etcd_logins
+# build_go_client.sh FOLDER sarama|franz_go|franz_login|franz_share|etcd_logins
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -30,5 +30,10 @@ franz_login)
     cp "$here/kafka_logins/franz.go" .
     go get github.com/twmb/franz-go/pkg/{kgo,sasl/scram}@v1.22.3
     go build -o franz_login franz.go
+    ;;
+franz_share)
+    cp "$here/share_workers/franz.go" .
+    go get github.com/twmb/franz-go/pkg/kgo@v1.22.3
+    go build -o franz_share franz.go
     ;;
 esac

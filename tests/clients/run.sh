@@ -197,6 +197,10 @@ franz_go_packages() {
     build_go_client.sh "$WORK/franz_go" franz_go && harness_packages
 }
 
+franz_share_packages() {
+    build_go_client.sh "$WORK/franz_share" franz_share && harness_packages
+}
+
 kafka_java_history_packages() {
     maven_package kafka-clients 4.4.0 && harness_packages
 }
@@ -362,6 +366,9 @@ limit_seconds=900 try_client debezium \
 for naming in incrementing pooling; do
     try_client "flink_$naming" "$python $here/flink.py $MILONGA $WORK/maven/flink ${naming^^}" flink_packages
 done
+share_test="$python $here/share_consumers.py $MILONGA"
+limit_seconds=600 try_client confluent_share "$share_test $python $here/share_workers/confluent.py" harness_packages
+limit_seconds=600 try_client franz_share "$share_test $WORK/franz_share/franz_share" franz_share_packages
 limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 limit_seconds=600 try_client prometheus "$python $here/prometheus.py $MILONGA $WORK/prometheus/usr/bin" prometheus_packages
