@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a client, or franz-go's own tests, as FOLDER/CLIENT:
-# build_go_client.sh FOLDER sarama|franz_go|franz_login|franz_share|etcd_logins
+# build_go_client.sh FOLDER sarama|kafka_go|franz_go|franz_login|franz_share|etcd_logins
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -12,6 +12,11 @@ sarama)
     cp "$here/sarama.go" .
     go get github.com/IBM/sarama@v1.62.0
     go build -o sarama sarama.go
+    ;;
+kafka_go)
+    cp "$here/kafka_go.go" .
+    go get github.com/segmentio/kafka-go@v0.4.51
+    go build -o kafka_go kafka_go.go
     ;;
 franz_go)
     go get -t github.com/twmb/franz-go/pkg/kgo@v1.22.3

@@ -10,7 +10,7 @@
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
 # the Helm chart these, micromamba and openssl.
-# Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
+# Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go and kafka-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
 # Writable feeds need Java 17 and Maven, the examples also Go 1.26.
@@ -334,6 +334,7 @@ try_client kafka_java "java $here/KafkaJava.java" java_packages
 for version in 2.1.0 2.8.0 4.3.1; do
     try_client "sarama_$version" "$WORK/sarama/sarama $version" build_go_client.sh "$WORK/sarama" sarama
 done
+try_client kafka_go "$WORK/kafka_go/kafka_go" build_go_client.sh "$WORK/kafka_go" kafka_go
 try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 
 # These start clusters of their own.
