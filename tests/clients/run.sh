@@ -10,7 +10,7 @@
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
 # the Helm chart these, micromamba and openssl.
-# Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go and kafka-go Go 1.26.
+# Flink, Spark and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go and kafka-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
 # Writable feeds need Java 17 and Maven, the examples also Go 1.26.
@@ -201,6 +201,10 @@ franz_share_packages() {
     build_go_client.sh "$WORK/franz_share" franz_share && harness_packages
 }
 
+spark_packages() {
+    maven_jars.sh "$WORK/maven/spark" org.apache.spark:spark-sql-kafka-0-10_2.13:4.2.1 && harness_packages pyspark==4.2.1
+}
+
 kafka_java_history_packages() {
     maven_package kafka-clients 4.4.0 && harness_packages
 }
@@ -367,6 +371,7 @@ limit_seconds=900 try_client debezium \
 for naming in incrementing pooling; do
     try_client "flink_$naming" "$python $here/flink.py $MILONGA $WORK/maven/flink ${naming^^}" flink_packages
 done
+limit_seconds=900 try_client spark "$python $here/spark.py $MILONGA $WORK/maven/spark" spark_packages
 share_test="$python $here/share_consumers.py $MILONGA"
 limit_seconds=600 try_client confluent_share "$share_test $python $here/share_workers/confluent.py" harness_packages
 limit_seconds=600 try_client franz_share "$share_test $WORK/franz_share/franz_share" franz_share_packages
