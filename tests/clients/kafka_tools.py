@@ -46,7 +46,7 @@ def topics(tools):
     tools.run("ClusterTool", "cluster-id @", r"Cluster ID: \w{32}")
     tools.run("ClusterTool", "list-endpoints @", r"(?m)^1\s+127.0.0.1")
     tools.run("FeatureCommand", "@ describe", r"metadata.version .* FinalizedVersionLevel: 4.4-IV2")
-    tools.run("MetadataQuorumCommand", "@ describe --status", r"LeaderId:\s+0", r'"id": 1, "endpoints": \["default://')
+    tools.run("MetadataQuorumCommand", "@ describe --status", r"LeaderId:\s+0", r'"id": 1, "endpoints": \["DEFAULT://')
     tools.run("MetadataQuorumCommand", "@ describe --replication", r"(?m)^0\s.*Leader", r"(?m)^1\s.*Follower")
 
 

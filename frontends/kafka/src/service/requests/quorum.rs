@@ -65,7 +65,8 @@ async fn describe_known(
     let node = |(node_id, ListedBroker { address, .. })| QuorumNode {
         node_id,
         listeners: vec![QuorumListener {
-            name: context.listener.name.clone(),
+            // The admin client of Kafka 4.4.0 fails at a name with small letters.
+            name: context.listener.name.to_uppercase(),
             host: address.host,
             port: address.port.cast_signed(),
         }],
