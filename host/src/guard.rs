@@ -258,12 +258,18 @@ impl UserCall {
             });
             let request = NetworkRequest::new(self.caller.cluster, None, Term::GENESIS, question);
             let response = net.call(&servers[index], request, QUESTION_TIMEOUT).await;
-            if let Ok(Ok(Reply::Layout(LayoutReply::Grants(answers)))) = response.map(|it| it.reply)
-                && answers.len() == streams.len()
-            {
-                preferred.store(index, Ordering::Relaxed);
-                return Ok(answers);
-            }
+            let answer = match response.map(|it| it.reply) {
+                Ok(Ok(Reply::Layout(LayoutReply::Grants(answers))))
+                    if answers.len() == streams.len() =>
+                {
+                    Ok(answers)
+                }
+                Ok(Err(refusal @ Refusal::OverLimit { .. })) => Err(refusal),
+                Ok(_) | Err(_) => continue,
+            };
+
+            preferred.store(index, Ordering::Relaxed);
+            return answer;
         }
         Err(Refusal::GrantsUnknown)
     }

@@ -6,12 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use milonga_wire::limits::{STREAM_NAME_BYTES_MAX, STREAM_NAMES_PAGE_MAX};
+use milonga_wire::limits::{STREAM_NAME_BYTES_MAX, STREAM_NAMES_MAX, STREAM_NAMES_PAGE_MAX};
 use milonga_wire::{Caller, Refusal, Role, ServerName};
 use serde::{Deserialize, Serialize};
 
-/// Remembered names. Later ones are dropped, and their streams are listed by id.
-const NAMES_MAX: usize = 16_384;
 /// New names of one user. Grants by prefix need names, so no user may take all.
 const USER_NAMES_MAX: usize = 1_024;
 
@@ -32,7 +30,7 @@ impl StreamNames {
         }
         let before = self.0.len();
         for name in names {
-            if self.0.len() < NAMES_MAX {
+            if self.0.len() < STREAM_NAMES_MAX {
                 self.0.insert(name);
             }
         }
@@ -114,7 +112,7 @@ mod tests {
                 .add(vec![String::new(); STREAM_NAMES_PAGE_MAX + 1])
                 .is_err()
         );
-        for number in 0..=NAMES_MAX {
+        for number in 0..=STREAM_NAMES_MAX {
             names.add(vec![format!("s{number:06}")]).unwrap();
         }
 
@@ -125,7 +123,7 @@ mod tests {
             all.append(&mut page);
             page = next;
         }
-        assert_eq!(all.len(), NAMES_MAX);
+        assert_eq!(all.len(), STREAM_NAMES_MAX);
         assert_eq!(all[..2], ["orders", "s000000"]);
     }
 }

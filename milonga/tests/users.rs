@@ -213,3 +213,39 @@ fn a_certificate_of_an_authority_for_users_has_no_role() {
         assert_eq!(statuses, expected, "{flags:?}");
     }
 }
+
+/// LIMIT-1. Both users connect from one address, whose share the first must not keep.
+#[tokio::test]
+async fn a_user_has_limits_that_commands_set_and_show() {
+    let cluster = Cluster::machines();
+    let front =
+        Frontend::start_command("http", &cluster.file("milonga.toml"), &["--require-login"]);
+    set_password(&cluster, "add", "right").done();
+    let added = cluster.feed(&["user", "add", "bob", "--password-stdin"], b"right");
+    added.done();
+    for (line, code) in [
+        ("grant annabel write --stream a", 0),
+        ("limit annabel bytes=1", 2),
+        ("limit annabel connections=1KiB", 2),
+        ("limit other connections=1", 5),
+        ("limit * connections=2 stored-bytes=1MiB", 0),
+        ("usage other", 5),
+    ] {
+        let ran = command(&cluster, &format!("user {line}"));
+        assert_eq!(ran.code, code, "{line}: {ran:?}");
+    }
+
+    let mut open = vec![];
+    let statuses = ["annabel", "annabel", "annabel", "bob"].map(|user| {
+        let proof = BASE64_STANDARD.encode(format!("{user}:right"));
+        let head = "GET /v1/usage HTTP/1.1\r\nHost: localhost";
+        open.push(front.send(&format!("{head}\r\nAuthorization: Basic {proof}"), ""));
+        status_in(open.last().unwrap())
+    });
+    assert_eq!(statuses, [200, 200, 429, 200]);
+
+    command(&cluster, "log append --stream a hello").done();
+    let usage = command(&cluster, "user usage annabel -o json").lines();
+    let stored = json!({"limit": "stored-bytes", "used": 69, "allowed": 1 << 20, "rule": "amount"});
+    assert_eq!(usage[0], stored);
+}

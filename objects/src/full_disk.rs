@@ -28,7 +28,7 @@ const DELETION_GAIN_MIN: u64 = 16;
 /// Deletions that may have been admitted, and that the units have not counted yet.
 const CONCURRENT_DELETIONS: u64 = 256;
 /// The size that a table may have on any disk.
-const TABLE_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const TABLE_BYTES_MIN: u64 = 1 << 20;
 /// The size that counts for a cursor, or for an object in the directory: see
 /// [`View::check_table`](crate::View::check_table).
 pub const TABLE_ENTRY_BYTES: u64 = 256;
@@ -131,7 +131,7 @@ impl TableLimit {
 }
 
 /// The answers of the units that take new records.
-async fn describe_open_units(log: &Log) -> Result<Vec<ServerDescription>, PlayError> {
+pub(crate) async fn describe_open_units(log: &Log) -> Result<Vec<ServerDescription>, PlayError> {
     let decided = log.layout().await?;
     let layout = &decided.layout;
     let open = layout.open_segment().chains.iter();

@@ -61,6 +61,7 @@ mod hostile_tests;
 mod idempotency;
 mod image;
 pub mod inspect;
+pub mod limits;
 mod metrics;
 mod objects;
 mod reappend;

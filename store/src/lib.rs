@@ -42,6 +42,7 @@ pub mod feeds;
 mod key_client;
 pub mod keys;
 pub mod level;
+pub mod limits;
 pub mod namespace;
 pub mod restored_keys;
 pub mod settings;

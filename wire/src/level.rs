@@ -36,6 +36,8 @@ impl FeatureLevel {
     pub const STORED_SETTINGS: Self = Self(2);
     /// Kafka's catalogues store the listeners and the rack of each front end.
     pub const NAMED_LISTENERS: Self = Self(2);
+    /// Users have limits on what they store, and an admin can set them.
+    pub const USER_LIMITS: Self = Self(2);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;

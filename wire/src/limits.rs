@@ -72,3 +72,6 @@ pub const STRIPE_WIDTH_MAX: u32 = 1 << 20;
 pub const END_LEASE_MS_MAX: u32 = 500;
 /// Bytes of text in a refusal, a report or a layout's origin.
 pub const TEXT_BYTES_MAX: usize = 1_024;
+/// Names of streams that a layout server keeps. Later ones are dropped, and their streams are
+/// listed by id.
+pub const STREAM_NAMES_MAX: usize = 16_384;

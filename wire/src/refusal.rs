@@ -309,6 +309,12 @@ pub enum Refusal {
         "no caretaker has told the grants of this user; try again, and see `milonga cluster status`"
     )]
     GrantsUnknown,
+    /// The user stores all that it may. Nothing changed.
+    #[error("{why}")]
+    OverLimit {
+        /// The limit and the way to get below it, in words.
+        why: String,
+    },
 }
 
 fn missing_grant(user: &ServerName, access: StreamAccess, stream: StreamId) -> String {

@@ -1,14 +1,22 @@
 //! Answers the questions of log units and sequencers about the grants of native clients.
+//!
+//! A user that stores all that it may is refused the right to write, until it has room again.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use milonga_client::Log;
 use milonga_layout::{GrantsQuestion, ReportList};
 use milonga_objects::directory::DirectoryState;
+use milonga_objects::limits::{Account, MeteredPool};
 use milonga_objects::users::{StreamOwners, Users};
 use milonga_objects::{Object, Objects, PlayError, View};
-use milonga_wire::{LayoutReply, Position, Refusal, Reply, StreamId};
+use milonga_wire::{LayoutReply, Position, Refusal, Reply, StreamAccess, StreamId};
 
 /// Maximum number of questions that are answered after one read of the log.
 const ROUND_QUESTIONS_MAX: usize = 1_024;
+/// Longest wait for a measurement of a user's bytes. The server waits 0.8 seconds for its answer.
+const MEASUREMENT_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Answers until the future is dropped. Reads nothing before the first question.
 pub(super) async fn answer_grants(log: &Log, reports: &ReportList) {
@@ -37,6 +45,7 @@ struct GrantsJudge {
     owners: StreamOwners,
     /// The last change of the directory that `owners` has.
     listed: Option<Position>,
+    stored: MeteredPool,
 }
 
 impl GrantsJudge {
@@ -48,6 +57,7 @@ impl GrantsJudge {
             directory: objects.host(StreamId::of_name(DirectoryState::KIND)),
             owners: StreamOwners::default(),
             listed: None,
+            stored: MeteredPool::of_stored_bytes(&objects),
         }
     }
 
@@ -75,18 +85,26 @@ impl GrantsJudge {
             owners.add_names(self.log.stream_names().await);
         }
 
-        for GrantsQuestion {
-            user,
-            access,
-            streams,
-            respond,
-        } in questions.drain(..)
-        {
-            let allows = |stream| owners.allows(&policy, user.as_str(), access, stream);
-            respond.send(Ok(Reply::Layout(LayoutReply::Grants(
-                streams.into_iter().map(allows).collect(),
-            ))));
-        }
+        let (owners, policy, stored) = (&*owners, &policy, &self.stored);
+        let answers = questions.drain(..).map(|question| async move {
+            let (user, access) = (question.user.as_str(), question.access);
+            let allows = |stream: &StreamId| owners.allows(policy, user, access, *stream);
+            let allowed: Vec<_> = question.streams.iter().map(allows).collect();
+
+            let writes = access == StreamAccess::Write && allowed.contains(&true);
+            let account = Account::of_user(user.into(), policy, None).filter(|_| writes);
+            let checked = match account {
+                Some(account) => stored.check(&account, MEASUREMENT_WAIT_MAX).await,
+                None => Ok(()),
+            };
+            question.respond.send(match checked {
+                Ok(()) => Ok(Reply::Layout(LayoutReply::Grants(allowed))),
+                Err(refusal) => Err(Refusal::OverLimit {
+                    why: refusal.to_string(),
+                }),
+            });
+        });
+        join_all(answers).await;
         Ok(())
     }
 }

@@ -120,6 +120,7 @@ impl RetryAction {
                 | Refusal::TooManyStreams { .. }
                 | Refusal::OtherStream { .. }
                 | Refusal::NotGranted { .. }
+| Refusal::OverLimit { .. }
                 | Refusal::InvalidVoucher
                 | Refusal::Mirror => Self::GiveUp,
             },

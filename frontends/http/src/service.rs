@@ -15,3 +15,4 @@ mod shared_tail;
 mod stream_names;
 mod txn;
 mod unread_body;
+mod usage;

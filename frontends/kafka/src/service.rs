@@ -21,6 +21,7 @@ mod cleaner;
 mod compactor;
 pub(crate) mod connection;
 mod consumer_groups;
+mod demands;
 mod feed_writes;
 mod feeds;
 pub(crate) mod frontend;

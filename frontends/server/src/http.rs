@@ -13,7 +13,7 @@ use axum::http::{self, StatusCode, Version, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use futures_util::future::FutureExt;
+use futures_util::future::{FutureExt, TryFutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
@@ -24,8 +24,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tower::{Service, ServiceExt};
+use tower::{Service, ServiceExt, service_fn};
 
+use crate::answers::count_answer;
 use crate::listener::{ClientListener, ClientStream, serve_while_trusted};
 use crate::login::{Peer, TokenCache};
 use crate::unauthenticated::{LOGIN_TIMEOUT, UnauthenticatedCalls};
@@ -90,15 +91,17 @@ pub async fn serve<R, S>(
         let unauthenticated = UnauthenticatedCalls::default();
         let login = unauthenticated.clone();
         let tokens = TokenCache::default();
-        let routes = routes
-            .clone()
-            .map_request(move |request: http::Request<_>| {
-                let mut request = request.map(Body::new);
-                request.extensions_mut().insert(peer.clone());
-                request.extensions_mut().insert(unauthenticated.clone());
-                request.extensions_mut().insert(tokens.clone());
-                request
-            });
+        let routes = routes.clone();
+        let routes = service_fn(move |request: http::Request<_>| {
+            let mut request = request.map(Body::new);
+            request.extensions_mut().insert(peer.clone());
+            request.extensions_mut().insert(unauthenticated.clone());
+            request.extensions_mut().insert(tokens.clone());
+
+            let (peer, may_write) = (peer.clone(), !request.method().is_safe());
+            let answered = routes.clone().oneshot(request);
+            answered.map_ok(move |response| count_answer(&peer, response, may_write))
+        });
 
         let (server, clock) = (server.clone(), clock.clone());
         let draining = draining.child_token();

@@ -7,13 +7,15 @@
 //! - [`http`] serves HTTP/1.1 and HTTP/2 on a listener, and drains it.
 //! - [`login`] checks passwords and tokens, and gives each request its rights.
 //! - [`roles`] refuses pages in a browser, and the certificates of servers.
-//! - [`request_memory`] limits the bytes that clients send.
+//! - [`seat`] counts the connections and calls of each user.
+//! - [`request_memory`] limits the bytes that clients send, and [`answers`] those that they get.
 //! - [`unauthenticated`] limits the calls of clients without a login.
 //! - [`registry`] lists the front ends that run.
 //! - [`entries`], [`refusal`] and [`terminal`] present the log alike over HTTP and in commands.
 //!
 //! Nothing here reads flags or files, handles signals, or prints.
 
+pub mod answers;
 pub mod entries;
 pub mod http;
 pub mod listener;
@@ -22,6 +24,7 @@ pub mod refusal;
 pub mod registry;
 pub mod request_memory;
 pub mod roles;
+pub mod seat;
 pub mod terminal;
 pub mod unauthenticated;
 pub mod write_rates;

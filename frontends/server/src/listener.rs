@@ -4,7 +4,6 @@ mod certificates;
 mod expiry;
 mod tls;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use std::sync::Arc;
 use axum::serve::Listener;
 use futures_util::future::{BoxFuture, pending, select_all};
 use milonga_client::Log;
+use milonga_objects::limits::{Account, Limit, LivePool};
 use milonga_wire::{Caller, Role, ServerName};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
@@ -20,6 +20,7 @@ use tokio_util::either::Either;
 pub use self::certificates::{PortCertificateError, PortCertificates, UserNameField};
 use self::tls::{HANDSHAKES_MAX, TlsListener, prepare};
 use crate::login::{CertifiedName, LoginOptions, Peer};
+use crate::seat::{CallPools, ConnectionSeat};
 
 /// The reason why a front end does not listen. Nothing was written to the log.
 #[derive(Debug, thiserror::Error)]
@@ -73,49 +74,11 @@ struct Port {
     address: SocketAddr,
     /// Clients without encryption, or with TLS.
     incoming: Either<TcpListener, TlsListener>,
-    limit: ConnectionLimit,
+    connections: LivePool,
+    pools: CallPools,
+    is_refusing: bool,
     must_log_in: bool,
     allows_plain_secrets: bool,
-}
-
-/// Counts open connections: each holds a clone of `all`, and one of its client's entry.
-#[derive(Default)]
-struct ConnectionLimit {
-    connections_max: usize,
-    all: Arc<()>,
-    by_client: BTreeMap<String, Arc<()>>,
-    is_refusing: bool,
-}
-
-impl ConnectionLimit {
-    fn new(connections_max: usize) -> Self {
-        Self {
-            connections_max,
-            ..Self::default()
-        }
-    }
-
-    /// Returns a permit for a new connection, if there is room. One client gets at most three
-    /// quarters of them, so that others can still connect.
-    fn admit(&mut self, client: Option<&str>) -> Option<impl Send + use<>> {
-        if self.by_client.len() > 2 * self.connections_max {
-            self.by_client.retain(|_, it| Arc::strong_count(it) > 1);
-        }
-
-        let own = client.map(|name| self.by_client.entry(name.to_owned()).or_default().clone());
-        let open = Arc::strong_count(&self.all) - 1;
-        let own_open = own.as_ref().map_or(0, |it| Arc::strong_count(it) - 2);
-        let is_refused = open >= self.connections_max || own_open >= self.connections_max / 4 * 3;
-
-        if !std::mem::replace(&mut self.is_refusing, is_refused) && is_refused {
-            tracing::warn!(
-                open,
-                client,
-                "connections are refused; raise the limit of open files"
-            );
-        }
-        (!is_refused).then(|| (self.all.clone(), own))
-    }
 }
 
 /// A client's connection, in plain text or with TLS.
@@ -127,10 +90,9 @@ pub struct AcceptedClient {
     pub stream: ClientStream,
     /// The address from which the client connected.
     pub address: SocketAddr,
-    /// All that the connection tells of the client.
+    /// All that the connection tells of the client. It counts as open until this is dropped.
     pub peer: Arc<Peer>,
-    /// The reason why that certificate is no longer accepted, once there is one. The connection
-    /// counts as open until this is dropped.
+    /// The reason why that certificate is no longer accepted, once there is one.
     pub distrusted: BoxFuture<'static, String>,
 }
 
@@ -180,7 +142,8 @@ impl ClientListener {
         }
 
         let mut logins = security.logins.clone();
-        let port = Port::bind(None, asked, security, descriptors, log).await?;
+        let pools = CallPools::new(message_bytes);
+        let port = Port::bind(None, asked, security, descriptors, pools, log).await?;
         logins.requires_login = port.must_log_in;
         Ok(Self {
             ports: vec![port],
@@ -203,7 +166,8 @@ impl ClientListener {
         descriptors: usize,
         log: &Log,
     ) -> Result<(), ListenError> {
-        let port = Port::bind(Some(name.into()), asked, security, descriptors, log).await?;
+        let pools = self.ports[0].pools.clone();
+        let port = Port::bind(Some(name.into()), asked, security, descriptors, pools, log).await?;
         self.logins.requires_login &= port.must_log_in;
         self.ports.push(port);
         Ok(())
@@ -270,6 +234,7 @@ impl Port {
         asked: SocketAddr,
         security: PortSecurity,
         descriptors: usize,
+        pools: CallPools,
         log: &Log,
     ) -> Result<Self, ListenError> {
         let PortSecurity {
@@ -309,7 +274,9 @@ impl Port {
             name,
             address,
             incoming,
-            limit: ConnectionLimit::new(descriptors - handshakes_max),
+            connections: LivePool::new(Limit::Connections, (descriptors - handshakes_max) as u64),
+            pools,
+            is_refusing: false,
             must_log_in,
             allows_plain_secrets,
         })
@@ -322,25 +289,29 @@ impl Port {
     /// Loses no client if it is dropped.
     async fn accept(&mut self) -> AcceptedClient {
         loop {
-            let client = self.accept_any().await;
+            let mut client = self.accept_any().await;
             let name = match &client.peer.certificate {
-                Some(CertifiedName::Member(caller)) => Some(caller.name.to_string()),
-                Some(CertifiedName::User(name)) => Some(format!("user {name}")),
+                Some(CertifiedName::Member(caller)) => Some(format!("certificate {}", caller.name)),
+                Some(CertifiedName::User(name)) => Some(format!("certificate of user {name}")),
                 // A client without a login must not use up the connections of other addresses.
                 None => self
                     .must_log_in
                     .then(|| format!("address {}", client.peer.address)),
             };
 
-            if let Some(counted) = self.limit.admit(name.as_deref()) {
-                let distrusted = Box::pin(async move {
-                    let _counted = counted;
-                    client.distrusted.await
-                });
-                return AcceptedClient {
-                    distrusted,
-                    ..client
-                };
+            let account = name.as_deref().map(Account::named);
+            let seat = ConnectionSeat::take(&self.connections, &self.pools, account.as_ref());
+            let was_refusing = std::mem::replace(&mut self.is_refusing, seat.is_err());
+            match seat {
+                Ok(seat) => {
+                    Arc::make_mut(&mut client.peer).seat = Some(Arc::new(seat));
+                    return client;
+                }
+                Err(_) if was_refusing => {}
+                Err(_) => tracing::warn!(
+                    client = name,
+                    "connections are refused; raise the limit of open files"
+                ),
             }
         }
     }
@@ -360,6 +331,7 @@ impl Port {
                             || address.ip().to_canonical().is_loopback(),
                         listener: self.name.clone(),
                         must_log_in: self.must_log_in,
+                        seat: None,
                     }),
                     distrusted: Box::pin(pending()),
                 }
@@ -375,6 +347,7 @@ impl Port {
                         may_send_secrets: true,
                         listener: self.name.clone(),
                         must_log_in: self.must_log_in,
+                        seat: None,
                     }),
                     distrusted: client.distrusted,
                 }
@@ -391,25 +364,6 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-
-    /// TLS-5. Regression: one client took all descriptors, and so kept its certificate from being
-    /// revoked.
-    #[test]
-    fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
-        let mut limit = ConnectionLimit::new(400);
-        let mut connect = |name: &str| {
-            (0..1_000)
-                .filter_map(|_| limit.admit(Some(name)))
-                .collect::<Vec<_>>()
-        };
-
-        let first = connect("first");
-        let second = connect("second");
-
-        assert_eq!((first.len(), second.len()), (300, 100));
-        drop(first);
-        assert_eq!(connect("third").len(), 300);
-    }
 
     /// TLS-5.
     #[test]

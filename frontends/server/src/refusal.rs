@@ -58,6 +58,7 @@ impl RefusalClass {
             | Refusal::TooManyStreams { .. }
             | Refusal::OtherStream { .. }
             | Refusal::NotGranted { .. }
+            | Refusal::OverLimit { .. }
             | Refusal::TermJump { .. } => Self::Permanent,
         }
     }

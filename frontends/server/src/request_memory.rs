@@ -7,13 +7,12 @@
 //! Requests do not wait for memory: their unread parts would fill the window of their connection,
 //! and block those that have been admitted.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use http_body_util::BodyExt;
 use milonga_host::Clock;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use milonga_objects::limits::{Account, Hold, Limit, LimitError, LimitUsage, LivePool, PoolError};
 
 /// The bytes of all large requests together, at a front end without a port.
 pub const BYTES_MAX: usize = 256 << 20;
@@ -25,16 +24,18 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// Memory for the requests of one front end. Clones share it.
 #[derive(Clone)]
 pub struct RequestMemory {
-    free: Arc<Semaphore>,
+    pool: LivePool,
+    /// The user whose requests this clone reads.
+    account: Option<Account>,
     clock: Clock,
 }
 
 /// The share of one request in a [`RequestMemory`]. Keep it until the request is answered.
 #[derive(Debug, Default)]
-pub struct MemoryShare(Option<OwnedSemaphorePermit>);
+pub struct MemoryShare(Option<Box<Hold>>);
 
 /// Reason why a body was not read.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum BodyError {
     /// It exceeds this number of bytes.
     #[error("the body has more than {0} bytes; send less")]
@@ -42,6 +43,9 @@ pub enum BodyError {
     /// Other requests hold the memory. A later attempt may succeed.
     #[error("too many large requests are in flight; try again")]
     Busy,
+    /// The user's own requests hold all the memory that it may have.
+    #[error(transparent)]
+    Limit(LimitError),
     /// Its sender stopped or stalled before its end.
     #[error("the body is incomplete")]
     Incomplete,
@@ -50,9 +54,24 @@ pub enum BodyError {
 impl RequestMemory {
     /// Creates memory for requests of so many `bytes` together.
     pub fn new(bytes: usize, clock: &Clock) -> Self {
-        let free = Arc::new(Semaphore::new(bytes));
-        let clock = clock.clone();
-        Self { free, clock }
+        Self {
+            pool: LivePool::new(Limit::RequestMemory, bytes as u64),
+            account: None,
+            clock: clock.clone(),
+        }
+    }
+
+    /// The same memory for the requests of a user, which get no more of it than its limit.
+    pub fn for_account(&self, account: Option<Account>) -> Self {
+        Self {
+            account,
+            ..self.clone()
+        }
+    }
+
+    /// The memory that the requests of a user hold.
+    pub fn usage(&self, account: &Account) -> LimitUsage {
+        self.pool.usage(account)
     }
 
     /// Reads a body of up to `bytes_max`. It is counted as it arrives.
@@ -107,26 +126,21 @@ impl RequestMemory {
     /// Makes `share` cover a request of `bytes`.
     ///
     /// # Errors
-    /// [`BodyError::Busy`]. The share stays as it was.
+    /// [`BodyError::Busy`] or [`BodyError::Limit`]. The share stays as it was.
     pub fn grow(&self, share: &mut MemoryShare, bytes: usize) -> Result<(), BodyError> {
         if bytes <= SMALL_BYTES {
             return Ok(());
         }
 
-        let held = share
+        let account = self.account.as_ref();
+        let hold = share
             .0
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        let missing = u32::try_from(bytes.saturating_sub(held)).unwrap_or(u32::MAX);
-        let more = Arc::clone(&self.free)
-            .try_acquire_many_owned(missing)
-            .or(Err(BodyError::Busy))?;
-
-        match &mut share.0 {
-            Some(held) => held.merge(more),
-            None => share.0 = Some(more),
-        }
-        Ok(())
+            .get_or_insert_with(|| Box::new(self.pool.force(account, 0)));
+        let missing = (bytes as u64).saturating_sub(hold.amount());
+        hold.grow(missing).map_err(|error| match error {
+            PoolError::Full => BodyError::Busy,
+            PoolError::Limit(refusal) => BodyError::Limit(refusal),
+        })
     }
 }
 
@@ -165,6 +179,7 @@ impl BodyBuffer {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::stream::{StreamExt, iter, pending};
@@ -185,7 +200,7 @@ mod tests {
         let read = memory.clock.within(2 * STALL_MAX, read).await;
 
         assert_eq!(read.unwrap().unwrap_err(), BodyError::Incomplete);
-        assert_eq!(memory.free.available_permits(), BYTES_MAX);
+        assert_eq!(memory.pool.headroom(None), BYTES_MAX as u64);
     }
 
     /// BODY-1.

@@ -1,6 +1,7 @@
 //! `milonga user`: the users of the front ends, with their roles and grants.
 
 mod grants;
+mod limits;
 mod list;
 
 use std::path::Path;
@@ -11,6 +12,7 @@ use milonga_objects::Objects;
 use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, Users};
 
 use self::grants::GrantArguments;
+use self::limits::{LimitArguments, UsageArguments};
 use super::context::CommandContext;
 use super::input::read_value;
 use crate::failure::{Failure, Outcome};
@@ -42,6 +44,16 @@ pub(super) enum UserCommand {
     #[command(after_help = "Example:
   milonga user list -o json")]
     List,
+    /// Sets limits of a user, in place of its fair share of what all users have together.
+    #[command(after_help = "Example:
+  milonga user limit shop stored-bytes=50GiB partitions=2000
+  milonga user limit '*' connections=500
+  milonga user limit shop partitions=default")]
+    Limit(LimitArguments),
+    /// Shows the limits of a user, and what it has of each.
+    #[command(after_help = "Example:
+  milonga user usage shop")]
+    Usage(UsageArguments),
     /// Removes a user with its grants, and ends its connections.
     #[command(after_help = "Example:
   milonga user remove shop")]
@@ -148,6 +160,8 @@ impl UserCommand {
             Self::Grant(it) => (format!("granted to {}", it.name), it.grant(Grantee::User)?),
             Self::Revoke(it) => return editor.revoke(&it, Grantee::User).await,
             Self::List => return list::print_users(context, users).await,
+            Self::Limit(it) => it.into_change(users).await?,
+            Self::Usage(it) => return it.print(context, users).await,
             Self::Remove { name } => (format!("removed {name}"), PolicyChange::RemoveUser(name)),
             Self::Role(command) => return command.run(&editor).await,
             Self::RequireLogin => (

@@ -38,6 +38,7 @@ pub use self::sessions::{LoginSession, TokenDigest};
 pub use self::streams::{StreamOwners, is_reserved_stream_name};
 use crate::codec::decode;
 use crate::inspect::RecordContent;
+use crate::limits::LimitTable;
 use crate::{DecideError, ImageError, ImageReader, ImageWriter, Object, Objects, View};
 
 /// The users of a cluster.
@@ -97,6 +98,8 @@ pub struct UsersState {
 enum SnapshotHead {
     /// The policy and the key of decoys. The sessions follow.
     V1(Arc<AccessPolicy>, Option<HashBytes>),
+    /// The same with the limits. Written only if some are set.
+    V2(Arc<AccessPolicy>, Option<HashBytes>, LimitTable),
 }
 
 impl UsersState {
@@ -198,15 +201,24 @@ impl Object for UsersState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&SnapshotHead::V1(
-            self.policy.clone(),
-            self.decoy_key.clone(),
-        ));
+        let (policy, decoy_key) = (self.policy.clone(), self.decoy_key.clone());
+        to.write(&if policy.limits.is_empty() {
+            SnapshotHead::V1(policy, decoy_key)
+        } else {
+            SnapshotHead::V2(policy, decoy_key, self.policy.limits.clone())
+        });
         self.sessions.all().for_each(|session| to.write(&session));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let SnapshotHead::V1(policy, decoy_key) = from.read_required()?;
+        let (policy, decoy_key) = match from.read_required()? {
+            SnapshotHead::V1(policy, decoy_key) => (policy, decoy_key),
+            SnapshotHead::V2(mut policy, decoy_key, limits) => {
+                Arc::make_mut(&mut policy).limits = limits;
+                (policy, decoy_key)
+            }
+        };
+
         let mut sessions = SessionTable::default();
         while let Some((token, session)) = from.read()? {
             sessions.insert(token, session);

@@ -1,5 +1,6 @@
 //! Errors with etcd's texts, which clients match on.
 
+use milonga_objects::limits::{LimitError, PoolError};
 use serde::{Deserialize, Serialize};
 
 /// A refusal or failure. The outcome of an update may be stored, so new variants go at the end.
@@ -168,6 +169,24 @@ pub enum EtcdError {
     /// The user has exceeded its write rate; nothing was changed.
     #[error("etcdserver: too many requests")]
     RateExceeded,
+    /// The request would take the user beyond a limit, which the text names; nothing was changed.
+    #[error("milonga: {0}")]
+    OverLimit(String),
+}
+
+impl From<LimitError> for EtcdError {
+    fn from(refusal: LimitError) -> Self {
+        Self::OverLimit(refusal.to_string())
+    }
+}
+
+impl From<PoolError> for EtcdError {
+    fn from(error: PoolError) -> Self {
+        match error {
+            PoolError::Full => Self::TooManyLargeRequests,
+            PoolError::Limit(refusal) => refusal.into(),
+        }
+    }
 }
 
 impl EtcdError {

@@ -56,6 +56,7 @@ pub use self::lease_guard::leased_puts;
 pub use self::lease_table::Lease;
 pub use self::range::{KeyRange, shared_prefix_len};
 pub use self::range_cursor::{RangeCursor, RangeProgress};
+pub(crate) use self::receipts::receipt_key;
 pub use self::receipts::{StoredReceipt, TransactionReceipt};
 pub(crate) use self::transaction::is_met;
 pub(crate) use self::update::protobuf;
@@ -63,7 +64,7 @@ pub use self::update::{
     ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, LeaseUpdate, MemberInfo, UpdateEffect,
     has_put,
 };
-pub use self::usage::CompactedBytes;
+pub use self::usage::{CompactedBytes, put_bytes};
 pub use self::version::{KeyContent, KeyVersion};
 
 /// Keys or changes that a snapshot encodes between two requests, in about a millisecond.

@@ -15,6 +15,7 @@ mod shares;
 mod tests;
 mod topic_entry;
 mod topics;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +39,8 @@ pub use self::topics::{
     PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, folder_of, name_of,
     object_of,
 };
+pub use self::usage::ENTRY_BYTES;
+pub(crate) use self::usage::offset_bytes;
 use crate::settings::{Configurable, SettingTable, SettingUpdate};
 use crate::topics::consumer_group::GroupChange;
 use crate::topics::error::KafkaError;

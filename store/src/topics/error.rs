@@ -1,6 +1,7 @@
 //! Errors with Kafka's codes. Clients act on the codes alone.
 
 use milonga_client::Unavailable;
+use milonga_objects::limits::LimitError;
 use milonga_objects::{DecideError, PlayError, TransactError, UpdateError};
 use milonga_wire::Refusal;
 use serde::{Deserialize, Serialize};
@@ -81,7 +82,7 @@ pub enum KafkaError {
     /// A record of a compacted topic has no key, a compressed one is too large for its topic, or a
     /// request has several batches for a partition.
     InvalidRecord = 87,
-    /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
+    /// The topic's `cleanup.policy` does not allow it, or a limit would be exceeded.
     PolicyViolation = 44,
     /// The transaction timeout is outside of its bounds.
     InvalidTransactionTimeout = 50,
@@ -164,6 +165,10 @@ pub enum KafkaError {
     ProducerStateLost = 59,
     /// The batch was written, but has fewer copies than its topic demands. Clients repeat it.
     NotEnoughReplicasAfterAppend = 20,
+    /// The offsets would take the user beyond its limit for groups.
+    CommitTooLarge = 28,
+    /// The user has lately changed too much. Clients repeat the request after a pause.
+    CoordinatorBusy = 14,
 }
 
 /// A refusal with a message, which clients and admin tools show.
@@ -179,6 +184,12 @@ impl From<KafkaError> for AdminError {
     fn from(error: KafkaError) -> Self {
         let message = None;
         Self { error, message }
+    }
+}
+
+impl From<LimitError> for AdminError {
+    fn from(refusal: LimitError) -> Self {
+        KafkaError::PolicyViolation.because(refusal.to_string())
     }
 }
 

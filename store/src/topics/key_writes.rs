@@ -127,7 +127,7 @@ impl KeyWrites {
     }
 
     /// An estimate of the memory.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 

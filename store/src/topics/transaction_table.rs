@@ -25,7 +25,9 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, 
 use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
-use crate::topics::catalog::{CatalogUpdate, CommittedOffset, PartitionName, PendingOffset};
+use crate::topics::catalog::{
+    CatalogUpdate, CommittedOffset, ENTRY_BYTES, PartitionName, PendingOffset, offset_bytes,
+};
 use crate::topics::error::KafkaError;
 use crate::topics::key_writes::{BatchSequence, KeyWriteError, KeyWrites, WRITES_BYTES_MAX};
 use crate::topics::partition::PartitionUpdate;
@@ -411,6 +413,22 @@ impl TransactionTable {
             self.ids.insert(entry.producer.id, id.clone());
             self.entries.insert(id, entry);
         }
+    }
+
+    /// The bytes of the chosen transactional ids, with all that their open transactions hold.
+    pub(crate) fn count_bytes(&self, has_id: impl Fn(&str) -> bool) -> u64 {
+        let bytes_of = |(id, entry): (&String, &ProducerTransaction)| {
+            let partitions = entry.partitions.iter();
+            let partitions = partitions.map(|(topic, _)| offset_bytes(topic, ""));
+            let offsets = entry.offsets.values().flatten();
+            let offsets = offsets.map(|((topic, _), it)| offset_bytes(topic, &it.offset.metadata));
+            let groups = entry.offsets.keys().map(|name| name.len() as u64);
+            let staged = self.staged.get(id).map_or(0, KeyWrites::bytes);
+            let parts: u64 = partitions.chain(offsets).chain(groups).sum();
+            ENTRY_BYTES + (id.len() + staged) as u64 + parts
+        };
+        let chosen = self.entries.iter().filter(|(id, _)| has_id(id));
+        chosen.map(bytes_of).sum()
     }
 
     /// The entry of a transactional id.

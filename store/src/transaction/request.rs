@@ -9,13 +9,14 @@ use serde::Serialize;
 use super::error::{StoreError, shown};
 use crate::keys::check;
 use crate::keys::error::EtcdError;
-use crate::keys::keyspace::protobuf;
+use crate::keys::keyspace::{protobuf, put_bytes, receipt_key};
 use crate::keys::limits::REQUEST_BYTES_MAX;
 use crate::keys::messages::{
     Compare, CompareResult, CompareTarget, Operand, Operation, RangeRequest, RequestOp, TxnRequest,
 };
+use crate::limits::Demand;
 use crate::topics::batch::TopicRecord;
-use crate::topics::catalog::GroupPartition;
+use crate::topics::catalog::{GroupPartition, offset_bytes};
 use crate::topics::compaction::digest;
 
 /// Conditions, and steps of a branch, in a transaction from Rust or JSON. It is etcd's default.
@@ -187,7 +188,7 @@ impl StoreTransaction {
 
     /// Each user has idempotency keys of its own.
     pub(super) fn idempotency_key_of(mut self, user: &str, key: &[u8]) -> Self {
-        self.once = Some(digest(&[&digest(user.as_bytes()), key].concat()));
+        self.once = Some(receipt_key(user, key));
         self
     }
 
@@ -214,6 +215,37 @@ impl StoreTransaction {
                 BranchStep::Key(_) | BranchStep::Commit { .. } | BranchStep::ReadOffset(..) => 0,
             })
             .sum()
+    }
+
+    /// The most that it adds, for the limits of its user.
+    pub fn demand(&self) -> Demand {
+        let keys = self.key_request();
+        let (mut record_count, mut group_bytes) = (0, 0);
+        self.visit_steps(&mut |step| match step {
+            BranchStep::Send(_) => record_count += 1,
+            BranchStep::Commit { name, .. } => {
+                group_bytes += offset_bytes(&name.topic, &name.group);
+            }
+            BranchStep::Key(_) | BranchStep::ReadOffset(..) | BranchStep::Nested(_) => {}
+        });
+
+        let changes = !check::is_read_only(&keys) || group_bytes > 0 || self.once.is_some();
+        let update = Demand::of_update(keys.encoded_len() + group_bytes as usize);
+        Demand {
+            key_bytes: put_bytes(&keys),
+            group_bytes,
+            update_bytes: if changes { update.update_bytes } else { 0 },
+            ..Demand::of_records(record_count, self.record_bytes())
+        }
+    }
+
+    fn visit_steps(&self, visit: &mut dyn FnMut(&BranchStep)) {
+        for step in self.steps() {
+            visit(step);
+            if let BranchStep::Nested(nested) = step {
+                nested.visit_steps(visit);
+            }
+        }
     }
 
     /// Checks the grants for all branches: etcd's for keys, and Kafka's for records and offsets.

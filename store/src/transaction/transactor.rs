@@ -23,6 +23,7 @@ use crate::keys::keyspace::{
 };
 use crate::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
 use crate::level::has_transactions;
+use crate::limits::StoreLimits;
 use crate::settings::{Configurable, StoreSetting};
 use crate::topics::catalog::{Catalog, CatalogUpdate, GroupPartition, object_of};
 use crate::topics::key_writes::KeyWrites;
@@ -49,6 +50,7 @@ pub struct Transactor {
     partitions: Arc<PartitionTable>,
     compacted_bytes: Mutex<CompactedBytes>,
     traffic: TopicTraffic,
+    limits: StoreLimits,
 }
 
 /// The kind of process that runs transactions.
@@ -91,12 +93,18 @@ impl Transactor {
             partitions: Arc::default(),
             compacted_bytes: Mutex::default(),
             traffic: TopicTraffic::default(),
+            limits: StoreLimits::new(objects, name, DEFAULT_NAMESPACE),
         }
     }
 
     /// The objects on which it runs.
     pub fn objects(&self) -> &Objects {
         &self.objects
+    }
+
+    /// The limits of users on its keys and topics. Front ends ask them before a transaction.
+    pub fn limits(&self) -> &StoreLimits {
+        &self.limits
     }
 
     /// Opens the keyspace, and creates it if there is none.

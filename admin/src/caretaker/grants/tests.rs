@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_client::{AppendError, EntryKind, Options};
+use milonga_objects::limits::{Limit, LimitValue};
 use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PolicyChange, ResourceKind, UsersState, UsersUpdate,
 };
@@ -241,4 +242,31 @@ async fn no_untrusted_client_reads_or_changes_the_users() {
             assert!(append_to(log, &[stream]).await.is_err());
         }
     }
+}
+
+/// The servers never see the users, so the caretaker applies the limit with the grants.
+#[tokio::test(start_paused = true)]
+async fn a_native_user_stops_at_its_limit_and_goes_on_once_it_is_raised() {
+    let site = Site::new().await;
+    let clock = &site.admin.host().clock;
+    site.grant(Operation::All, ResourceKind::Stream, "own")
+        .await;
+    let set_limit = |bytes| {
+        let values = [(Limit::StoredBytes, Some(LimitValue::Amount(bytes)))];
+        site.change(PolicyChange::SetLimits(Some(site.name()), values.into()))
+    };
+    set_limit(100).await;
+
+    append(&site.admin, &["other"]).await.unwrap();
+    append(&site.admin, &["other"]).await.unwrap();
+    let first = append(&site.user, &["own"]).await.unwrap();
+    append(&site.user, &["own"]).await.unwrap();
+    clock.sleep(REVOKED_WITHIN).await;
+    let refusal = append(&site.user, &["own"]).await.unwrap_err().to_string();
+
+    assert!(refusal.contains("`stored-bytes`"), "{refusal}");
+    assert!(refusal.contains("140 are in use"), "{refusal}");
+    assert!(can_read(&site.user, first).await);
+    set_limit(1_000).await;
+    append(&site.user, &["own"]).await.unwrap();
 }

@@ -10,8 +10,9 @@ use milonga_frontend_server::login::{Principal, Rights, ServedData};
 use milonga_frontend_server::write_rates::WriteRates;
 use milonga_objects::{Object, Objects};
 use milonga_store::keys::keyspace::Keyspace;
+use milonga_store::limits::{Admitted, Demand, StoreLimits};
 use milonga_store::namespace::{Namespace, OtherSettings, TopicWriter};
-use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::catalog::{Catalog, ENTRY_BYTES};
 use milonga_store::topics::namespace_admin;
 use milonga_store::topics::new_names::check_new_name;
 use milonga_store::topics::settings::{SettingChange, TopicSettings};
@@ -83,7 +84,10 @@ impl Editor {
             TopicChange::CreateTopic {
                 partitions,
                 settings,
-            } => create_topic(namespace, topic, partitions, settings).await,
+            } => {
+                let _admitted = admit(namespace, rights, Demand::of_new_topic(partitions)).await?;
+                create_topic(namespace, topic, partitions, settings).await
+            }
             TopicChange::SetSetting { name, value } => {
                 check_source(&namespace.current_topic(topic).await?.settings, rights)?;
                 let changes = [(name, value.map_or(SettingChange::Reset, SettingChange::Set))];
@@ -98,7 +102,13 @@ impl Editor {
             } => {
                 let topics = [topic.to_owned()].into();
                 let reset = namespace.plan_reset(&group, topics, partition.as_slice(), to.choice());
-                Ok(namespace.reset_group(&group, &reset.await?).await?)
+                let reset = reset.await?;
+                let demand = Demand {
+                    group_bytes: ENTRY_BYTES + group.len() as u64,
+                    ..Demand::default()
+                };
+                let _admitted = admit(namespace, rights, demand).await?;
+                Ok(namespace.reset_group(&group, &reset).await?)
             }
         }
     }
@@ -114,10 +124,21 @@ impl Editor {
         let record = new.into_record();
         let admitted = self.rates.admit(rights, record.bytes()).await;
         admitted.map_err(ChangeError::unavailable)?;
+        let _admitted = admit(namespace, rights, Demand::of_records(1, record.bytes())).await?;
 
         let packed = writer.pack(vec![record]).await?;
         Ok(writer.write(packed).await?)
     }
+}
+
+/// Applies the limits of the viewer.
+async fn admit(
+    namespace: &Namespace,
+    rights: &Rights,
+    demand: Demand,
+) -> Result<Admitted, ChangeError> {
+    let limits = StoreLimits::new(namespace.objects(), DEFAULT_KEYSPACE, &namespace.name);
+    Ok(limits.admit(rights.account().as_ref(), || demand).await?)
 }
 
 /// Only the default one is created, since no grant covers the names of namespaces.
@@ -162,6 +183,10 @@ async fn write_key(objects: &Objects, change: KeyChange, rights: &Rights) -> Cha
     }
 
     let transactor = Transactor::new(objects, &name, TransactorLifetime::Program);
+    let (limits, account) = (transactor.limits(), rights.account());
+    let _admitted = limits
+        .admit(account.as_ref(), || transaction.demand())
+        .await?;
     let outcome = transactor
         .transact(&transaction, &|action, it| rights.allows(action, it))
         .await?;

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use axum::http::StatusCode;
+use milonga_objects::limits::LimitError;
 use milonga_objects::{OpenError, PlayError};
 use milonga_store::StoreError;
 use milonga_store::namespace::WriteFailure;
@@ -30,6 +31,8 @@ pub(crate) enum ChangeError {
     /// The present state rules the change out.
     #[error("{0}")]
     Conflict(&'static str),
+    #[error(transparent)]
+    Limit(#[from] LimitError),
     #[error("nothing was changed: {0}")]
     Unavailable(String),
     #[error("the change may or may not take place; look at the data before you repeat it")]
@@ -54,6 +57,7 @@ impl ChangeError {
             }
             Self::NotFound(_) => (StatusCode::NOT_FOUND, "not-found"),
             Self::Invalid(_) => (StatusCode::BAD_REQUEST, "malformed"),
+            Self::Limit(_) => (StatusCode::INSUFFICIENT_STORAGE, "limit"),
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict"),
             Self::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             Self::Unknown | Self::Incomplete(_) => (StatusCode::GATEWAY_TIMEOUT, "unknown"),

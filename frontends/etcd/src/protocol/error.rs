@@ -65,6 +65,7 @@ impl GrpcError for EtcdError {
             Self::TooManyLargeRequests
             | Self::NoSpace
             | Self::TooManyLogins
+            | Self::OverLimit(_)
             | Self::RateExceeded => Code::ResourceExhausted,
             Self::InvalidToken => Code::Unauthenticated,
             Self::SortedRangeStream | Self::FilteredRangeStream => Code::Unimplemented,

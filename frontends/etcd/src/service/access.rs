@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, header};
@@ -16,6 +16,7 @@ use milonga_frontend_server::login::{
     CertifiedName, Client, LoginError, Logins, Peer, Principal, Rights, TokenCache,
 };
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
+use milonga_objects::limits::{Account, Hold};
 use milonga_objects::users::Operation::{Read, Write};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{KeyspaceUpdate, LeaseUpdate, UpdateEffect};
@@ -45,6 +46,7 @@ pub(super) struct CallCredentials {
     token: Option<HeaderValue>,
     cache: TokenCache,
     connection: UnauthenticatedCalls,
+    account: OnceLock<Account>,
 }
 
 /// The rights with which a request was admitted. It is empty if none were needed.
@@ -64,6 +66,7 @@ impl Access {
             token: token.filter(|it| !it.is_empty()).cloned(),
             cache: request.extensions().get().cloned().unwrap_or_default(),
             connection: UnauthenticatedCalls::of(request.extensions()),
+            account: OnceLock::new(),
         }))
     }
 
@@ -86,6 +89,29 @@ impl Access {
     pub(super) fn is_member(&self) -> bool {
         matches!(self, Self::Client(it) if it.token.is_none())
             && matches!(self.peer().certificate, Some(CertifiedName::Member(_)))
+    }
+
+    /// The account of the user that was admitted for this call, if it has limits.
+    pub(super) fn account(&self) -> Option<&Account> {
+        match self {
+            Self::Full => None,
+            Self::Client(credentials) => credentials.account.get(),
+        }
+    }
+
+    /// Counts a call or a watcher for the user of `admission`, until the result is dropped.
+    pub(super) fn begin_call(
+        &self,
+        admission: &Admission,
+        kept_bytes: usize,
+    ) -> Answer<Option<Hold>> {
+        let Some((credentials, rights)) = &admission.0 else {
+            return Ok(None);
+        };
+        if let Some(account) = rights.account() {
+            credentials.account.get_or_init(|| account);
+        }
+        Ok(self.peer().begin_call(rights, kept_bytes)?)
     }
 
     /// Checks the rule of a request (AUTH-20).

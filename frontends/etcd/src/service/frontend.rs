@@ -95,7 +95,7 @@ impl Frontend {
             let quota = Quota::new(&replica);
             let keys = Keys::new(&replica, &quota, name);
             let members = Members::new(&replica, &info);
-            let leases = Leases::new(&replica, &quota, &members);
+            let leases = Leases::new(&replica, &quota, &members, keys.limits());
             let health = Health::new(&replica, &quota);
             let stopping = CancellationToken::new();
             let front = Self {

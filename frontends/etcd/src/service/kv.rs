@@ -6,9 +6,11 @@ use milonga_host::BoxFuture;
 use milonga_store::keys::check;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{
-    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
+    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts, put_bytes,
 };
+use milonga_store::limits::{Demand, StoreLimits};
 use milonga_store::transaction::steps::{names_offset, names_step};
+use prost::Message;
 
 use super::access::Access;
 use super::quota::Quota;
@@ -34,6 +36,11 @@ impl Keys {
             steps: StepRunner::new(replica, keyspace),
             quota: Arc::clone(quota),
         })
+    }
+
+    /// The limits of users, which transactions over HTTP share.
+    pub(super) fn limits(&self) -> &StoreLimits {
+        self.steps.transactor.limits()
     }
 
     pub(super) async fn range(
@@ -202,6 +209,11 @@ impl Keys {
         if has_put(&request) {
             self.quota.check().await?;
         }
+        let demand = || Demand {
+            key_bytes: put_bytes(&request),
+            ..Demand::of_update(request.encoded_len())
+        };
+        let _admitted = self.limits().admit(access.account(), demand).await?;
 
         let (_, effect) = if leased_puts(&request).is_empty() {
             self.replica.update(&KeyspaceUpdate::Txn(request)).await?

@@ -8,6 +8,7 @@ use futures_util::stream::{StreamExt, iter};
 use milonga_host::sync::Mutex;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, Lease, LeaseUpdate, UpdateEffect};
+use milonga_store::limits::{Demand, StoreLimits};
 use milonga_wire::Position;
 
 use super::access::Access;
@@ -39,6 +40,7 @@ pub(super) struct Leases {
     replica: Arc<Replica>,
     quota: Arc<Quota>,
     members: Arc<Members>,
+    limits: StoreLimits,
     clocks: Mutex<LeaseClocks>,
 }
 
@@ -47,11 +49,13 @@ impl Leases {
         replica: &Arc<Replica>,
         quota: &Arc<Quota>,
         members: &Arc<Members>,
+        limits: &StoreLimits,
     ) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
             quota: Arc::clone(quota),
             members: Arc::clone(members),
+            limits: limits.clone(),
             clocks: Mutex::default(),
         })
     }
@@ -112,7 +116,7 @@ impl Leases {
 
     pub(super) async fn grant_lease(
         self: Arc<Self>,
-        _: Access,
+        access: Access,
         request: LeaseGrantRequest,
     ) -> Answer<LeaseResponse> {
         if request.ttl > TTL_MAX {
@@ -124,6 +128,11 @@ impl Leases {
             .check_table("leases", Keyspace::lease_table_bytes)
             .await;
         checked.map_err(|error| outcome(error.into()))?;
+        let demand = || Demand {
+            leases: 1,
+            ..Demand::of_update(0)
+        };
+        let _admitted = self.limits.admit(access.account(), demand).await?;
 
         let random = &self.replica.host().random;
         let lease = match request.id {
@@ -135,6 +144,7 @@ impl Leases {
             .replica
             .update(&KeyspaceUpdate::Grant { lease, ttl })
             .await?;
+        self.limits.note_lease(access.account(), lease);
 
         Ok(LeaseResponse {
             header: Some(self.replica.header(revision)),

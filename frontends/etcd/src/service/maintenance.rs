@@ -114,7 +114,7 @@ impl Maintenance {
     ) -> Answer<HashKvResponse> {
         let read = |keyspace: &Keyspace| {
             let sum = keyspace.checksum(request.revision)?;
-            Ok((keyspace.revision(), keyspace.compacted, sum))
+            Answer::Ok((keyspace.revision(), keyspace.compacted, sum))
         };
         let (revision, compacted, hash) = self.replica.read(read).await??;
         Ok(HashKvResponse {

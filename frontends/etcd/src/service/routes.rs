@@ -7,15 +7,16 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderName, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
+use axum::{Extension, Router};
 use futures_util::FutureExt;
 use futures_util::stream::{Stream, StreamExt, TryStreamExt, empty, iter, once};
 use metrics::Histogram;
+use milonga_frontend_server::answers::AnswerBytes;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
 use milonga_frontend_server::roles::check_client;
 use milonga_host::{BoxFuture, Clock, Moment};
@@ -122,7 +123,7 @@ impl<S> UnaryMethod<S> {
         call: fn(Arc<S>, Access, Q) -> F,
         rule: Rule<Q>,
         incoming: IncomingCall,
-        read: impl FnOnce(Body, DecodeLimits) -> R,
+        read: impl FnOnce(RequestMemory, Body, DecodeLimits) -> R,
     ) -> Result<P, Status>
     where
         F: Future<Output = Answer<P>>,
@@ -150,8 +151,9 @@ impl<S> UnaryMethod<S> {
             Err(refusal) => return finish(open, begun, Err(refusal)),
         };
 
+        let _call = screened.call;
         let read = {
-            let mut read = pin!(read(screened.body, screened.limits));
+            let mut read = pin!(read(screened.memory, screened.body, screened.limits));
             if let Some(read) = read.as_mut().now_or_never() {
                 read
             } else {
@@ -210,7 +212,7 @@ impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
     async fn open<R: Future<Output = Result<Messages<Q>, Status>>>(
         &self,
         incoming: IncomingCall,
-        read: impl FnOnce(Body, DecodeLimits) -> R,
+        read: impl FnOnce(RequestMemory, Body, DecodeLimits) -> R,
     ) -> Result<Messages<P>, Status> {
         let (access, needs_log) = (incoming.access.clone(), incoming.needs_log);
         let screened = incoming.screen(&self.context, self.without_login).await;
@@ -218,7 +220,8 @@ impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
             .inspect_err(|it| self.counters.start().end(it.code()))
             .map_err(GrpcError::into_status)?;
 
-        let requests = read(screened.body, screened.limits).await?;
+        let _call = screened.call;
+        let requests = read(screened.memory, screened.body, screened.limits).await?;
         let replica = &self.context.replica;
         let mut answers = until_handed_over(replica.clone(), (self.call)(access, requests));
         if needs_log {
@@ -297,7 +300,9 @@ impl Methods {
             let method = Arc::clone(&for_grpc);
             let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER);
             Box::pin(async move {
-                let read = |body, limits| unary::read_message(&method.context.memory, body, limits);
+                let read = |memory, body, limits| async move {
+                    unary::read_message(&memory, body, limits).await
+                };
                 Ok(unary::response(
                     method.serve(call, rule, incoming, read).await,
                 ))
@@ -306,9 +311,8 @@ impl Methods {
 
         let json = post(move |mut request: Request| async move {
             let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER_JSON);
-            let memory = &method.context.memory;
-            let read = |body, limits| async move {
-                let (requests, share) = read_json::<Q>(memory, body, limits).await?;
+            let read = |memory, body, limits| async move {
+                let (requests, share) = read_json::<Q>(&memory, body, limits).await?;
                 Ok((requests.into_iter().next().unwrap_or_default(), share))
             };
             match method.serve(call, rule, incoming, read).await {
@@ -381,7 +385,7 @@ impl Methods {
                 let context = &method.context;
                 let tasks = &context.replica.host().tasks;
                 let read =
-                    |body, limits| ready(Ok(read_messages(tasks, &context.memory, body, limits)));
+                    |memory, body, limits| ready(Ok(read_messages(tasks, &memory, body, limits)));
                 let mut answers = match method.open(incoming, read).await {
                     Ok(answers) => until_stopping(&context.stopping, answers),
                     Err(why) => return Ok(why.into_http()),
@@ -401,10 +405,10 @@ impl Methods {
         let json = post(move |mut request: Request| async move {
             let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER_JSON);
             let mut share = MemoryShare::default();
-            let (memory, share) = (&method.context.memory, &mut share);
-            let read = move |body, limits| async move {
+            let share = &mut share;
+            let read = move |memory, body, limits| async move {
                 let requests;
-                (requests, *share) = read_json::<Q>(memory, body, limits).await?;
+                (requests, *share) = read_json::<Q>(&memory, body, limits).await?;
                 Ok(iter(requests.into_iter().map(Ok)).boxed())
             };
 
@@ -501,15 +505,16 @@ async fn read_json<M: ApiRequest>(
 ) -> Result<(Vec<M>, MemoryShare), Status> {
     let body = memory.read(body, 2 * limits.message_bytes_max).await;
     let (body, share) = body.map_err(|why| match why {
-        BodyError::Busy => EtcdError::TooManyLargeRequests.into_status(),
+        BodyError::Busy | BodyError::Limit(_) => unary::status_of(why),
         BodyError::TooLarge(_) | BodyError::Incomplete => Status::invalid_argument(why.to_string()),
     })?;
     Ok((json::decode(&body, limits.items_max)?, share))
 }
 
 fn json_response<P: ApiResponse>(mut answer: P) -> Response {
+    let whole = Extension(AnswerBytes(answer.encoded_len()));
     match LargeRange::take_from(&mut answer) {
-        Some(large) => json_stream(iter(large.into_json(&answer))),
+        Some(large) => (whole, json_stream(iter(large.into_json(&answer)))).into_response(),
         None => axum::Json(answer).into_response(),
     }
 }

@@ -14,6 +14,7 @@ use milonga_frontend_server::login::Logins;
 use milonga_frontend_server::request_memory::{BodyError, RequestMemory, SMALL_BYTES};
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_host::{Clock, Moment};
+use milonga_objects::limits::Hold;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::limits::DecodeLimits;
 use tokio::sync::OwnedSemaphorePermit;
@@ -67,7 +68,11 @@ pub(super) struct IncomingCall {
 pub(super) struct ScreenedCall {
     pub(super) body: Body,
     pub(super) limits: DecodeLimits,
+    /// The memory for requests, as far as the client may take it.
+    pub(super) memory: RequestMemory,
     pub(super) admission: Admission,
+    /// Counts the call for its user. Keep it until the answer begins.
+    pub(super) call: Option<Box<Hold>>,
     /// The permit of a call without a login. Keep it until the call ends.
     pub(super) unauthenticated: Option<Box<UnauthenticatedCall>>,
 }
@@ -120,17 +125,20 @@ impl IncomingCall {
                 is_denied && rule == UnauthenticatedRule::RefuseMessages,
             )
         };
-        if login.is_ok() {
-            self.unauthenticated.note_admission();
-        }
 
-        match login {
-            Ok(admission) => Ok(ScreenedCall {
-                body: self.body,
-                limits: context.limits(),
-                admission,
-                unauthenticated: None,
-            }),
+        let counted = login.and_then(|it| Ok((self.access.begin_call(&it, 0)?, it)));
+        match counted {
+            Ok((call, admission)) => {
+                self.unauthenticated.note_admission();
+                Ok(ScreenedCall {
+                    body: self.body,
+                    limits: context.limits(),
+                    memory: context.memory.for_account(self.access.account().cloned()),
+                    admission,
+                    call: call.map(Box::new),
+                    unauthenticated: None,
+                })
+            }
             Err(refusal) if is_served => self.confine(context, refusal),
             Err(refusal) => {
                 Box::pin(self.discard(&context.replica.host().clock)).await;
@@ -152,7 +160,9 @@ impl IncomingCall {
                 message_bytes_max: UNAUTHENTICATED_BYTES_MAX,
                 ..context.limits()
             },
+            memory: context.memory.clone(),
             admission: Admission::default(),
+            call: None,
             unauthenticated: Some(Box::new(UnauthenticatedCall {
                 permit,
                 clock,

@@ -61,6 +61,10 @@ impl StepRunner {
                 .await
                 .or(Err(EtcdError::RateExceeded))?;
         }
+        let limits = self.transactor.limits();
+        let _admitted = limits
+            .admit(access.account(), || transaction.demand())
+            .await?;
 
         // The keys of a lease are checked only now.
         let traced = admission.rights().map(Rights::traced);

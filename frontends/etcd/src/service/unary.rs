@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::io::Read;
 use std::iter::once;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -15,7 +16,8 @@ use flate2::bufread::GzDecoder;
 use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
+use milonga_frontend_server::answers::AnswerBytes;
+use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory, SMALL_BYTES};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::limits::DecodeLimits;
 use prost::Message;
@@ -83,6 +85,7 @@ pub(super) fn status_of(why: BodyError) -> Status {
             Status::resource_exhausted("grpc: received message larger than max")
         }
         BodyError::Busy => EtcdError::TooManyLargeRequests.into_status(),
+        BodyError::Limit(refusal) => EtcdError::from(refusal).into_status(),
         BodyError::Incomplete => Status::cancelled(why.to_string()),
     }
 }
@@ -111,8 +114,10 @@ pub(crate) fn response<M: Message + 'static>(answer: Result<M, Status>) -> Respo
         .map(Frame::data)
         .chain([Frame::trailers(trailers)])
         .map(Ok::<_, Infallible>);
+    let whole = (length as usize > SMALL_BYTES).then_some(Extension(AnswerBytes(length as usize)));
     (
         [(header::CONTENT_TYPE, GRPC)],
+        whole,
         Body::new(StreamBody::new(iter(frames))),
     )
         .into_response()

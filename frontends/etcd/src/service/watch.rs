@@ -3,12 +3,15 @@
 //! - ETCD-11 A live watcher has all its events up to the revision in the header of a whole response
 //!   to it: clients resume from there. The exception is `created`, if the client chose the id.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::StreamExt;
+use milonga_objects::limits::Hold;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::Keyspace;
+use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -36,6 +39,8 @@ struct WatchSession {
     out: mpsc::Sender<Result<WatchResponse, Status>>,
     /// The revisions at which the oldest and the newest unanswered progress request arrived.
     progress_wanted: Option<(i64, i64)>,
+    /// Counts the watchers for their user, by their ids. It may still have some that have ended.
+    counted: BTreeMap<i64, Hold>,
 }
 
 /// Serves one stream of `Watch`. Streams share nothing but the replica.
@@ -52,6 +57,7 @@ pub(super) fn serve_watches(
             watchers: Arc::default(),
             out,
             progress_wanted: None,
+            counted: BTreeMap::new(),
         };
         session.run(requests)
     })
@@ -156,10 +162,18 @@ impl WatchSession {
                     return Ok(());
                 }
 
+                let counted = match self.count_watcher(&request) {
+                    Ok(counted) => counted,
+                    Err(error) => {
+                        return self.send(refusal(&error.cancel_reason()), revision).await;
+                    }
+                };
+
                 // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
                 let id = (!created.canceled).then_some(created.watch_id);
+                self.counted.extend(id.zip(counted));
                 let next = id
                     .and_then(|id| self.watchers.next_revision(id))
                     .filter(|_| !needs_newest);
@@ -172,6 +186,7 @@ impl WatchSession {
             }
             Some(WatchCommand::Cancel(request)) => {
                 let revision = self.revision();
+                self.counted.remove(&request.watch_id);
                 match self.watchers_mut().cancel(request.watch_id) {
                     Some(canceled) => self.send(canceled, revision).await,
                     None => Ok(()),
@@ -194,6 +209,16 @@ impl WatchSession {
                 Err(Status::invalid_argument(why))
             }
         }
+    }
+
+    fn count_watcher(&mut self, request: &WatchCreateRequest) -> Result<Option<Hold>, EtcdError> {
+        let watchers = &self.watchers;
+        if self.counted.len() > watchers.requests().len() {
+            self.counted
+                .retain(|id, _| watchers.next_revision(*id).is_some());
+        }
+        self.access
+            .begin_call(&self.admission, request.encoded_len())
     }
 
     /// Checks the rights for a new watcher. After a refusal the stream goes on, as in etcd.

@@ -13,6 +13,7 @@ use milonga_frontend_server::request_memory::BodyError;
 use milonga_frontend_server::roles::RefusedClient;
 use milonga_frontend_server::write_rates::RateExceeded;
 use milonga_objects::cursors::Cursor;
+use milonga_objects::limits::{Limit, LimitError, PoolError};
 use milonga_objects::{DecideError, PlayError, UpdateError};
 use milonga_store::{EtcdError, StoreError};
 use milonga_wire::{Position, ServerName};
@@ -78,6 +79,10 @@ pub(crate) enum ApiError {
     Transaction(#[from] Box<StoreError>),
     #[error(transparent)]
     Rate(#[from] RateExceeded),
+    #[error(transparent)]
+    Limit(#[from] LimitError),
+    #[error(transparent)]
+    Pool(#[from] PoolError),
 }
 
 impl ApiError {
@@ -92,7 +97,12 @@ impl ApiError {
             Self::Request(_) | Self::Body(BodyError::Incomplete) => StatusCode::BAD_REQUEST,
             Self::Http(status, _) => *status,
             Self::LoginRequired => StatusCode::UNAUTHORIZED,
-            Self::TooManyLogins | Self::Rate(_) => StatusCode::TOO_MANY_REQUESTS,
+            Self::Limit(refusal) if is_lasting(refusal.limit) => StatusCode::INSUFFICIENT_STORAGE,
+            Self::TooManyLogins
+            | Self::Rate(_)
+            | Self::Limit(_)
+            | Self::Pool(_)
+            | Self::Body(BodyError::Limit(_)) => StatusCode::TOO_MANY_REQUESTS,
             Self::Login(error) => match &**error {
                 LoginError::Invalid => StatusCode::UNAUTHORIZED,
                 LoginError::Throttled => StatusCode::TOO_MANY_REQUESTS,
@@ -155,6 +165,11 @@ impl IntoResponse for ApiError {
 /// A cursor, alike in answers and in conflicts.
 pub(crate) fn cursor_json(cursor: Cursor) -> Value {
     json!({"position": cursor.position, "version": cursor.version})
+}
+
+/// True if the user has to delete something, and false if a later attempt may succeed.
+fn is_lasting(limit: Limit) -> bool {
+    !limit.is_per_front_end()
 }
 
 fn status_of(why: &Unavailable) -> StatusCode {

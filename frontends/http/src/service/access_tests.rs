@@ -16,6 +16,7 @@ use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 use milonga_host::sync::Mutex;
+use milonga_objects::limits::{Limit, LimitValue};
 use milonga_objects::streams_of_object;
 use milonga_objects::users::Operation::{All, Read};
 use milonga_objects::users::{
@@ -176,7 +177,7 @@ impl Fixture {
 /// A request about `a`, and its statuses for `idle`, `other`, `reader` and `writer`.
 fn case_of(route: &str) -> (&'static str, [u16; 4]) {
     match route {
-        "GET /v1/openapi.json" | "POST /v1/login" => ("", [200; 4]),
+        "GET /v1/openapi.json" | "POST /v1/login" | "GET /v1/usage" => ("", [200; 4]),
         "GET /v1/log" | "GET /v1/log/follow" => ("?stream=a", [403, 403, 200, 200]),
         "POST /v1/log" => ("?stream=a x", [403, 403, 403, 200]),
         "GET /v1/log/end" | "GET /v1/log/streams" => ("", [403, 200, 200, 200]),
@@ -573,4 +574,45 @@ async fn denials_are_audited_but_filtered_records_are_not() {
             "idle write key k",
         ]
     );
+}
+
+/// LIMIT-2.
+#[tokio::test(start_paused = true)]
+async fn a_user_stops_at_each_limit_and_sees_why_while_another_goes_on() {
+    let record = "x".repeat(1_000);
+    let cursor = r#"PUT /v1/log/cursors/@ {"position":0,"stream":"@"}"#;
+    for (limit, amount, used, request) in [
+        (
+            Limit::StoredBytes,
+            3_000,
+            2_128,
+            format!("POST /v1/log?stream=@ {record}"),
+        ),
+        (Limit::Streams, 2, 2, "POST /v1/log?stream=@ x".to_owned()),
+        (Limit::Cursors, 2, 2, cursor.to_owned()),
+    ] {
+        let it = Fixture::new().await;
+        let values = [(limit, Some(LimitValue::Amount(amount)))];
+        it.change(PolicyChange::SetLimits(None, values.into()))
+            .await;
+        let status = async |user, name| it.ask(user, &request.replace('@', name)).await.status();
+
+        let mut statuses = vec![];
+        for (user, name) in [
+            ("writer", "a1"),
+            ("writer", "a2"),
+            ("writer", "a3"),
+            ("other", "b"),
+        ] {
+            statuses.push(status(user, name).await);
+        }
+
+        assert_eq!(statuses, [200, 200, 507, 200], "{limit}");
+        let usage = json_of(it.ask("writer", "GET /v1/usage").await).await;
+        let expected = serde_json::json!({"limit": limit.name(), "used": used, "allowed": amount});
+        assert!(
+            usage["limits"].as_array().unwrap().contains(&expected),
+            "{usage}"
+        );
+    }
 }

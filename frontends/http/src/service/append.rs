@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, header};
 use milonga_client::RecordOutcome;
 use milonga_frontend_server::entries::check_not_internal;
 use milonga_objects::users::Operation;
+use milonga_store::limits::Demand;
 use serde_json::json;
 
 use super::access::ClientAccess;
@@ -34,12 +35,19 @@ pub(super) async fn append(
         .require_streams(Operation::Write, &request.stream_texts)
         .await?;
 
-    let (body, _share) = api.memory.read(body, BODY_BYTES_MAX).await?;
+    let account = access.rights().account();
+    let memory = api.memory.for_account(account.clone());
+    let (body, _share) = memory.read(body, BODY_BYTES_MAX).await?;
+    let bytes = body.len();
     let records = request.records(body)?;
     // The client decides how long its body takes.
     access.confirm_append(&request.streams).await?;
 
-    api.names.register(&request.stream_texts).await;
+    let (limits, account) = (api.transactor.limits(), account.as_ref());
+    let demand = || Demand::of_records(records.len(), bytes);
+    let _admitted = limits.admit(account, demand).await?;
+    api.name_streams(account, &request.stream_texts).await?;
+
     match api.log.producer(&request.streams).append(&records).await {
         Ok(positions) => Ok(Json(json!({
             "appended": positions.len(),

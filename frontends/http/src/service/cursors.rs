@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use milonga_frontend_server::entries::check_start;
 use milonga_objects::cursors::{CursorCondition, CursorOutcome};
 use milonga_objects::users::Operation;
+use milonga_store::limits::Demand;
 use milonga_wire::StreamId;
 use serde_json::json;
 
@@ -49,12 +50,20 @@ pub(super) async fn move_cursor(
     }
     check_start(&api.log, position).await?;
 
+    let account = access.rights().account();
+    let (limits, account) = (api.transactor.limits(), account.as_ref());
+    let new_count = u64::from(!has_checked_stream);
+    let _counted = api.cursor_limit.take(account, new_count).await?;
+    let _admitted = limits
+        .admit(account, || Demand::of_update(name.len()))
+        .await?;
+
     // Later requests are checked by the name of the stream. Readers must not fill the table.
     if stream
         .as_deref()
         .is_some_and(|it| access.may_append(StreamId::of_text(it)))
     {
-        api.names.register(stream.as_slice()).await;
+        api.name_streams(account, stream.as_slice()).await?;
     }
 
     let stream = stream.as_deref().map(StreamId::of_text);

@@ -29,6 +29,7 @@ use super::login::{LOGIN_PATH, identify, log_in};
 use super::read::{end, read, streams};
 use super::txn::transact;
 use super::unread_body::discard_unread_body;
+use super::usage::usage;
 use crate::protocol::DESCRIPTION;
 use crate::protocol::error::ApiError;
 use crate::protocol::request::first_stream;
@@ -102,6 +103,7 @@ pub(super) fn route_table() -> Vec<ApiRoute> {
         route(Method::GET, "/v1/openapi.json", Public, describe),
         route(Method::POST, LOGIN_PATH, Admitted, log_in),
         route(Method::POST, "/v1/txn", Admitted, transact),
+        route(Method::GET, "/v1/usage", Admitted, usage),
         route(Method::GET, "/v1/log", SomeStream(Read), read),
         route(Method::POST, "/v1/log", SomeStream(Write), append),
         route(Method::GET, "/v1/log/end", SomeStream(Describe), end),
@@ -166,6 +168,7 @@ async fn check_rule(
         body = Body::empty();
     }
 
+    let mut call = None;
     if !matches!(rule, RouteRule::Public) {
         let client = identify(&api.logins, &peer, &head).await?;
         api.logins.audit_unknown_user(&client);
@@ -177,10 +180,14 @@ async fn check_rule(
             .require(operation, resource, |it| rule.admits(it.rights()))
             .await?;
 
+        call = peer.begin_call(access.rights(), 0)?;
         UnauthenticatedCalls::of(&head.extensions).note_admission();
         head.extensions.insert(access);
     }
-    Ok(next.run(Request::from_parts(head, body)).await)
+
+    let response = next.run(Request::from_parts(head, body)).await;
+    drop(call);
+    Ok(response)
 }
 
 async fn admit(request: Request, next: Next) -> Result<Response, ApiError> {

@@ -8,13 +8,12 @@ use milonga_frontend_server::entries::PrintedEntry;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_wire::StreamId;
+use milonga_wire::limits::STREAM_NAMES_MAX;
 
 /// Minimum interval between requests for the names of streams.
 const NAMES_EVERY: Duration = Duration::from_secs(10);
-/// The names that a layout server keeps. It confirms further ones, and drops them.
-const REGISTERED_MAX: usize = 16_384;
 /// Layout servers whose tables are full may have different names.
-const CACHED_MAX: usize = 4 * REGISTERED_MAX;
+const CACHED_MAX: usize = 4 * STREAM_NAMES_MAX;
 
 pub(super) struct StreamNames {
     log: Log,
@@ -72,22 +71,28 @@ impl StreamNames {
         Ok(())
     }
 
-    /// Registers names, once each. Streams that were given by their ids have none.
-    pub(super) async fn register(&self, texts: &[String]) {
+    /// The number of names that [`StreamNames::register`] would add.
+    pub(super) fn count_new(&self, texts: &[String]) -> u64 {
+        self.find_new(texts).len() as u64
+    }
+
+    fn find_new(&self, texts: &[String]) -> BTreeMap<StreamId, String> {
         let given = texts
             .iter()
             .map(|text| (StreamId::of_text(text), text.as_str()));
-        let new: BTreeMap<StreamId, String> = {
-            let known = self.known.lock();
-            let is_new = |(id, name): &(StreamId, &str)| {
-                *id == StreamId::of_name(name) && !known.names.contains_key(id)
-            };
-            let new = given
-                .filter(is_new)
-                .take(REGISTERED_MAX.saturating_sub(known.names.len()));
-            new.map(|(id, name)| (id, name.to_owned())).collect()
+        let known = self.known.lock();
+        let is_new = |(id, name): &(StreamId, &str)| {
+            *id == StreamId::of_name(name) && !known.names.contains_key(id)
         };
+        let new = given
+            .filter(is_new)
+            .take(STREAM_NAMES_MAX.saturating_sub(known.names.len()));
+        new.map(|(id, name)| (id, name.to_owned())).collect()
+    }
 
+    /// Registers names, once each. Streams that were given by their ids have none.
+    pub(super) async fn register(&self, texts: &[String]) {
+        let new = self.find_new(texts);
         let names: Vec<String> = new.values().cloned().collect();
         if !new.is_empty() && self.log.name_streams(&names).await {
             self.insert(new);

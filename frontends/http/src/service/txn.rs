@@ -21,7 +21,9 @@ pub(super) async fn transact(
     body: Body,
 ) -> Answer {
     check_no_parameters(query.as_deref())?;
-    let (body, _share) = api.memory.read(body, json::TEXT_BYTES_MAX).await?;
+    let account = access.rights().account();
+    let memory = api.memory.for_account(account.clone());
+    let (body, _share) = memory.read(body, json::TEXT_BYTES_MAX).await?;
     let key = headers.get("idempotency-key").map(HeaderValue::as_bytes);
     // A client that is no user shares its keys with `milonga txn` and Rust, and may retry there.
     let user = access.rights().user().unwrap_or_default();
@@ -44,6 +46,11 @@ pub(super) async fn transact(
     }
 
     api.rates.admit(&rights, transaction.record_bytes()).await?;
+    let limits = api.transactor.limits();
+    let _admitted = limits
+        .admit(account.as_ref(), || transaction.demand())
+        .await?;
+
     // The keys of a lease are checked only now.
     let rights = rights.traced();
     let outcome = api

@@ -204,6 +204,8 @@ pub(crate) struct RequestFrame {
     pub(crate) header: RequestHeader,
     /// The client's `client.id`.
     pub(crate) client_id: String,
+    /// The size of the whole request.
+    pub(crate) bytes: usize,
     pub(super) body: Reader,
 }
 
@@ -234,6 +236,7 @@ impl ResponseFrame {
 impl RequestFrame {
     /// Reads the header of a request from the address `host`, and checks that it is served.
     pub(crate) fn parse(frame: Bytes, host: &str) -> Result<Self, Malformed> {
+        let bytes = frame.len();
         let mut body = Reader::new(frame);
         let key = body.i16()?;
         let version = body.i16()?;
@@ -269,6 +272,7 @@ impl RequestFrame {
         Ok(Self {
             header,
             client_id,
+            bytes,
             body,
         })
     }

@@ -3,6 +3,7 @@
 //! The methods `check_…` audit their refusals. The others only decide.
 
 use milonga_frontend_server::login::{Principal, Rights};
+use milonga_objects::limits::Account;
 use milonga_objects::users::Operation::{
     Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite,
     Read, Write,
@@ -48,6 +49,11 @@ impl Access {
         let rights = self.rights()?;
         let principal = &rights.client().principal;
         matches!(principal, Principal::User(_)).then_some((principal.name()?, rights))
+    }
+
+    /// The account of the client, if it is a user with limits.
+    pub(crate) fn account(&self) -> Option<Account> {
+        self.rights()?.account()
     }
 
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {

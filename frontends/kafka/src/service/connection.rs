@@ -1,33 +1,35 @@
 //! Connections: frames in, answers out, in the order of the requests.
 
 mod failover;
+mod frames;
 mod login;
 mod sasl;
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
-use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt, StreamExt};
 use milonga_frontend_server::login::Peer;
 use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::clock::DeadlineElapsed;
 use milonga_host::{BoxFuture, Clock};
 use milonga_objects::PlayError;
+use milonga_objects::limits::{Hold, PoolError};
 use milonga_store::topics::codec::Malformed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio_util::codec::{Decoder, FramedRead};
 
 use self::failover::FailoverNotice;
+use self::frames::RequestFrames;
 use self::login::ConnectionLogin;
 use crate::protocol::messages::cluster::{ApiVersionsRequest, ClientLibrary};
 use crate::protocol::messages::records::ProduceRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;
 use crate::service::options::IDLE_TIMEOUT;
-use crate::service::requests;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::produce::{WriteAnswer, produce};
+use crate::service::requests::{self, Answer};
 use crate::service::services::Services;
 use crate::service::user_quotas::Direction;
 use crate::state::retries::ConnectionSequences;
@@ -43,8 +45,6 @@ const QUOTA_WAIT_MAX: Duration = Duration::from_secs(25);
 /// Requests of one connection, and their bytes, that are written at the same time.
 const WRITES_MAX: usize = 64;
 const WRITING_BYTES_MAX: usize = 32 << 20;
-/// Room that is reserved for the rest of a request, for each byte of it that has arrived.
-const BUFFER_GROWTH: usize = 16;
 /// Timeout for a client to read a response.
 const SEND_MAX: Duration = Duration::from_secs(60);
 /// Time between the refusal of a login and the end of its connection. kafka-python 3.0.12 drops a
@@ -82,6 +82,9 @@ pub enum ConnectionError {
     /// The user is so far beyond its quota that the request would time out.
     #[error("the user has exceeded its quota")]
     OverQuota,
+    /// The user has all the connections that it may, or does not read its other responses.
+    #[error(transparent)]
+    OverLimit(#[from] PoolError),
     /// The client does not follow the protocol.
     #[error("{0}")]
     Malformed(String),
@@ -125,8 +128,8 @@ async fn serve_frames(
     mut writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
     host: &str,
 ) -> Result<(), ConnectionError> {
-    let mut frames = FramedRead::new(reader, FrameDecoder::of(&login)).peekable();
     let clock = services.namespace.clock();
+    let mut frames = RequestFrames::new(reader, &services.request_memory, clock).peekable();
     let mut library = None;
     let period = services.follower.online_period();
     let mut outages = services.follower.watch_outages();
@@ -138,7 +141,9 @@ async fn serve_frames(
     let connection = services.shares.connect();
 
     loop {
-        *frames.get_mut().decoder_mut() = FrameDecoder::of(&login);
+        frames
+            .get_mut()
+            .set_limits(request_bytes_max(&login), login.account.clone());
         let frame = tokio::select! {
             biased;
             () = failover.until_due() => return Err(ConnectionError::Failover),
@@ -162,15 +167,14 @@ async fn serve_frames(
         };
 
         services.follower.note_request();
-        let frame = frame?.freeze();
+        let (frame, memory) = frame?;
         if login.expects_bare_message() {
             Box::pin(answer_bare_message(&mut login, &frame, &mut writer)).await?;
             continue;
         }
 
-        let bytes = frame.len();
         let request = RequestFrame::parse(frame, host)?;
-        let header = request.header;
+        let RequestFrame { header, bytes, .. } = request;
         if matches!(header.api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
             writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
             Box::pin(answer_login(clock, &mut login, &request, &mut writer)).await?;
@@ -212,7 +216,10 @@ async fn serve_frames(
             failover.note_write(library, &write);
             let answer = produce(context, header, write, &mut sequences, wait).await;
             writing_bytes += bytes;
-            writes.push_back(async move { (bytes, answer.await) });
+            writes.push_back(answer.map(move |answer| {
+                drop(memory);
+                (bytes, answer)
+            }));
             continue;
         }
 
@@ -224,7 +231,8 @@ async fn serve_frames(
             None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
                 if header.api == ApiKey::ShareFetch => return Ok(()),
         };
-        send_if_current(services, &login, &mut writer, answer.response).await?;
+        drop((request, memory));
+        send_if_current(services, &login, &mut writer, answer).await?;
     }
 }
 
@@ -254,12 +262,13 @@ fn named_library(request: &RequestFrame) -> Option<ClientLibrary> {
     request.decode::<ApiVersionsRequest>().ok()?.library()
 }
 
-/// Sends a response, unless the client was locked out or the log was lost meanwhile.
+/// Sends a response, unless the client was locked out or the log was lost meanwhile, or the user's
+/// unsent responses are at their limit.
 async fn send_if_current(
     services: &Services,
     login: &ConnectionLogin<'_>,
     writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
-    response: ResponseFrame,
+    Answer { response, memory }: Answer,
 ) -> Result<(), ConnectionError> {
     login.check_still_admitted()?;
     let namespace = &services.namespace;
@@ -268,6 +277,13 @@ async fn send_if_current(
         .log()
         .check_current()
         .map_err(|_| ConnectionError::Outage)?;
+
+    // A fetch has counted its batches before it read them.
+    let counted = memory.as_ref().map_or(0, Hold::amount) as usize;
+    let rest = response.rest.remaining().saturating_sub(counted);
+    let _rest = services
+        .response_budget
+        .take(login.account.as_ref(), rest)?;
     send(namespace.clock(), writer, response).await
 }
 
@@ -350,51 +366,14 @@ async fn await_quota(
     Ok(services.logins.rights(&login.client).await?.into())
 }
 
-/// Splits off requests behind their lengths. Tokio's own decoder would reserve all that a length
-/// announces (KAFKA-1).
-struct FrameDecoder {
-    bytes_max: usize,
-}
-
-impl FrameDecoder {
-    fn of(login: &ConnectionLogin<'_>) -> Self {
-        let bytes_max = if login.is_due() {
-            LOGIN_BYTES_MAX
-        } else if login.is_producer {
-            WRITE_BYTES_MAX
-        } else {
-            REQUEST_BYTES_MAX
-        };
-        Self { bytes_max }
-    }
-}
-
-impl Decoder for FrameDecoder {
-    type Item = BytesMut;
-    type Error = std::io::Error;
-
-    fn decode(&mut self, received: &mut BytesMut) -> std::io::Result<Option<BytesMut>> {
-        let Some((length, rest)) = received.split_first_chunk() else {
-            return Ok(None);
-        };
-        let length = u32::from_be_bytes(*length) as usize;
-        if length > self.bytes_max {
-            let why = format!(
-                "a request has {length} bytes; the limit is {}",
-                self.bytes_max
-            );
-            return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, why));
-        }
-
-        let missing = length.saturating_sub(rest.len());
-        if missing == 0 {
-            received.advance(size_of::<u32>());
-            return Ok(Some(received.split_to(length)));
-        }
-        if received.len() == received.capacity() {
-            received.reserve(missing.min(BUFFER_GROWTH * received.len()));
-        }
-        Ok(None)
+/// The size limit of the next request.
+fn request_bytes_max(login: &ConnectionLogin<'_>) -> usize {
+    if login.is_due() {
+        LOGIN_BYTES_MAX
+    } else if login.is_producer {
+        WRITE_BYTES_MAX
+    } else {
+        REQUEST_BYTES_MAX
     }
 }
 

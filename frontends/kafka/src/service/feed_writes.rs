@@ -5,6 +5,7 @@ use milonga_objects::users::Resource;
 use milonga_objects::{Transaction, View};
 use milonga_store::StoreError;
 use milonga_store::keys::keyspace::Keyspace;
+use milonga_store::limits::Demand;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch::{BatchHeader, BatchRules};
 use milonga_store::topics::error::{AdminError, KafkaError};
@@ -17,6 +18,7 @@ use milonga_store::transaction::Transactor;
 use milonga_wire::Position;
 
 use crate::service::access::Access;
+use crate::service::requests::context::RequestContext;
 
 /// A batch that a producer has sent to a change feed.
 pub(crate) struct FeedBatch<'a> {
@@ -31,10 +33,10 @@ pub(crate) struct FeedBatch<'a> {
 
 /// Writes the keys of a batch, or adds them to its transaction. A retry changes nothing.
 pub(crate) async fn write_batch(
-    namespace: &Namespace,
-    access: &Access,
+    context: RequestContext<'_>,
     sent: FeedBatch<'_>,
 ) -> Result<(), AdminError> {
+    let (namespace, access) = (&*context.services.namespace, context.access);
     let name = &sent.partition.topic;
     let topic = namespace.current_topic(name).await?;
     if topic.created != sent.partition.created {
@@ -65,6 +67,18 @@ pub(crate) async fn write_batch(
     for writes in &all {
         check_rights(access, &keyspace, writes).map_err(refusal)?;
     }
+
+    let bytes: usize = all.iter().map(KeyWrites::bytes).sum();
+    let demand = Demand {
+        key_bytes: bytes as u64,
+        group_bytes: if header.is_transactional() {
+            bytes as u64
+        } else {
+            0
+        },
+        ..Demand::of_update(bytes)
+    };
+    let _admitted = context.admit(demand).await?;
 
     if !header.is_transactional() {
         return write_at_once(namespace, &keyspace, sequence, &all).await;

@@ -26,6 +26,8 @@ pub(crate) struct AccessGuard<'a> {
     needs_sync: Cell<bool>,
     /// True if a failed check is a denial, which is audited.
     denies: bool,
+    /// The outcome of every check that the client's rights pass.
+    permitted: Permission,
 }
 
 impl<'a> AccessGuard<'a> {
@@ -36,6 +38,16 @@ impl<'a> AccessGuard<'a> {
             namespace,
             needs_sync: Cell::new(false),
             denies: true,
+            permitted: Ok(()),
+        }
+    }
+
+    /// A guard that refuses even the permitted parts of a request, with `error`. So the rule of a
+    /// request also makes its response if the user is beyond a limit.
+    pub(crate) fn refusing(&self, error: KafkaError) -> Self {
+        Self {
+            permitted: Err(error),
+            ..self.silent()
         }
     }
 
@@ -90,7 +102,7 @@ impl<'a> AccessGuard<'a> {
     /// Checks the right to create a topic.
     pub(crate) fn new_topic(&self, name: &str) -> Permission {
         if self.access.may_create(name) {
-            return Ok(());
+            return self.permitted;
         }
         self.refuse(Create, topic_named(name), KafkaError::TopicForbidden)
     }
@@ -98,7 +110,7 @@ impl<'a> AccessGuard<'a> {
     /// Checks the right to a producer id without a transactional id.
     pub(crate) fn new_producer(&self) -> Permission {
         if self.access.may_produce() {
-            return Ok(());
+            return self.permitted;
         }
         let topics = Resource::Any(ResourceKind::Topic);
         self.refuse(Write, topics, KafkaError::ClusterForbidden)
@@ -184,7 +196,7 @@ impl<'a> AccessGuard<'a> {
         refusal: KafkaError,
     ) -> Permission {
         if self.access.allows(operation, resource) {
-            return Ok(());
+            return self.permitted;
         }
         self.refuse(operation, resource, refusal)
     }

@@ -25,7 +25,8 @@ pub struct FrontendOptions {
     pub settings: GivenFlags,
     /// Memory for all caches together: new batches, pages of the index, and values of maps.
     pub cache_bytes: u64,
-    /// Memory for the batches in all responses. Beyond that, responses are small.
+    /// Memory for all large responses, and as much for all large requests. Beyond that, responses
+    /// are small, and requests wait.
     pub response_bytes: usize,
     /// Write quota of each client, by the name that it has proved, or else by its address.
     pub client_bytes_per_second: Option<u64>,

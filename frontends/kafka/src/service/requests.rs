@@ -33,12 +33,13 @@ mod versions;
 
 use std::sync::OnceLock;
 
+use milonga_objects::limits::Hold;
 use milonga_store::topics::codec::Malformed;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;
+use crate::service::demands::{demand_of, error_for};
 use crate::service::guard::AccessGuard;
 use crate::service::metrics::count_request;
 use crate::service::requests::context::RequestContext;
@@ -48,7 +49,7 @@ use crate::service::rules::{AccessRule, Verdict};
 pub(crate) struct Answer {
     pub(crate) response: ResponseFrame,
     /// The share of the memory for fetched batches. Keep it until the response is sent.
-    _memory: Option<OwnedSemaphorePermit>,
+    pub(crate) memory: Option<Hold>,
 }
 
 /// Answers every request except logins, and `Produce`, whose answer is not waited for.
@@ -138,10 +139,7 @@ pub(crate) async fn answer(
     };
 
     count_request(frame.header.api, clock.now().since(began));
-    Ok(Answer {
-        response,
-        _memory: memory,
-    })
+    Ok(Answer { response, memory })
 }
 
 /// A request on the way to its handler.
@@ -153,7 +151,8 @@ struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Decodes the request that `handler` takes, applies its rule, and encodes its response.
+    /// Decodes the request that `handler` takes, applies its rule and the limits of its user, and
+    /// encodes its response.
     async fn serve<R: AccessRule, F: Future<Output = R::Response>>(
         self,
         handler: impl FnOnce(RequestContext<'a>, R) -> F,
@@ -167,7 +166,25 @@ impl<'a> Call<'a> {
             Ok::<_, Malformed>((request, verdict))
         };
         let (screened, access) = self.context.decide(screen).await;
-        let (request, verdict) = screened?;
+        let (mut request, mut verdict) = screened?;
+
+        let services = self.context.services;
+        let account = access.account();
+        let mut admitted = None;
+        if account.is_some() && !matches!(verdict, Verdict::Refused(_)) {
+            let demand = demand_of(self.frame, &services.namespace)?;
+            match services.limits.admit(account.as_ref(), || demand).await {
+                Ok(charges) => admitted = Some(charges),
+                Err(refusal) => {
+                    let error = error_for(self.frame.header.api, &refusal);
+                    let guard = AccessGuard::new(&access, &services.namespace);
+                    (request, verdict) = screen(&guard.refusing(error))?;
+                    if let Verdict::Refused(response) = &mut verdict {
+                        R::explain(response, refusal.to_string());
+                    }
+                }
+            }
+        }
         if let Verdict::Refused(response) = &verdict {
             return Ok(self.frame.header.respond::<R>(response));
         }
@@ -177,6 +194,7 @@ impl<'a> Call<'a> {
             ..self.context
         };
         let mut response = handler(context, request).await;
+        drop(admitted);
         if let Verdict::Amended(amend) = verdict {
             amend(
                 &mut response,

@@ -26,6 +26,9 @@ use crate::service::guard::AccessGuard;
 pub(crate) trait AccessRule: Request {
     /// Takes the forbidden parts out of the request.
     fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response>;
+
+    /// Adds the reason to a refusal as a whole, if the response has a place for it.
+    fn explain(_response: &mut Self::Response, _why: String) {}
 }
 
 /// The decision about a request with the response `T`.
@@ -40,9 +43,10 @@ pub(crate) enum Verdict<T> {
 /// Adds the refused parts to a response, or removes what the client may not see.
 type Amendment<T> = Box<dyn FnOnce(&mut T, &AccessGuard<'_>) + Send>;
 
-/// Declares rules that refuse a request as a whole, by the `error_code` of its response.
+/// Declares rules that refuse a request as a whole, by the `error_code` of its response. After `=>`
+/// comes the field for a message, if it has one.
 macro_rules! all_or_nothing {
-    ($($request:ty: |$it:pat_param, $guard:pat_param| $permission:expr;)*) => {$(
+    ($($request:ty: |$it:pat_param, $guard:pat_param| $permission:expr $(=> $message:ident)?;)*) => {$(
         impl AccessRule for $request {
             fn screen(&mut self, $guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
                 type Response = <$request as $crate::protocol::request::Request>::Response;
@@ -55,6 +59,10 @@ macro_rules! all_or_nothing {
                     }),
                 }
             }
+
+            $(fn explain(response: &mut Self::Response, why: String) {
+                response.$message = Some(why);
+            })?
         }
     )*};
 }

@@ -7,7 +7,10 @@ use milonga_client::Log;
 use milonga_frontend_server::login::{Logins, ServedData};
 use milonga_host::pause_while_quiet;
 use milonga_host::sync::Mutex;
+use milonga_objects::limits::{Limit, LivePool};
 use milonga_objects::{Objects, OpenError};
+use milonga_store::DEFAULT_KEYSPACE;
+use milonga_store::limits::StoreLimits;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::namespace_admin;
 
@@ -50,6 +53,8 @@ pub(crate) struct Services {
     pub(crate) topics: Topics,
     pub(crate) cleaner: Cleaner,
     snapshots: Snapshots,
+    pub(crate) limits: StoreLimits,
+    pub(crate) request_memory: LivePool,
     pub(crate) response_budget: ResponseBudget,
     pub(crate) fetch_sessions: Mutex<FetchSessions>,
     pub(crate) user_quotas: UserQuotas,
@@ -119,6 +124,8 @@ impl Services {
 
         let services = Arc::new(Self {
             snapshots: Snapshots::new(namespace.clone(), partitions.clone()),
+            limits: StoreLimits::new(&objects, DEFAULT_KEYSPACE, &namespace.name),
+            request_memory: LivePool::new(Limit::RequestMemory, options.response_bytes as u64),
             namespace,
             follower,
             membership,

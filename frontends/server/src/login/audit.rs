@@ -66,6 +66,10 @@ pub fn describe(change: &PolicyChange) -> String {
             "set the quota of {}",
             user.as_deref().unwrap_or("all users")
         ),
+        PolicyChange::SetLimits(user, _) => format!(
+            "set the limits of {}",
+            user.as_deref().unwrap_or("all users")
+        ),
         PolicyChange::RequireLogin(true) => "require logins".to_owned(),
         PolicyChange::RequireLogin(false) => "allow anonymous clients".to_owned(),
     };

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Tasks, WeakTasks};
+use milonga_objects::limits::{LimitError, RefusalObserver};
 
 use super::audit::{AuditEvent, AuditSink};
-use super::denials::{Denial, DenialPeriod, kind_words};
+use super::denials::{Denial, DenialPeriod, LIMIT_KIND, kind_words};
 
 /// Time after which each client has a new allowance, and its suppressed denials are reported.
 pub(super) const DENIAL_PERIOD: Duration = Duration::from_secs(10);
@@ -80,12 +81,13 @@ impl Auditor {
             });
         }
         if is_logged {
+            let is_limit = denial.kind == LIMIT_KIND;
             self.record(AuditEvent {
                 name: Some(name.to_owned()),
                 address,
                 does: denial.does.to_owned(),
                 resource: Some(denial.resource),
-                refused: Some(DENIED.to_owned()),
+                refused: Some(if is_limit { "limit reached" } else { DENIED }.to_owned()),
                 suppressed: None,
             });
         }
@@ -103,6 +105,12 @@ impl Auditor {
                 suppressed: Some(it.count),
             });
         }
+    }
+}
+
+impl RefusalObserver for Auditor {
+    fn observe(self: Arc<Self>, refusal: &LimitError, address: Option<IpAddr>) {
+        self.deny(&refusal.name, address, Denial::of_limit(refusal.limit));
     }
 }
 

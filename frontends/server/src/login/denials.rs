@@ -3,6 +3,7 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
+use milonga_objects::limits::Limit;
 use milonga_objects::users::{Operation, Resource, ResourceKind};
 
 /// Different denials of one client that are logged in one period.
@@ -11,6 +12,9 @@ pub(super) const LOGGED_MAX: usize = 10;
 const CLIENTS_MAX: usize = 4_096;
 /// Bytes of a name that are shown. The client chooses it.
 const NAME_BYTES_MAX: usize = 256;
+
+/// Stands for the kind of a resource in the refusals of limits.
+pub(super) const LIMIT_KIND: &str = "limit";
 
 /// An operation on a resource that a client was not allowed.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -41,6 +45,15 @@ impl Denial {
             does: operation_word(operation),
             kind,
             resource,
+        }
+    }
+
+    /// The refusal of a request that would exceed a limit.
+    pub(super) fn of_limit(limit: Limit) -> Self {
+        Self {
+            does: "exceed",
+            kind: LIMIT_KIND,
+            resource: format!("{LIMIT_KIND} {limit}"),
         }
     }
 
@@ -112,9 +125,10 @@ impl DenialPeriod {
 }
 
 /// The words for all kinds of resources.
-pub(super) fn kind_words() -> [&'static str; 7] {
+pub(super) fn kind_words() -> impl Iterator<Item = &'static str> {
     use ResourceKind::{Cluster, Group, Key, Object, Stream, Topic, TransactionalId};
-    [Topic, Group, TransactionalId, Key, Object, Stream, Cluster].map(kind_word)
+    let kinds = [Topic, Group, TransactionalId, Key, Object, Stream, Cluster];
+    kinds.map(kind_word).into_iter().chain([LIMIT_KIND])
 }
 
 fn kind_word(kind: ResourceKind) -> &'static str {

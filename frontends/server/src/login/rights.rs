@@ -12,11 +12,13 @@ use core::net::IpAddr;
 use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
+use milonga_objects::limits::{Account, RefusalObserver};
 use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind, role_allows};
 use milonga_wire::{Caller, DEFAULT_LISTENER, Position, Role, StreamId};
 
 use super::auditor::Auditor;
 use super::denials::Denial;
+use crate::seat::ConnectionSeat;
 
 /// All that a connection tells of its client, before any request.
 #[derive(Clone, Debug)]
@@ -31,6 +33,8 @@ pub struct Peer {
     pub listener: Option<Arc<str>>,
     /// True if that listener refuses anonymous clients.
     pub must_log_in: bool,
+    /// Its place at that listener; `None` if it came without one.
+    pub seat: Option<Arc<ConnectionSeat>>,
 }
 
 impl Peer {
@@ -41,6 +45,7 @@ impl Peer {
         may_send_secrets: true,
         listener: None,
         must_log_in: false,
+        seat: None,
     };
 
     /// The name of the listener that has accepted it.
@@ -102,6 +107,18 @@ pub struct UserLogin {
     pub(super) created: Option<Position>,
     /// The position that set the password, if that was the proof.
     pub(super) password_set: Option<Position>,
+}
+
+#[cfg(test)]
+impl UserLogin {
+    /// The login of a user that the first record of the log has added.
+    pub(crate) fn of_first(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            created: Some(Position::FIRST),
+            password_set: None,
+        }
+    }
 }
 
 /// The sender of a request.
@@ -270,6 +287,17 @@ impl Rights {
         principal
             .name()
             .filter(|_| matches!(principal, Principal::User(_)))
+    }
+
+    /// The account of the client, if it is a user with limits. Its refusals are audited.
+    pub fn account(&self) -> Option<Account> {
+        let Principal::User(login) = &self.client.principal else {
+            return None;
+        };
+        let account =
+            Account::of_user(login.name.clone(), &self.policy, Some(self.client.address))?;
+        let auditor = self.auditor.clone();
+        Some(account.observed_by(auditor.map(|it| it as Arc<dyn RefusalObserver>)))
     }
 
     /// The client.

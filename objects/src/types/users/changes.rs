@@ -1,6 +1,6 @@
 //! Changes of users, roles and grants. One that is refused has no effect. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use milonga_wire::{Position, SpaceClass};
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::{PasswordHash, ScramHash, ScramMechanism};
 use super::grants::{Effect, Grant};
 use super::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
+use crate::limits::{Limit, LimitValue};
 
 const NAME_BYTES_MAX: usize = 255;
 /// Users and roles together.
@@ -57,6 +58,9 @@ pub enum PolicyChange {
     SetRates(Option<String>, ByteRates),
     /// Makes all front ends refuse anonymous clients, or ends that, and with it all sessions.
     RequireLogin(bool),
+    /// Sets limits of a user, or the default ones; `None` removes a value. Needs
+    /// [`FeatureLevel::USER_LIMITS`](milonga_wire::FeatureLevel::USER_LIMITS).
+    SetLimits(Option<String>, BTreeMap<Limit, Option<LimitValue>>),
 }
 
 impl PolicyChange {
@@ -79,6 +83,7 @@ impl PolicyChange {
             | Self::AssignRole(..)
             | Self::UnassignRole(..)
             | Self::ChangeGrants { .. }
+            | Self::SetLimits(..)
             | Self::RequireLogin(_) => SpaceClass::Reserve,
         }
     }
@@ -133,6 +138,7 @@ impl AccessPolicy {
                 self.check_other_root(&name)?;
                 let user = self.users.remove(&name).ok_or(UsersError::UnknownUser)?;
                 self.grant_bytes -= bytes_of(user.grants.all());
+                self.limits.remove_user(name);
             }
             PolicyChange::SetPassword(name, password) => {
                 self.user(&name)?.set_password(at, password, false)?;
@@ -173,6 +179,11 @@ impl AccessPolicy {
             } => self.change_grants(&grantee, revoked, granted)?,
             PolicyChange::SetRates(Some(name), rates) => self.user(&name)?.rates = rates,
             PolicyChange::SetRates(None, rates) => self.default_rates = rates,
+            PolicyChange::SetLimits(user, values) => {
+                let exists = user.as_ref().is_none_or(|it| self.users.contains_key(it));
+                require(exists, UsersError::UnknownUser)?;
+                self.limits.set(user, values);
+            }
             PolicyChange::RequireLogin(is_required) => {
                 require(
                     !is_required || self.roots().next().is_some(),

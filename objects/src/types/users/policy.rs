@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::credentials::PasswordHash;
 use super::grants::{Effect, GrantSet, NameIntervals, NameLimit, Operation, Resource};
+use crate::limits::LimitTable;
 
 /// The role that allows everything. It can be given without having been added.
 pub const ROOT: &str = "root";
@@ -65,6 +66,9 @@ pub struct AccessPolicy {
     pub(super) default_rates: ByteRates,
     /// The size of all grants.
     pub(super) grant_bytes: u64,
+    /// A snapshot has it beside the other fields, which are those of release 0.3.
+    #[serde(skip)]
+    pub(super) limits: LimitTable,
 }
 
 impl AccessPolicy {
@@ -120,6 +124,11 @@ impl AccessPolicy {
             Grantee::Role(name) => self.roles.get(name),
             Grantee::AllUsers => Some(&self.common),
         }
+    }
+
+    /// The limits that an admin has set.
+    pub fn limits(&self) -> &LimitTable {
+        &self.limits
     }
 
     /// The quota of users without one of their own.

@@ -132,3 +132,32 @@ fn encode(write: impl FnOnce(&mut ImageWriter)) -> Bytes {
     write(&mut image);
     image.finish().0.concat().into()
 }
+
+#[test]
+fn limits_keep_their_bytes_and_survive_a_snapshot() {
+    use crate::limits::{Limit, LimitValue};
+    let values = [
+        LimitValue::FairShare,
+        LimitValue::Amount(7),
+        LimitValue::Unlimited,
+    ];
+    let values = Limit::ALL
+        .into_iter()
+        .zip(values.into_iter().cycle().map(Some));
+    let update = UsersUpdate::Change(PolicyChange::SetLimits(None, values.collect()));
+    let mut state = UsersState::default();
+
+    let bytes = postcard::to_allocvec(&update).unwrap();
+    state.apply(Position::FIRST, update).unwrap();
+
+    let head = [0, 13, 0, 12];
+    let entries = (0..12)
+        .step_by(3)
+        .flat_map(|it| [it, 1, 0, it + 1, 1, 1, 7, it + 2, 1, 2]);
+    assert_eq!(bytes, head.into_iter().chain(entries).collect::<Vec<u8>>());
+    let image = encode(|to| state.snapshot(to));
+    assert_eq!(
+        UsersState::restore(&mut ImageReader::new(vec![image])).unwrap(),
+        state
+    );
+}

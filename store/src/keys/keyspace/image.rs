@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use milonga_objects::limits::Room;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, SnapshotSteps};
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
@@ -150,6 +151,11 @@ impl Keyspace {
         (self.leases.len() * ITEM_BYTES) as u64
     }
 
+    /// The numbers of leases that exist, and that still fit into a table of `table_bytes`.
+    pub(crate) fn lease_room(&self, table_bytes: u64) -> Room {
+        Room::within(table_bytes / ITEM_BYTES as u64, self.leases.len() as u64)
+    }
+
     /// Writes the head and the leases. Returns the steps for the versions.
     pub(super) fn begin_image(
         &self,
@@ -178,7 +184,7 @@ impl Keyspace {
 
         self.receipts
             .all
-            .iter()
+            .values()
             .for_each(|receipt| to.write(receipt));
         for (id, lease) in self.leases() {
             to.write(&LeaseItem {

@@ -1,8 +1,26 @@
-//! The size of a keyspace without its compacted history.
+//! The size of a keyspace without its compacted history, as a whole and for some of its keys.
 
 use std::ops::Range;
 
-use super::{Keyspace, existing};
+use bytes::Bytes;
+
+use super::{KeyVersion, Keyspace, existing};
+use crate::keys::messages::{Operation, TxnRequest};
+
+/// The bytes that the puts of a transaction add to the keyspace, in the branch that adds more.
+pub fn put_bytes(request: &TxnRequest) -> u64 {
+    let branches = [&request.success, &request.failure].map(|branch| {
+        let added = branch.iter().map(|operation| match &operation.request {
+            Some(Operation::Put(put)) => {
+                (size_of::<KeyVersion>() + put.key.len() + put.value.len()) as u64
+            }
+            Some(Operation::Txn(nested)) => put_bytes(nested),
+            Some(Operation::Range(_) | Operation::DeleteRange(_)) | None => 0,
+        });
+        added.sum::<u64>()
+    });
+    branches[0].max(branches[1])
+}
 
 /// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over
 /// those changes, so the result is kept.
@@ -39,6 +57,27 @@ impl CompactedBytes {
 }
 
 impl Keyspace {
+    /// Looks at `count` keys from `start` on, and sums the bytes of the chosen ones. Also returns
+    /// the next key, if there is one.
+    pub(crate) fn count_bytes(
+        &self,
+        start: &Bytes,
+        count: usize,
+        is_chosen: impl Fn(&[u8]) -> bool,
+    ) -> (u64, Option<Bytes>) {
+        let compacted = self.unneeded();
+        let mut keys = self.keys.range::<Bytes, _>(start..);
+        let chosen = keys.by_ref().take(count).filter(|(key, _)| is_chosen(key));
+        let bytes = chosen.map(|(key, versions)| {
+            let (old, new) =
+                versions.split_at(versions.partition_point(|it| it.revision <= compacted));
+            let kept = existing(old).into_iter().chain(new);
+            kept.map(|it| it.bytes(key) as u64).sum::<u64>()
+        });
+
+        (bytes.sum(), keys.next().map(|(key, _)| key.clone()))
+    }
+
     /// Bytes of the deletions at these revisions, and of the versions that they replaced.
     fn replaced_bytes(&self, revisions: Range<i64>) -> usize {
         let index = |revision| self.changes.partition_point(|(at, _)| *at < revision);

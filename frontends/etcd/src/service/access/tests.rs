@@ -1,6 +1,7 @@
 //! A cluster with users, for tests of their rights.
 
 mod changes;
+mod limits;
 mod methods;
 mod snapshots;
 mod steps;

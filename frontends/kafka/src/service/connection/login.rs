@@ -13,6 +13,7 @@ use milonga_frontend_server::roles::RefusedClient;
 use milonga_frontend_server::unauthenticated::LOGIN_TIMEOUT;
 use milonga_host::Moment;
 use milonga_host::sync::watch;
+use milonga_objects::limits::{Account, PoolError};
 use milonga_store::topics::catalog::BrokerListener;
 use milonga_store::topics::error::KafkaError;
 
@@ -43,7 +44,10 @@ struct SaslExchange {
 
 pub(super) struct ConnectionLogin<'a> {
     services: &'a Services,
+    peer: &'a Peer,
     pub(super) client: Client,
+    /// The account of the client at its last request, if it is a user with limits.
+    pub(super) account: Option<Account>,
     pub(super) may_send_secrets: bool,
     pub(super) listener: &'a BrokerListener,
     /// True once the client was seen to have a right to write.
@@ -58,7 +62,7 @@ pub(super) struct ConnectionLogin<'a> {
 impl<'a> ConnectionLogin<'a> {
     pub(super) async fn begin(
         services: &'a Services,
-        peer: &Peer,
+        peer: &'a Peer,
     ) -> Result<Self, ConnectionError> {
         let client = services.logins.identify(peer).await?;
         let rights = match services.logins.known_rights(&client) {
@@ -73,9 +77,13 @@ impl<'a> ConnectionLogin<'a> {
             }
         };
 
+        peer.assign(&rights).map_err(PoolError::from)?;
+
         Ok(Self {
             services,
+            peer,
             client,
+            account: rights.account(),
             may_send_secrets: peer.may_send_secrets,
             listener: services.membership.listener(peer.listener_name()),
             is_producer: Access::from(rights).may_produce(),
@@ -147,6 +155,7 @@ impl<'a> ConnectionLogin<'a> {
                 .send_replace(Standing::StaysAdmitted(self.client.clone()));
         }
 
+        self.count_for(&rights)?;
         let access = Access::from(rights);
         self.is_producer = self.is_producer || access.may_produce();
         Ok(access)
@@ -272,7 +281,7 @@ impl<'a> ConnectionLogin<'a> {
                     .min();
                 response.session_lifetime_ms =
                     lifetime.map_or(0, |it| it.as_millis().try_into().unwrap_or(i64::MAX));
-                self.begin_session(user, exchange.mechanism, lifetime);
+                self.begin_session(user, exchange.mechanism, lifetime)?;
             }
         }
         Ok(response)
@@ -283,17 +292,27 @@ impl<'a> ConnectionLogin<'a> {
         user: Principal,
         mechanism: SaslMechanism,
         lifetime: Option<Duration>,
-    ) {
+    ) -> Result<(), ConnectionError> {
         self.client.principal = user;
         self.mechanism = Some(mechanism);
         self.expires = lifetime.map(|it| self.now().plus(it));
-        self.is_producer = self
-            .services
-            .logins
-            .known_rights(&self.client)
-            .is_some_and(|it| Access::from(it).may_produce());
+
+        let rights = self.services.logins.known_rights(&self.client);
+        if let Some(rights) = &rights {
+            self.count_for(rights)?;
+        }
+        self.is_producer = rights.is_some_and(|it| Access::from(it).may_produce());
         self.standing
             .send_replace(Standing::StaysAdmitted(self.client.clone()));
+        Ok(())
+    }
+
+    /// Counts the connection and its requests for its user. Beyond the limit it is closed, as in
+    /// Kafka: clients would give up after a refused login.
+    fn count_for(&mut self, rights: &Rights) -> Result<(), PoolError> {
+        self.peer.assign(rights)?;
+        self.account = rights.account();
+        Ok(())
     }
 
     fn now(&self) -> Moment {

@@ -1170,7 +1170,7 @@ async fn responses_shrink_while_others_are_not_read() {
     let _others = front
         .services
         .response_budget
-        .take(options(1, None).response_bytes - 8_400_000);
+        .force(None, options(1, None).response_bytes - 8_400_000);
     let batches = async |client: &mut DuplexStream| client.read_u32().await.unwrap() / 100_000;
 
     let mut stalled = consumer(&front, 1).await;

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use milonga_frontend_server::login::Client;
+use milonga_objects::limits::LimitError;
+use milonga_store::limits::{Admitted, Demand};
 use milonga_store::topics::catalog::BrokerListener;
 use milonga_store::topics::error::KafkaError;
 
@@ -56,6 +58,15 @@ impl RequestContext<'_> {
         let access = self.latest_access();
         let outcome = check(&AccessGuard::new(&access, namespace));
         (outcome, access)
+    }
+
+    /// Applies the limits of the client's user. Keep the result until the write has ended.
+    pub(crate) async fn admit(self, demand: Demand) -> Result<Admitted, LimitError> {
+        let account = self.access.account();
+        self.services
+            .limits
+            .admit(account.as_ref(), || demand)
+            .await
     }
 
     /// The permissions with every revocation that precedes the data which was read so far.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use milonga_objects::limits::Hold;
 use milonga_objects::users::Operation;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch;
@@ -21,7 +22,6 @@ use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::partition_handle::batches::BatchRead;
 use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::messages::records::{
     EpochEnd, FetchPartition, FetchRequest, FetchResponse, FetchTopics, FetchedAbort,
@@ -92,7 +92,7 @@ impl FoundPartition {
 pub(super) async fn fetch(
     context: RequestContext<'_>,
     mut request: FetchRequest,
-    memory: &mut Option<OwnedSemaphorePermit>,
+    memory: &mut Option<Hold>,
 ) -> FetchResponse {
     let services = context.services;
     let host = services.namespace.log().host();
@@ -132,7 +132,7 @@ pub(super) async fn fetch(
 async fn read_partitions(
     context: RequestContext<'_>,
     mut request: FetchRequest,
-    memory: &mut Option<OwnedSemaphorePermit>,
+    memory: &mut Option<Hold>,
 ) -> FetchTopics<FetchedPartition> {
     // A consumer that closes its session waits for this answer.
     if request.topics.is_empty() {
@@ -162,8 +162,9 @@ async fn read_partitions(
     let until = clock.now().plus(wait.min(WAIT_MAX));
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or_default();
     let _following = services.follower.follow_closely();
+    let account = context.access.account();
     let found = loop {
-        let share = services.response_budget.share();
+        let share = services.response_budget.share(account.as_ref());
         let mut found = find_batches(services, &request, &topics, share).await;
         withhold_forbidden(context, &mut found);
 
@@ -177,8 +178,14 @@ async fn read_partitions(
             continue;
         }
         if bytes >= bytes_min.min(share) || has_more || is_failed || left.is_zero() {
-            *memory = services.response_budget.take(bytes);
-            break found;
+            // A user whose other responses are unread gets no records until it has room again.
+            *memory = services.response_budget.take(account.as_ref(), bytes).ok();
+            if memory.is_some() {
+                break found;
+            }
+            if is_failed || left.is_zero() {
+                break without_batches(found);
+            }
         }
 
         let changed = membership
@@ -190,6 +197,14 @@ async fn read_partitions(
     let read_committed = request.isolation_level == READ_COMMITTED;
     let answers = read_found(&services.namespace, found, read_committed).await;
     with_keys(keys, answers)
+}
+
+fn without_batches(mut found: ByTopic<(i32, FoundPartition)>) -> ByTopic<(i32, FoundPartition)> {
+    for (_, partition) in found.iter_mut().flat_map(|it| &mut it.partitions) {
+        partition.batches.iter_mut().for_each(Vec::clear);
+        partition.aborted.clear();
+    }
+    found
 }
 
 /// Tries to sync the copies, unless the last sync is at most `age_max` old. True if it has tried.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use milonga_objects::users::Operation;
+use milonga_store::limits::Demand;
 use milonga_store::topics::catalog::{
     Catalog, ListedBroker, TopicEntry, TopicLeaders, WorkDivision,
 };
@@ -140,7 +141,12 @@ fn look_up(catalog: &Catalog, keys: Option<&BTreeSet<TopicKey>>) -> Vec<TopicLoo
 
 async fn create_on_use(context: RequestContext<'_>, name: String) -> TopicLookup {
     let created = if context.access.may_create_on_use(&name) {
-        context.services.topics.create_on_use(&name).await
+        let topics = &context.services.topics;
+        let demand = Demand::of_new_topic(topics.default_partitions().into());
+        match context.admit(demand).await {
+            Ok(_admitted) => topics.create_on_use(&name).await,
+            Err(_) => Err(KafkaError::PolicyViolation),
+        }
     } else {
         context.access.deny(Operation::Create, topic_named(&name));
         Err(KafkaError::TopicForbidden)

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;
+use milonga_objects::limits::LimitError;
 use milonga_objects::users::Operation;
+use milonga_store::limits::Demand;
 use milonga_store::topics::batch::{BatchHeader, BatchRules};
 use milonga_store::topics::catalog::{PartitionName, TopicEntry};
 use milonga_store::topics::error::{AdminError, KafkaError};
@@ -59,7 +61,9 @@ struct StoredBatch {
 
 /// The fields of a request that apply to all its batches.
 #[derive(Clone, Copy)]
-struct WriteOptions {
+struct WriteOptions<'a> {
+    /// The limit that the batches together would exceed.
+    over_limit: Option<&'a LimitError>,
     acks: i16,
     timeout: Duration,
     is_transactional: bool,
@@ -102,7 +106,13 @@ pub(crate) async fn produce(
         Some(_) | None => Ok(QueuedBegins::default()),
     };
 
+    let batches = || named_entries(&topics).map(|(_, it)| it.records.len());
+    let demand = Demand::of_records(batches().count(), batches().sum());
+    let admitted = context.admit(demand).await;
+    let over_limit = admitted.as_ref().err();
+
     let options = WriteOptions {
+        over_limit,
         added: added.as_ref().map(drop).map_err(|error| *error),
         acks: request.acks,
         timeout: Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()),
@@ -125,6 +135,7 @@ pub(crate) async fn produce(
     let knows_abortable = request.knows_transaction_abortable.holds();
     let namespace = services.namespace.clone();
     let began = namespace.clock().now();
+    let acks = request.acks;
     Box::pin(async move {
         let has_begun = added.unwrap_or_default().are_written().await;
         let outcomes = answer_each(queued, |_, (partition, pending)| async move {
@@ -142,12 +153,13 @@ pub(crate) async fn produce(
             (partition, stored, message)
         })
         .await;
+        drop(admitted);
         count_request(header.api, namespace.clock().now().since(began));
         for (topic, (_, stored, _)) in entries_in(&outcomes) {
             namespace.count_traffic(topic, TrafficDirection::In, stored.map(|it| it.volume));
         }
 
-        if options.acks == 0 {
+        if acks == 0 {
             let error = entries_in(&outcomes).find_map(|(_, (_, stored, _))| stored.err());
             return error.map_or(Ok(None), Err);
         }
@@ -255,7 +267,7 @@ async fn write(
     (topic, number): PartitionName,
     batch: Bytes,
     order: SendOrder,
-    options: WriteOptions,
+    options: WriteOptions<'_>,
 ) -> Result<PendingBatch, AdminError> {
     let services = context.services;
     if !(ACKS_ALL..=1).contains(&options.acks) {
@@ -306,7 +318,7 @@ async fn write(
                 .ok_or(KafkaError::NotWritten)?,
         };
         // Waiting here keeps the batches of a connection in order.
-        Box::pin(write_batch(&services.namespace, context.access, sent)).await?;
+        Box::pin(write_batch(context, sent)).await?;
         // The records get no offsets, but Kafka Streams would log a warning for each -1.
         let offset = known_offset(partition.view.read_stale(|it| it.bounds().1));
         return Ok(PendingBatch {
@@ -322,12 +334,17 @@ async fn write(
     if rules.decompresses(&batch) {
         tokio::task::yield_now().await;
     }
-    let offset = match rules.prepare(&batch) {
-        Ok(batch) => services
-            .partitions
-            .append(&partition, batch, order, options.timeout),
-        Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
-    }?;
+    let offset = match (rules.prepare(&batch), options.over_limit) {
+        (Ok(batch), None) => {
+            services
+                .partitions
+                .append(&partition, batch, order, options.timeout)?
+        }
+        (Ok(_), Some(refusal)) => {
+            refuse_unless_stored(&partition, &batch, refusal.clone().into()).await?
+        }
+        (Err(refusal), _) => refuse_unless_stored(&partition, &batch, refusal.into()).await?,
+    };
     let append_ms = rules.limits.sets_append_time.then_some(rules.now_ms);
     Ok(PendingBatch {
         partition,
@@ -338,19 +355,19 @@ async fn write(
     })
 }
 
-/// Answers a batch that breaks the rules of its topic. If it is a retry, the original may have been
-/// stored at an earlier time, or under other settings.
+/// Answers a batch that breaks the rules of its topic, or a limit of its user. If it is a retry,
+/// the original may have been stored at an earlier time, or under other settings.
 async fn refuse_unless_stored(
     partition: &PartitionHandle,
     batch: &[u8],
-    refusal: KafkaError,
-) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
+    refusal: AdminError,
+) -> Result<oneshot::Receiver<AppendResult>, AdminError> {
     let header = BatchHeader::parse(batch)
-        .filter(|_| refusal != KafkaError::CorruptBatch)
+        .filter(|_| refusal.error != KafkaError::CorruptBatch)
         .filter(|it| it.producer >= 0)
-        .ok_or(refusal)?;
+        .ok_or_else(|| refusal.clone())?;
     let original = partition.view.read(|it| it.offset_of(&header));
-    let offset = original.await?.ok_or(refusal)?;
+    let offset = original.await.map_err(KafkaError::from)?.ok_or(refusal)?;
 
     let stored = partition
         .look_up(|it, loaded| it.batch_at(offset, loaded))

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
+use milonga_objects::limits::Hold;
 use milonga_objects::users::Operation;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch;
@@ -15,7 +16,6 @@ use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
 use milonga_store::topics::share::partition::length;
 use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::messages::share_groups::{
     AcknowledgedTopic, AcknowledgementBatch, AcquiredRecords, PartitionReceipt, RECORD_LIMIT,
@@ -45,7 +45,7 @@ type Acquisitions = BTreeMap<PartitionId, Result<Acquisition, KafkaError>>;
 pub(super) async fn fetch(
     context: RequestContext<'_>,
     mut request: ShareFetchRequest,
-    memory: &mut Option<OwnedSemaphorePermit>,
+    memory: &mut Option<Hold>,
 ) -> ShareFetchResponse {
     let named = collect_by_partition(std::mem::take(&mut request.topics));
     let begun = async {
@@ -53,6 +53,7 @@ pub(super) async fn fetch(
         let forgotten = request.forgotten_topics.drain(..);
         let step = SessionStep {
             connection: context.connection,
+            user: context.access.account().map(|it| it.name().clone()),
             epoch: request.share_session_epoch,
             // A renewal of locks must not advance the rotation of partitions.
             is_fetch: request.max_records > 0 || request.share_session_epoch == OPENING,
@@ -94,7 +95,13 @@ pub(super) async fn fetch(
     count_traffic(&context.services.namespace, &found);
     let batches = found.values().flatten().flat_map(|it| &it.batches);
     let bytes = batches.map(|(_, it)| it.len()).sum();
-    *memory = context.services.response_budget.take(bytes);
+    let account = context.access.account();
+    *memory = Some(
+        context
+            .services
+            .response_budget
+            .force(account.as_ref(), bytes),
+    );
 
     for id in receipts.keys() {
         found
@@ -130,6 +137,7 @@ pub(super) async fn acknowledge(
 ) -> ShareAcknowledgeResponse {
     let step = SessionStep {
         connection: context.connection,
+        user: context.access.account().map(|it| it.name().clone()),
         epoch: request.share_session_epoch,
         ..SessionStep::default()
     };
@@ -303,10 +311,13 @@ impl<'a> SessionTurn<'a> {
             let mut changes: FuturesUnordered<_> =
                 handles.iter().map(|(_, it)| it.next_change()).collect();
             let left = until.since(clock.now());
-            room.bytes = room.bytes.min(services.response_budget.share());
-            if left.is_zero() || !found.is_empty() || have_bytes(&handles, request.min_bytes).await
+            let (budget, account) = (&services.response_budget, self.context.access.account());
+            room.bytes = room.bytes.min(budget.share(account.as_ref()));
+            if (left.is_zero()
+                || !found.is_empty()
+                || have_bytes(&handles, request.min_bytes).await)
+                && let Ok(_reading) = budget.take(account.as_ref(), room.bytes)
             {
-                let _reading = services.response_budget.take(room.bytes);
                 for (id, handle) in &handles {
                     match handle.acquire(&self.client.member, &mut room).await {
                         Ok(taken) if taken.batches.is_empty() => {}

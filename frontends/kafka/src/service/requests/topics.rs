@@ -1,5 +1,6 @@
 //! Requests that create, enlarge and delete topics.
 
+use milonga_store::limits::Demand;
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::{TopicId, TopicKey};
 use milonga_store::topics::settings::{TopicSettings, refuse};
@@ -82,6 +83,8 @@ async fn create_one(
         settings.insert(name, value);
     }
 
+    let count = partitions.unwrap_or(topics.default_partitions().into());
+    let _admitted = context.admit(Demand::of_new_topic(count)).await?;
     let (topic_id, (num_partitions, settings)) = if validate_only {
         let checked = topics.validate_creation(&name, partitions, settings);
         (TopicId::default(), checked.await?)
@@ -168,6 +171,14 @@ pub(super) async fn create_partitions(
         let grown = async {
             check_named_once(count)?;
             check_new_replicas(context, &topic).await?;
+            let before = context
+                .services
+                .namespace
+                .current_topic(&topic.name)
+                .await?;
+            let demand = Demand::of_more_partitions(before.partitions, topic.count);
+            let _admitted = context.admit(demand).await?;
+
             let (topics, name) = (&context.services.topics, topic.name.clone());
             topics
                 .grow(context.access, name, topic.count, request.validate_only)

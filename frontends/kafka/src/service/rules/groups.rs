@@ -24,9 +24,9 @@ all_or_nothing! {
     LeaveGroupRequest: |it, guard| guard.group(Read, &it.group_id);
     // The coordinator matches a pattern only against topics that the client may describe.
     ConsumerGroupHeartbeatRequest: |it, guard|
-        check_member(guard, &it.group_id, it.subscribed_topic_names.as_deref());
+        check_member(guard, &it.group_id, it.subscribed_topic_names.as_deref()) => error_message;
     ShareGroupHeartbeatRequest: |it, guard|
-        check_member(guard, &it.group_id, it.subscribed_topic_names.as_deref());
+        check_member(guard, &it.group_id, it.subscribed_topic_names.as_deref()) => error_message;
     // Their handlers check each topic of the session (AUTH-12).
     ShareFetchRequest: |it, guard| guard.group(Read, it.group_id.as_deref().unwrap_or(""));
     ShareAcknowledgeRequest: |it, guard| guard.group(Read, it.group_id.as_deref().unwrap_or(""));

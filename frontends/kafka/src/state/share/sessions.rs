@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use milonga_objects::limits::{LimitValue, Room};
 use milonga_store::topics::consumer_group::{PartitionId, PartitionSet};
 use milonga_store::topics::error::KafkaError;
 
@@ -12,7 +13,7 @@ pub(crate) const CLOSING: i32 = -1;
 /// Sessions of a front end, as in Kafka, and the partitions in all of them.
 pub(super) const SESSIONS_MAX: usize = 2_000;
 const PARTITIONS_MAX: usize = 1_000_000;
-/// One connection gets this fraction of both.
+/// One connection gets this fraction of both, and one user its fair share (LIMIT-1).
 const CONNECTION_DIVISOR: usize = 16;
 
 /// A member of a share group.
@@ -26,6 +27,8 @@ pub(crate) struct ShareClient {
 #[derive(Debug, Default)]
 pub(crate) struct SessionStep {
     pub(crate) connection: u64,
+    /// The name of the client, if it is a user with limits.
+    pub(crate) user: Option<Arc<str>>,
     pub(crate) epoch: i32,
     /// False for a request that only acknowledges.
     pub(crate) is_fetch: bool,
@@ -37,6 +40,7 @@ pub(crate) struct SessionStep {
 struct ShareSession {
     /// The connection of the last request. The session ends with it.
     connection: u64,
+    user: Option<Arc<str>>,
     next_epoch: i32,
     fetches: usize,
     partitions: PartitionSet,
@@ -74,11 +78,12 @@ impl ShareSessions {
         }
         let count = partitions.len();
         if known.is_none_or(|it| it.connection != step.connection || it.partitions.len() < count) {
-            self.check_room(client, step.connection, count)?;
+            self.check_room(client, (step.connection, step.user.as_ref()), count)?;
         }
 
         let session = self.all.entry(client.clone()).or_default();
         session.connection = step.connection;
+        session.user = step.user;
         session.next_epoch = step.epoch.checked_add(1).unwrap_or(1);
         session.partitions = partitions;
         let mut fetched: Vec<_> = session.partitions.iter().copied().collect();
@@ -117,7 +122,7 @@ impl ShareSessions {
     fn check_room(
         &self,
         client: &ShareClient,
-        connection: u64,
+        (connection, user): (u64, Option<&Arc<str>>),
         partitions: usize,
     ) -> Result<(), KafkaError> {
         let others = self
@@ -131,7 +136,21 @@ impl ShareSessions {
             sessions.len() < SESSIONS_MAX / divisor
                 && taken + partitions <= PARTITIONS_MAX / divisor
         };
-        (fits(own.collect(), CONNECTION_DIVISOR) && fits(others.collect(), 1))
+
+        let is_fair = |size: fn(&ShareSession) -> usize, added: usize, capacity: usize| {
+            let of_user = others.clone().filter(|it| it.user.as_ref() == user);
+            let own = of_user.map(size).sum::<usize>() as u64;
+            let room = Room::within(
+                capacity as u64,
+                others.clone().map(size).sum::<usize>() as u64,
+            );
+            LimitValue::FairShare.allowed(own, room) >= Some(own + added as u64)
+        };
+        let has_share = user.is_none()
+            || is_fair(|_| 1, 1, SESSIONS_MAX)
+                && is_fair(|it| it.partitions.len(), partitions, PARTITIONS_MAX);
+
+        (has_share && fits(own.collect(), CONNECTION_DIVISOR) && fits(others.collect(), 1))
             .then_some(())
             .ok_or(KafkaError::TooManyShareSessions)
     }

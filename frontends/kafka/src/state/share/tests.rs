@@ -65,3 +65,27 @@ fn sessions_count_their_requests_and_are_limited() {
         [133, 0, 0]
     );
 }
+
+/// LIMIT-1. The limit of a connection alone lets sixteen of them take all sessions.
+#[test]
+fn a_user_with_many_connections_leaves_sessions_to_the_others() {
+    let mut sessions = ShareSessions::default();
+    let mut open_all = |user: &str| {
+        let opened = (0..SESSIONS_MAX as u64).take_while(|connection| {
+            let client = ShareClient {
+                group: user.to_owned(),
+                member: connection.to_string().into(),
+            };
+            let step = SessionStep {
+                connection: *connection,
+                user: Some(user.into()),
+                is_fetch: true,
+                ..SessionStep::default()
+            };
+            sessions.advance(&client, step).is_ok()
+        });
+        opened.count()
+    };
+
+    assert_eq!([open_all("ann"), open_all("bob")], [1_500, 375]);
+}

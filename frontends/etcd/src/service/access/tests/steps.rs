@@ -11,7 +11,7 @@ const OFFSET: &str = "milonga:offset/t/0/g";
 
 impl GuardedCluster {
     /// Has the topic `t`, to which `stranger` may write.
-    async fn with_topic() -> Self {
+    pub(super) async fn with_topic() -> Self {
         let it = Self::new().await;
         let catalog = it
             .front
@@ -45,7 +45,7 @@ impl GuardedCluster {
         change(&self.front, grant).await;
     }
 
-    async fn error(&self, sender: &str, path: &str, body: Value) -> String {
+    pub(super) async fn error(&self, sender: &str, path: &str, body: Value) -> String {
         error_of(&self.post(sender, path, body).await).to_owned()
     }
 }

@@ -3,6 +3,7 @@
 mod data;
 mod denials;
 mod every_request;
+mod limits;
 mod management;
 mod sessions;
 

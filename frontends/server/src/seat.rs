@@ -1,0 +1,116 @@
+//! The place of a connection among the others of its listener, and the limits of its user there.
+//!
+//! A new connection counts for its certificate or its address. Once its client has logged in, it
+//! counts for that user. So teams behind one address do not share a limit.
+
+use milonga_host::sync::Mutex;
+use milonga_objects::limits::{Account, Hold, Limit, LimitError, LimitUsage, LivePool, PoolError};
+
+use crate::login::{Peer, Rights};
+
+/// Memory that a small call or a watcher is taken to need.
+pub const REQUEST_BYTES: usize = 4 << 10;
+
+/// The things that the connections of one front end share, at all its listeners.
+#[derive(Clone)]
+pub(crate) struct CallPools {
+    pub(crate) requests: LivePool,
+    pub(crate) answers: LivePool,
+}
+
+impl CallPools {
+    pub(crate) fn new(message_bytes: usize) -> Self {
+        Self {
+            requests: LivePool::new(Limit::Requests, (message_bytes / REQUEST_BYTES) as u64),
+            answers: LivePool::new(Limit::AnswerMemory, message_bytes as u64),
+        }
+    }
+}
+
+/// A connection that counts as open until this is dropped.
+pub struct ConnectionSeat {
+    connections: LivePool,
+    pub(crate) pools: CallPools,
+    taken: Mutex<TakenSeat>,
+}
+
+struct TakenSeat {
+    hold: Hold,
+    /// True once the account of the hold is that of a user.
+    is_user: bool,
+}
+
+impl ConnectionSeat {
+    /// Takes a seat for a client that has not logged in yet.
+    pub(crate) fn take(
+        connections: &LivePool,
+        pools: &CallPools,
+        client: Option<&Account>,
+    ) -> Result<Self, PoolError> {
+        let hold = connections.take(client, 1)?;
+        Ok(Self {
+            connections: connections.clone(),
+            pools: pools.clone(),
+            taken: Mutex::new(TakenSeat {
+                hold,
+                is_user: false,
+            }),
+        })
+    }
+
+    /// The account of the last user that was admitted on the connection, if that has limits.
+    pub(crate) fn user(&self) -> Option<Account> {
+        let taken = self.taken.lock();
+        taken.hold.account().filter(|_| taken.is_user).cloned()
+    }
+}
+
+impl std::fmt::Debug for ConnectionSeat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.taken.lock().hold.fmt(f)
+    }
+}
+
+impl Peer {
+    /// Counts the connection for the client of `rights`, if that is a user.
+    ///
+    /// # Errors
+    /// [`LimitError`] if it has all the connections that it may. Refuse the client.
+    pub fn assign(&self, rights: &Rights) -> Result<(), LimitError> {
+        let is_user = rights.is_admitted() && rights.user().is_some();
+        if let Some(seat) = self.seat.as_ref().filter(|_| is_user) {
+            let mut taken = seat.taken.lock();
+            taken.hold.transfer(rights.account())?;
+            taken.is_user = true;
+        }
+        Ok(())
+    }
+
+    /// Like [`Peer::assign`], and counts a call or a watcher until the result is dropped. One that
+    /// keeps more than [`REQUEST_BYTES`] of its request counts several times.
+    ///
+    /// # Errors
+    /// [`PoolError::Limit`].
+    pub fn begin_call(
+        &self,
+        rights: &Rights,
+        kept_bytes: usize,
+    ) -> Result<Option<Hold>, PoolError> {
+        self.assign(rights)?;
+        let Some((seat, account)) = self.seat.as_ref().zip(rights.account()) else {
+            return Ok(None);
+        };
+        let count = 1 + kept_bytes / REQUEST_BYTES;
+        seat.pools
+            .requests
+            .take(Some(&account), count as u64)
+            .map(Some)
+    }
+
+    /// The connections, calls and unsent answers of a user at this connection's listener.
+    pub fn usage(&self, account: &Account) -> Vec<LimitUsage> {
+        let pools = self.seat.iter();
+        let pools = pools.flat_map(|it| [&it.connections, &it.pools.requests, &it.pools.answers]);
+        pools.map(|pool| pool.usage(account)).collect()
+    }
+}

@@ -1,0 +1,128 @@
+//! Measures the keys and the leases of users.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use milonga_host::BoxFuture;
+use milonga_host::sync::Mutex;
+use milonga_objects::limits::{Account, DiskRoom, Meter, Room};
+use milonga_objects::users::{Operation, Resource, ResourceKind};
+use milonga_objects::{Objects, OpenError, View};
+
+use crate::keys::keyspace::{CompactedBytes, Keyspace};
+use crate::settings::{Configurable, StoreSetting};
+
+/// Keys that are counted between two requests, in about a millisecond.
+const STEP_KEYS: usize = 2 << 10;
+
+/// A keyspace that is opened at its first use.
+#[derive(Clone)]
+pub(super) struct KeyspaceView {
+    objects: Objects,
+    name: Arc<str>,
+    opened: Arc<Mutex<Option<View<Keyspace>>>>,
+}
+
+impl KeyspaceView {
+    pub(super) fn new(objects: &Objects, name: &str) -> Self {
+        Self {
+            objects: objects.clone(),
+            name: name.into(),
+            opened: Arc::default(),
+        }
+    }
+
+    /// Reads the keyspace, or an empty one if there is none.
+    async fn read<T>(&self, read: impl FnOnce(&Keyspace) -> T) -> Result<T, OpenError> {
+        match self.open().await? {
+            Some(view) => Ok(view.read(read).await?),
+            None => Ok(read(&Keyspace::default())),
+        }
+    }
+
+    async fn open(&self) -> Result<Option<View<Keyspace>>, OpenError> {
+        let known = self.opened.lock().clone();
+        if let Some(view) = known.filter(|it| !it.is_removed()) {
+            return Ok(Some(view));
+        }
+
+        let found = self.objects.find(&self.name).await?;
+        self.opened.lock().clone_from(&found);
+        Ok(found)
+    }
+}
+
+pub(super) struct KeyBytesMeter {
+    pub(super) keyspace: KeyspaceView,
+    pub(super) compacted_bytes: Mutex<CompactedBytes>,
+}
+
+impl Meter for KeyBytesMeter {
+    fn room(&self) -> BoxFuture<'_, Result<Room, OpenError>> {
+        Box::pin(async {
+            let disks = DiskRoom::measure(self.keyspace.objects.log()).await?;
+            let within_quota = |keyspace: &Keyspace| {
+                let quota = keyspace.settings().value(StoreSetting::QuotaBytes);
+                Room::within(quota, self.compacted_bytes.lock().bytes_in_use(keyspace))
+            };
+            let room = self.keyspace.read(within_quota).await?;
+
+            Ok(Room {
+                free: room.free.min(disks.essential.free),
+                ..room
+            })
+        })
+    }
+
+    fn used_by<'a>(&'a self, account: &'a Account) -> BoxFuture<'a, Result<u64, OpenError>> {
+        Box::pin(async move {
+            let Some(view) = self.keyspace.open().await? else {
+                return Ok(0);
+            };
+            view.sync().await?;
+
+            let is_own = |key: &[u8]| {
+                account.allows(Operation::Write, Resource::Named(ResourceKind::Key, key))
+            };
+            let (mut bytes, mut next) = (0, Some(bytes::Bytes::new()));
+            while let Some(start) = next {
+                let step = view.read_local(|it| it.count_bytes(&start, STEP_KEYS, is_own))?;
+                bytes += step.0;
+                next = step.1;
+                tokio::task::yield_now().await;
+            }
+            Ok(bytes)
+        })
+    }
+}
+
+/// The leases of each user. They have no names that a grant could cover, so a front end remembers
+/// the users of those that it has granted, until it stops.
+pub(super) type LeaseHolders = Arc<Mutex<BTreeMap<Arc<str>, BTreeSet<i64>>>>;
+
+pub(super) struct LeaseMeter {
+    pub(super) keyspace: KeyspaceView,
+    pub(super) holders: LeaseHolders,
+}
+
+impl Meter for LeaseMeter {
+    /// It also forgets the leases that have ended.
+    fn room(&self) -> BoxFuture<'_, Result<Room, OpenError>> {
+        Box::pin(async {
+            let disks = DiskRoom::measure(self.keyspace.objects.log()).await?;
+            let count = |keyspace: &Keyspace| {
+                self.holders.lock().retain(|_, leases| {
+                    leases.retain(|id| keyspace.lease(*id).is_some());
+                    !leases.is_empty()
+                });
+                keyspace.lease_room(disks.table_bytes())
+            };
+            self.keyspace.read(count).await
+        })
+    }
+
+    fn used_by<'a>(&'a self, account: &'a Account) -> BoxFuture<'a, Result<u64, OpenError>> {
+        let count = self.holders.lock().get(account.name()).map(BTreeSet::len);
+        Box::pin(std::future::ready(Ok(count.unwrap_or(0) as u64)))
+    }
+}
