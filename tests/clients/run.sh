@@ -378,6 +378,7 @@ limit_seconds=600 try_client franz_share "$share_test $WORK/franz_share/franz_sh
 limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 limit_seconds=600 try_client prometheus "$python $here/prometheus.py $MILONGA $WORK/prometheus/usr/bin" prometheus_packages
+try_client user_limits "$python $here/user_limits.py $MILONGA" harness_packages
 try_client topic_commands "$python $here/topic_commands.py $MILONGA" harness_packages
 try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafka-tools $WORK/franz_login/franz_login" \
     kafka_logins_packages
