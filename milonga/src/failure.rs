@@ -292,9 +292,10 @@ impl From<milonga_store::StoreError> for Failure {
         match error {
             StoreError::UnderReplicated(_) => Self::new(FailureKind::Unknown, error),
             _ if error.is_unknown() => Self::new(FailureKind::Unknown, StoreError::UNKNOWN_ADVICE),
-            StoreError::Invalid(_) | StoreError::Denied(_) | StoreError::Keys(_) => {
-                Self::failed(error)
-            }
+            StoreError::Invalid(_)
+            | StoreError::Denied(_)
+            | StoreError::Keys(_)
+            | StoreError::OverLimit(_) => Self::failed(error),
             StoreError::UnknownTopic(_) => Self::not_found(error),
             StoreError::OtherRevision(_) | StoreError::ReusedKey | StoreError::LevelTooLow => {
                 Self::conflict(error)

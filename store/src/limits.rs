@@ -8,6 +8,7 @@ mod topics;
 
 use std::sync::Arc;
 
+use milonga_host::Clock;
 use milonga_host::sync::Mutex;
 use milonga_objects::limits::{
     Account, Charge, Limit, LimitError, LimitUsage, MeteredPool, RECORD_OVERHEAD_BYTES,
@@ -93,6 +94,7 @@ pub struct StoreLimits {
     partitions: MeteredPool,
     leases: MeteredPool,
     lease_holders: LeaseHolders,
+    clock: Clock,
 }
 
 impl StoreLimits {
@@ -112,6 +114,7 @@ impl StoreLimits {
         Self {
             stored: MeteredPool::of_stored_bytes(objects),
             keys: MeteredPool::new(Limit::KeyBytes, log, keys),
+            clock: log.host().clock.clone(),
             lease_holders: Arc::clone(&leases.holders),
             leases: MeteredPool::new(Limit::Leases, log, leases),
             groups: MeteredPool::new(Limit::GroupBytes, log, GroupBytesMeter(views.clone())),
@@ -135,14 +138,21 @@ impl StoreLimits {
         }
     }
 
-    /// Counts a lease for a user, for as long as it exists. Call it before the end of its
-    /// [`Admitted`].
+    /// Counts a lease for a user, for as long as it exists. Call it before the grant, which may
+    /// take place although its caller is cancelled.
     pub fn note_lease(&self, account: Option<&Account>, lease: i64) {
         if let Some(account) = account {
             let mut holders = self.lease_holders.lock();
-            let name = Arc::clone(account.name());
-            holders.entry(name).or_default().insert(lease);
+            let own = holders.entry(Arc::clone(account.name())).or_default();
+            own.insert(lease, self.clock.now());
         }
+    }
+
+    /// True if records of so many bytes would wait for a measurement. Let the earlier writes of the
+    /// connection end before that.
+    pub fn would_delay_records(&self, account: Option<&Account>, bytes: usize) -> bool {
+        let amount = Demand::of_records(1, bytes).stored_bytes;
+        account.is_some_and(|it| self.stored.would_wait(it, amount))
     }
 
     /// Measures what a user has of each thing, and its limits.

@@ -36,8 +36,15 @@ pub struct ConnectionSeat {
 
 struct TakenSeat {
     hold: Hold,
-    /// True once the account of the hold is that of a user.
-    is_user: bool,
+    users: SeatUsers,
+}
+
+/// The users that were admitted on a connection.
+enum SeatUsers {
+    None,
+    One(String),
+    /// As behind a proxy. The hold is that of the last one.
+    Several,
 }
 
 impl ConnectionSeat {
@@ -53,15 +60,20 @@ impl ConnectionSeat {
             pools: pools.clone(),
             taken: Mutex::new(TakenSeat {
                 hold,
-                is_user: false,
+                users: SeatUsers::None,
             }),
         })
     }
 
-    /// The account of the last user that was admitted on the connection, if that has limits.
+    /// The account for the answers of the connection: that of its user, if that has limits. The
+    /// connections with several users share one, so that no user is refused for another's answers.
     pub(crate) fn user(&self) -> Option<Account> {
         let taken = self.taken.lock();
-        taken.hold.account().filter(|_| taken.is_user).cloned()
+        match taken.users {
+            SeatUsers::None => None,
+            SeatUsers::One(_) => taken.hold.account().cloned(),
+            SeatUsers::Several => Some(Account::named("connections with several users")),
+        }
     }
 }
 
@@ -77,11 +89,17 @@ impl Peer {
     /// # Errors
     /// [`LimitError`] if it has all the connections that it may. Refuse the client.
     pub fn assign(&self, rights: &Rights) -> Result<(), LimitError> {
-        let is_user = rights.is_admitted() && rights.user().is_some();
-        if let Some(seat) = self.seat.as_ref().filter(|_| is_user) {
-            let mut taken = seat.taken.lock();
-            taken.hold.transfer(rights.account())?;
-            taken.is_user = true;
+        let user = rights.user().filter(|_| rights.is_admitted());
+        let Some((seat, user)) = self.seat.as_ref().zip(user) else {
+            return Ok(());
+        };
+
+        let mut taken = seat.taken.lock();
+        taken.hold.transfer(rights.account())?;
+        match &taken.users {
+            SeatUsers::None => taken.users = SeatUsers::One(user.to_owned()),
+            SeatUsers::One(first) if first == user => {}
+            SeatUsers::One(_) | SeatUsers::Several => taken.users = SeatUsers::Several,
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use milonga_frontend_server::login::audit::{AuditEvent, describe};
 use milonga_frontend_server::login::{Auditor, Denial};
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Responder, Service};
+use milonga_objects::limits::Limit;
 use milonga_objects::users::{Operation, PolicyChange, Resource, ResourceKind, UsersState};
 use milonga_wire::{
     BatchSlice, Caller, Refusal, Request, StreamAccess, StreamId, UnitRequest, WriteKind,
@@ -96,6 +97,7 @@ fn denial_of(
 ) -> Option<Denial> {
     let stream = match refusal {
         Refusal::NotGranted { stream, .. } => stream,
+        Refusal::OverLimit { .. } => return Some(Denial::of_limit(Limit::StoredBytes)),
         Refusal::OtherStream { .. } | Refusal::WrongRole { .. } => {
             let may_read = caller.readable_streams();
             let is_ruled_out = |it: &&StreamId| match access {

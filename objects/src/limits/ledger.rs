@@ -147,6 +147,16 @@ impl Ledger {
         amount.saturating_add(own.tally.admitted - ended)
     }
 
+    /// The part of [`Ledger::used_by`] that the last measurement may have found as well.
+    pub(super) fn unmeasured_of(&self, user: &str) -> u64 {
+        let own = self
+            .users
+            .get(user)
+            .filter(|_| self.limit != Limit::UpdateBytes);
+        let unmeasured = own.and_then(|it| Some(it.tally.admitted - it.tally.measured?.1.ended));
+        unmeasured.unwrap_or(0)
+    }
+
     pub(super) fn admit(&mut self, user: &Arc<str>, amount: u64, now: Moment) {
         self.all.admitted += amount;
         let own = self.users.entry(Arc::clone(user)).or_default();

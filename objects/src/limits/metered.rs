@@ -74,24 +74,34 @@ impl MeteredPool {
             return Ok(Charge::default());
         };
 
-        let now = self.clock().now();
         match self.judge(account, amount) {
             Judgement::Fits {
                 measured,
                 is_spent: false,
             } => {
-                if now.since(measured) > AGE_MAX {
+                if self.clock().now().since(measured) > AGE_MAX {
                     self.refresh(account, amount);
                 }
             }
             Judgement::Fits { is_spent: true, .. }
             | Judgement::Exceeds { .. }
-            | Judgement::Unknown => {
-                Box::pin(self.await_measurement(account, amount, WAIT_MAX)).await;
-            }
+            | Judgement::Unknown => Box::pin(self.await_certainty(account, amount)).await,
         }
 
         self.admit(account, amount)
+    }
+
+    /// True if [`MeteredPool::take`] would wait for a measurement. Let earlier writes end before
+    /// that, since they would count twice in it.
+    pub fn would_wait(&self, account: &Account, amount: u64) -> bool {
+        let is_known_to_fit = matches!(
+            self.judge(account, amount),
+            Judgement::Fits {
+                is_spent: false,
+                ..
+            }
+        );
+        !is_known_to_fit && account.value(self.0.limit) != LimitValue::Unlimited
     }
 
     /// Checks that a user has room left, for writes that do not pass this process. Waits up to
@@ -160,6 +170,23 @@ impl MeteredPool {
             self.0.log.host().tasks.spawn(async move {
                 let _ = pool.measure(&mut turn, &account, Some(amount), now).await;
             });
+        }
+    }
+
+    /// Measures until the request fits, or is refused by more than writes that may count twice.
+    async fn await_certainty(&self, account: &Account, amount: u64) {
+        let deadline = self.clock().now().plus(WAIT_MAX);
+        loop {
+            let left = deadline.since(self.clock().now());
+            self.await_measurement(account, amount, left).await;
+
+            let Judgement::Exceeds { used, allowed } = self.judge(account, amount) else {
+                return;
+            };
+            let doubtful = self.0.ledger.lock().unmeasured_of(account.name());
+            if used.saturating_sub(doubtful) + amount > allowed || self.clock().now() >= deadline {
+                return;
+            }
         }
     }
 

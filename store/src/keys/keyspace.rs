@@ -64,7 +64,7 @@ pub use self::update::{
     ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, LeaseUpdate, MemberInfo, UpdateEffect,
     has_put,
 };
-pub use self::usage::{CompactedBytes, put_bytes};
+pub use self::usage::CompactedBytes;
 pub use self::version::{KeyContent, KeyVersion};
 
 /// Keys or changes that a snapshot encodes between two requests, in about a millisecond.

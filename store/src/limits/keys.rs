@@ -1,10 +1,11 @@
 //! Measures the keys and the leases of users.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
+use milonga_host::{BoxFuture, Moment};
 use milonga_objects::limits::{Account, DiskRoom, Meter, Room};
 use milonga_objects::users::{Operation, Resource, ResourceKind};
 use milonga_objects::{Objects, OpenError, View};
@@ -14,6 +15,8 @@ use crate::settings::{Configurable, StoreSetting};
 
 /// Keys that are counted between two requests, in about a millisecond.
 const STEP_KEYS: usize = 2 << 10;
+/// Time within which a requested lease exists, or never will.
+const GRANT_MAX: Duration = Duration::from_secs(60);
 
 /// A keyspace that is opened at its first use.
 #[derive(Clone)]
@@ -96,9 +99,9 @@ impl Meter for KeyBytesMeter {
     }
 }
 
-/// The leases of each user. They have no names that a grant could cover, so a front end remembers
-/// the users of those that it has granted, until it stops.
-pub(super) type LeaseHolders = Arc<Mutex<BTreeMap<Arc<str>, BTreeSet<i64>>>>;
+/// The leases of each user, with the times of their requests. They have no names that a grant could
+/// cover, so a front end remembers the users of those that it has granted, until it stops.
+pub(super) type LeaseHolders = Arc<Mutex<BTreeMap<Arc<str>, BTreeMap<i64, Moment>>>>;
 
 pub(super) struct LeaseMeter {
     pub(super) keyspace: KeyspaceView,
@@ -110,9 +113,12 @@ impl Meter for LeaseMeter {
     fn room(&self) -> BoxFuture<'_, Result<Room, OpenError>> {
         Box::pin(async {
             let disks = DiskRoom::measure(self.keyspace.objects.log()).await?;
+            let now = self.keyspace.objects.log().host().clock.now();
             let count = |keyspace: &Keyspace| {
                 self.holders.lock().retain(|_, leases| {
-                    leases.retain(|id| keyspace.lease(*id).is_some());
+                    leases.retain(|id, at| {
+                        keyspace.lease(*id).is_some() || now.since(*at) < GRANT_MAX
+                    });
                     !leases.is_empty()
                 });
                 keyspace.lease_room(disks.table_bytes())
@@ -122,7 +128,10 @@ impl Meter for LeaseMeter {
     }
 
     fn used_by<'a>(&'a self, account: &'a Account) -> BoxFuture<'a, Result<u64, OpenError>> {
-        let count = self.holders.lock().get(account.name()).map(BTreeSet::len);
-        Box::pin(std::future::ready(Ok(count.unwrap_or(0) as u64)))
+        Box::pin(self.keyspace.read(|keyspace| {
+            let holders = self.holders.lock();
+            let own = holders.get(account.name()).into_iter().flatten();
+            own.filter(|(id, _)| keyspace.lease(**id).is_some()).count() as u64
+        }))
     }
 }

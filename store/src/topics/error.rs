@@ -1,7 +1,7 @@
 //! Errors with Kafka's codes. Clients act on the codes alone.
 
 use milonga_client::Unavailable;
-use milonga_objects::limits::LimitError;
+use milonga_objects::limits::{Limit, LimitError};
 use milonga_objects::{DecideError, PlayError, TransactError, UpdateError};
 use milonga_wire::Refusal;
 use serde::{Deserialize, Serialize};
@@ -189,7 +189,13 @@ impl From<KafkaError> for AdminError {
 
 impl From<LimitError> for AdminError {
     fn from(refusal: LimitError) -> Self {
-        KafkaError::PolicyViolation.because(refusal.to_string())
+        // Recent updates fade by themselves, so the client should try again.
+        let error = if refusal.limit == Limit::UpdateBytes {
+            KafkaError::NotWritten
+        } else {
+            KafkaError::PolicyViolation
+        };
+        error.because(refusal.to_string())
     }
 }
 

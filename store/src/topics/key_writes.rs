@@ -131,6 +131,14 @@ impl KeyWrites {
         self.bytes
     }
 
+    /// The bytes that they add to a keyspace, without those of deletions.
+    pub fn put_bytes(&self) -> u64 {
+        let values = self.values.iter();
+        let puts =
+            values.filter_map(|(key, it)| Some(ENTRY_BYTES + key.len() + it.as_ref()?.len()));
+        puts.sum::<usize>() as u64
+    }
+
     /// Adds later writes, which replace those of the same keys.
     pub(crate) fn extend(&mut self, later: Self) {
         for (key, value) in later.values {

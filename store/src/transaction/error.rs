@@ -1,5 +1,6 @@
 //! The reasons why a transaction did not take place, or is not known to have.
 
+use milonga_objects::limits::LimitError;
 use milonga_objects::{DecideError, OpenError, PlayError, TransactError, UpdateError};
 use milonga_wire::FeatureLevel;
 
@@ -48,6 +49,9 @@ pub enum StoreError {
     /// a log unit failed meanwhile. Treat it like an unknown outcome.
     #[error("the records for `{0}` were written with fewer copies than `min.insync.replicas`")]
     UnderReplicated(String),
+    /// It would take its user beyond a limit. Only front ends apply those.
+    #[error(transparent)]
+    OverLimit(#[from] LimitError),
 }
 
 impl StoreError {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::error::{StoreError, shown};
 use crate::keys::check;
 use crate::keys::error::EtcdError;
-use crate::keys::keyspace::{protobuf, put_bytes, receipt_key};
+use crate::keys::keyspace::{Keyspace, protobuf, receipt_key};
 use crate::keys::limits::REQUEST_BYTES_MAX;
 use crate::keys::messages::{
     Compare, CompareResult, CompareTarget, Operand, Operation, RangeRequest, RequestOp, TxnRequest,
@@ -218,7 +218,7 @@ impl StoreTransaction {
     }
 
     /// The most that it adds, for the limits of its user.
-    pub fn demand(&self) -> Demand {
+    pub(super) fn demand(&self, keyspace: &Keyspace) -> Demand {
         let keys = self.key_request();
         let (mut record_count, mut group_bytes) = (0, 0);
         self.visit_steps(&mut |step| match step {
@@ -232,7 +232,7 @@ impl StoreTransaction {
         let changes = !check::is_read_only(&keys) || group_bytes > 0 || self.once.is_some();
         let update = Demand::of_update(keys.encoded_len() + group_bytes as usize);
         Demand {
-            key_bytes: put_bytes(&keys),
+            key_bytes: keyspace.bytes_added_by(&keys),
             group_bytes,
             update_bytes: if changes { update.update_bytes } else { 0 },
             ..Demand::of_records(record_count, self.record_bytes())

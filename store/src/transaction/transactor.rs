@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
+use milonga_objects::limits::Account;
 use milonga_objects::users::Operation::{Read, Write};
 use milonga_objects::users::{Resource, ResourceKind};
 use milonga_objects::{DecideError, Objects, PlayError, Transaction, TransactionBuilder, View};
@@ -23,7 +24,7 @@ use crate::keys::keyspace::{
 };
 use crate::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
 use crate::level::has_transactions;
-use crate::limits::StoreLimits;
+use crate::limits::{Admitted, StoreLimits};
 use crate::settings::{Configurable, StoreSetting};
 use crate::topics::catalog::{Catalog, CatalogUpdate, GroupPartition, object_of};
 use crate::topics::key_writes::KeyWrites;
@@ -102,9 +103,41 @@ impl Transactor {
         &self.objects
     }
 
-    /// The limits of users on its keys and topics. Front ends ask them before a transaction.
+    /// The limits of users on its keys and topics.
     pub fn limits(&self) -> &StoreLimits {
         &self.limits
+    }
+
+    /// Applies the limits of a user to a transaction. Keep the result until that has ended.
+    ///
+    /// # Errors
+    /// [`StoreError::OverLimit`], unless the transaction repeats one that has taken place; or
+    /// [`StoreError::Open`].
+    pub async fn admit(
+        &self,
+        transaction: &StoreTransaction,
+        account: Option<&Account>,
+    ) -> Result<Admitted, StoreError> {
+        if account.is_none() {
+            return Ok(Admitted::default());
+        }
+
+        let view = Box::pin(self.keyspace()).await?;
+        let demand = || view.read_stale(|keyspace| transaction.demand(keyspace));
+        let refusal = match self.limits.admit(account, demand).await {
+            Ok(admitted) => return Ok(admitted),
+            Err(refusal) => refusal,
+        };
+
+        let is_repeated = |it: &Keyspace| {
+            transaction
+                .once
+                .is_some_and(|key| it.receipt(&key).is_some())
+        };
+        if Box::pin(view.read(is_repeated)).await? {
+            return Ok(Admitted::default());
+        }
+        Err(refusal.into())
     }
 
     /// Opens the keyspace, and creates it if there is none.

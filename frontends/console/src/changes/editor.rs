@@ -183,10 +183,8 @@ async fn write_key(objects: &Objects, change: KeyChange, rights: &Rights) -> Cha
     }
 
     let transactor = Transactor::new(objects, &name, TransactorLifetime::Program);
-    let (limits, account) = (transactor.limits(), rights.account());
-    let _admitted = limits
-        .admit(account.as_ref(), || transaction.demand())
-        .await?;
+    let account = rights.account();
+    let _admitted = transactor.admit(&transaction, account.as_ref()).await?;
     let outcome = transactor
         .transact(&transaction, &|action, it| rights.allows(action, it))
         .await?;

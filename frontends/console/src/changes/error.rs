@@ -70,6 +70,7 @@ impl From<StoreError> for ChangeError {
         match error {
             _ if error.is_unknown() => Self::Unknown,
             StoreError::UnderReplicated(_) => Self::Unknown,
+            StoreError::OverLimit(refusal) => refusal.into(),
             StoreError::Denied(action) => Self::Denied(action),
             StoreError::UnknownTopic(_) => Self::NotFound("topic"),
             StoreError::Invalid(_)

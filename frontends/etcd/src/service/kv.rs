@@ -6,7 +6,7 @@ use milonga_host::BoxFuture;
 use milonga_store::keys::check;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{
-    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts, put_bytes,
+    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
 };
 use milonga_store::limits::{Demand, StoreLimits};
 use milonga_store::transaction::steps::{names_offset, names_step};
@@ -210,7 +210,10 @@ impl Keys {
             self.quota.check().await?;
         }
         let demand = || Demand {
-            key_bytes: put_bytes(&request),
+            key_bytes: self
+                .replica
+                .view()
+                .read_stale(|it| it.bytes_added_by(&request)),
             ..Demand::of_update(request.encoded_len())
         };
         let _admitted = self.limits().admit(access.account(), demand).await?;

@@ -140,11 +140,11 @@ impl Leases {
             chosen => chosen,
         };
         let ttl = request.ttl.max(TTL_MIN);
+        self.limits.note_lease(access.account(), lease);
         let (revision, _) = self
             .replica
             .update(&KeyspaceUpdate::Grant { lease, ttl })
             .await?;
-        self.limits.note_lease(access.account(), lease);
 
         Ok(LeaseResponse {
             header: Some(self.replica.header(revision)),

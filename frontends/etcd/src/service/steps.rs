@@ -61,10 +61,8 @@ impl StepRunner {
                 .await
                 .or(Err(EtcdError::RateExceeded))?;
         }
-        let limits = self.transactor.limits();
-        let _admitted = limits
-            .admit(access.account(), || transaction.demand())
-            .await?;
+        let admitted = self.transactor.admit(&transaction, access.account()).await;
+        let _admitted = admitted.map_err(etcd_error)?;
 
         // The keys of a lease are checked only now.
         let traced = admission.rights().map(Rights::traced);
@@ -98,6 +96,7 @@ impl StepRunner {
 fn etcd_error(error: StoreError) -> EtcdError {
     match error {
         StoreError::Keys(error) => error,
+        StoreError::OverLimit(refusal) => refusal.into(),
         StoreError::Invalid(why) => EtcdError::InvalidStep(why),
         StoreError::Denied(_) => EtcdError::DeniedStep(error.to_string()),
         StoreError::UnknownTopic(_)

@@ -13,7 +13,7 @@ use milonga_frontend_server::request_memory::BodyError;
 use milonga_frontend_server::roles::RefusedClient;
 use milonga_frontend_server::write_rates::RateExceeded;
 use milonga_objects::cursors::Cursor;
-use milonga_objects::limits::{Limit, LimitError, PoolError};
+use milonga_objects::limits::{LimitError, PoolError};
 use milonga_objects::{DecideError, PlayError, UpdateError};
 use milonga_store::{EtcdError, StoreError};
 use milonga_wire::{Position, ServerName};
@@ -83,6 +83,10 @@ pub(crate) enum ApiError {
     Limit(#[from] LimitError),
     #[error(transparent)]
     Pool(#[from] PoolError),
+    #[error(
+        "the stream's name cannot be registered, so its bytes would count for no user; use a name of at most 255 bytes, try again, or ask an admin for a grant on exactly this name"
+    )]
+    UnnamedStream,
 }
 
 impl ApiError {
@@ -97,10 +101,9 @@ impl ApiError {
             Self::Request(_) | Self::Body(BodyError::Incomplete) => StatusCode::BAD_REQUEST,
             Self::Http(status, _) => *status,
             Self::LoginRequired => StatusCode::UNAUTHORIZED,
-            Self::Limit(refusal) if is_lasting(refusal.limit) => StatusCode::INSUFFICIENT_STORAGE,
+            Self::Limit(refusal) => status_of_limit(refusal),
             Self::TooManyLogins
             | Self::Rate(_)
-            | Self::Limit(_)
             | Self::Pool(_)
             | Self::Body(BodyError::Limit(_)) => StatusCode::TOO_MANY_REQUESTS,
             Self::Login(error) => match &**error {
@@ -115,9 +118,9 @@ impl ApiError {
             | Self::PlainSecret
             | Self::Reserved(_) => StatusCode::FORBIDDEN,
             Self::Body(BodyError::Busy) | Self::Unreadable(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Self::CursorMoved(_) | Self::CursorPosition(StartPositionError::BeyondEnd { .. }) => {
-                StatusCode::CONFLICT
-            }
+            Self::UnnamedStream
+            | Self::CursorMoved(_)
+            | Self::CursorPosition(StartPositionError::BeyondEnd { .. }) => StatusCode::CONFLICT,
             Self::Log(why) | Self::CursorPosition(StartPositionError::Unavailable(why)) => {
                 status_of(why)
             }
@@ -167,9 +170,13 @@ pub(crate) fn cursor_json(cursor: Cursor) -> Value {
     json!({"position": cursor.position, "version": cursor.version})
 }
 
-/// True if the user has to delete something, and false if a later attempt may succeed.
-fn is_lasting(limit: Limit) -> bool {
-    !limit.is_per_front_end()
+/// After 507 the user has to delete something, and after 429 a later attempt may succeed.
+fn status_of_limit(refusal: &LimitError) -> StatusCode {
+    if refusal.limit.is_per_front_end() {
+        StatusCode::TOO_MANY_REQUESTS
+    } else {
+        StatusCode::INSUFFICIENT_STORAGE
+    }
 }
 
 fn status_of(why: &Unavailable) -> StatusCode {
@@ -233,6 +240,7 @@ fn status_of_transaction(error: &StoreError) -> StatusCode {
         StoreError::ReusedKey | StoreError::OtherRevision(_) | StoreError::LevelTooLow => {
             StatusCode::CONFLICT
         }
+        StoreError::OverLimit(refusal) => status_of_limit(refusal),
         StoreError::Write(error) => status_of_update(error),
         StoreError::UnderReplicated(_) => StatusCode::GATEWAY_TIMEOUT,
     }

@@ -99,6 +99,22 @@ impl ClientAccess {
         self.require_record(Operation::Write, streams).await
     }
 
+    /// True if the bytes of `streams` count for the client's user. Those of an id count only if its
+    /// name is registered or in a grant, or the user may write all streams.
+    pub(super) fn are_countable(&self, streams: &[StreamId]) -> bool {
+        let mut unnamed = streams
+            .iter()
+            .filter(|it| !self.api.names.has(**it))
+            .peekable();
+        if unnamed.peek().is_none() || self.rights.allows(Operation::Write, ALL_STREAMS) {
+            return true;
+        }
+
+        let mut granted = StreamOwners::default();
+        granted.add_granted_names(self.rights.policy(), self.rights.user().unwrap_or_default());
+        unnamed.all(|it| !granted.lacks_name(*it))
+    }
+
     /// Requires the right to a cursor. For a user that is a group. The stream that it keeps must be
     /// readable; `named` may be its name. Returns false if the user would create the cursor.
     pub(super) async fn require_cursor(

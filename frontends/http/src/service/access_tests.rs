@@ -444,7 +444,7 @@ async fn the_cache_of_names_is_bounded() {
         .api
         .names
         .insert((0..=100_000).map(|it| (id(it), String::new())));
-    json_of(fixture.ask("writer", "POST /v1/log?stream=a x").await).await;
+    json_of(fixture.ask("wide", "POST /v1/log?stream=a x").await).await;
 
     assert!(!fixture.api.names.has(id(100_000)));
     assert!(!fixture.api.names.has(StreamId::of_name("a")));
@@ -615,4 +615,36 @@ async fn a_user_stops_at_each_limit_and_sees_why_while_another_goes_on() {
             "{usage}"
         );
     }
+}
+
+/// Regression: the bytes of a stream whose name the layout servers refuse counted for no user.
+#[tokio::test(start_paused = true)]
+async fn a_user_with_limits_appends_only_where_that_is_counted() {
+    let it = Fixture::new().await;
+    let append = format!("POST /v1/log?stream=a{} x", "%C3%A9".repeat(128));
+
+    assert_eq!(it.ask("writer", &append).await.status(), 409);
+    assert_eq!(it.ask("wide", &append).await.status(), 200);
+}
+
+/// A refusal would tell the client that its first attempt has not taken place.
+#[tokio::test(start_paused = true)]
+async fn a_repeated_transaction_gets_its_answer_at_the_limit() {
+    let it = Fixture::new().await;
+    let values = [(Limit::KeyBytes, Some(LimitValue::Amount(1_500)))];
+    it.change(PolicyChange::SetLimits(None, values.into()))
+        .await;
+    let put = serde_json::json!({"then": [{"put": {"key": "a", "value": "v".repeat(1_000)}}]});
+
+    let mut statuses = vec![];
+    for key in ["first", "first", "second"] {
+        let request = Request::post("/v1/txn")
+            .extension(Arc::new(Peer::LOCAL))
+            .header(header::AUTHORIZATION, basic("writer", "right"))
+            .header("idempotency-key", key);
+        let request = request.body(Body::from(put.to_string())).unwrap();
+        statuses.push(it.routes.clone().oneshot(request).await.unwrap().status());
+    }
+
+    assert_eq!(statuses, [200, 200, 507]);
 }

@@ -47,6 +47,9 @@ pub(super) async fn append(
     let demand = || Demand::of_records(records.len(), bytes);
     let _admitted = limits.admit(account, demand).await?;
     api.name_streams(account, &request.stream_texts).await?;
+    if account.is_some() && !access.are_countable(&request.streams) {
+        return Err(ApiError::UnnamedStream);
+    }
 
     match api.log.producer(&request.streams).append(&records).await {
         Ok(positions) => Ok(Json(json!({

@@ -46,10 +46,8 @@ pub(super) async fn transact(
     }
 
     api.rates.admit(&rights, transaction.record_bytes()).await?;
-    let limits = api.transactor.limits();
-    let _admitted = limits
-        .admit(account.as_ref(), || transaction.demand())
-        .await?;
+    let admitted = api.transactor.admit(&transaction, account.as_ref()).await;
+    let _admitted = admitted.map_err(Box::new)?;
 
     // The keys of a lease are checked only now.
     let rights = rights.traced();

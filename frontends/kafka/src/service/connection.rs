@@ -15,12 +15,12 @@ use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::clock::DeadlineElapsed;
 use milonga_host::{BoxFuture, Clock};
 use milonga_objects::PlayError;
-use milonga_objects::limits::{Hold, PoolError};
+use milonga_objects::limits::PoolError;
 use milonga_store::topics::codec::Malformed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use self::failover::FailoverNotice;
-use self::frames::RequestFrames;
+use self::frames::{REQUEST_BYTES_MAX, RequestFrames};
 use self::login::ConnectionLogin;
 use crate::protocol::messages::cluster::{ApiVersionsRequest, ClientLibrary};
 use crate::protocol::messages::records::ProduceRequest;
@@ -34,12 +34,6 @@ use crate::service::services::Services;
 use crate::service::user_quotas::Direction;
 use crate::state::retries::ConnectionSequences;
 
-/// Bytes of the largest request.
-const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Bytes of the largest `Produce` request, as in Kafka: some clients fill that by default.
-const WRITE_BYTES_MAX: usize = 100 << 20;
-/// Bytes of the largest request during a login. Bearer tokens have a few kilobytes.
-const LOGIN_BYTES_MAX: usize = 64 << 10;
 /// Longest wait of a request for a quota. Clients give up after 30 seconds.
 const QUOTA_WAIT_MAX: Duration = Duration::from_secs(25);
 /// Requests of one connection, and their bytes, that are written at the same time.
@@ -143,7 +137,7 @@ async fn serve_frames(
     loop {
         frames
             .get_mut()
-            .set_limits(request_bytes_max(&login), login.account.clone());
+            .set_sender(login.sender_kind(), login.account.clone());
         let frame = tokio::select! {
             biased;
             () = failover.until_due() => return Err(ConnectionError::Failover),
@@ -209,6 +203,9 @@ async fn serve_frames(
             is_librdkafka: library == Some(ClientLibrary::Librdkafka),
         };
 
+        if !may_overlap_writes(services, &login, &request) {
+            writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
+        }
         if header.api == ApiKey::Produce {
             // All its batches are queued behind those of earlier requests when this returns.
             let wait = services.user_quotas.charge_write(&access, client, bytes);
@@ -223,7 +220,6 @@ async fn serve_frames(
             continue;
         }
 
-        writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
         let answer = tokio::select! {
             biased;
             answer = requests::answer(context, &request) => answer?,
@@ -234,6 +230,17 @@ async fn serve_frames(
         drop((request, memory));
         send_if_current(services, &login, &mut writer, answer).await?;
     }
+}
+
+/// True if a request may begin while earlier writes are in progress. Those would count twice in a
+/// measurement of the user's bytes.
+fn may_overlap_writes(
+    services: &Services,
+    login: &ConnectionLogin<'_>,
+    next: &RequestFrame,
+) -> bool {
+    let account = login.account.as_ref();
+    next.header.api == ApiKey::Produce && !services.limits.would_delay_records(account, next.bytes)
 }
 
 /// True if the `period` in which a connection began still lasts. Its request may have waited in the
@@ -278,12 +285,13 @@ async fn send_if_current(
         .check_current()
         .map_err(|_| ConnectionError::Outage)?;
 
-    // A fetch has counted its batches before it read them.
-    let counted = memory.as_ref().map_or(0, Hold::amount) as usize;
-    let rest = response.rest.remaining().saturating_sub(counted);
-    let _rest = services
-        .response_budget
-        .take(login.account.as_ref(), rest)?;
+    let (budget, account) = (&services.response_budget, login.account.as_ref());
+    let bytes = response.rest.remaining();
+    let _counted = match &memory {
+        // A fetch has left out the batches that did not fit.
+        Some(batches) => budget.force(account, bytes.saturating_sub(batches.amount() as usize)),
+        None => budget.take(account, bytes)?,
+    };
     send(namespace.clock(), writer, response).await
 }
 
@@ -364,17 +372,6 @@ async fn await_quota(
 
     clock.sleep(pause).await;
     Ok(services.logins.rights(&login.client).await?.into())
-}
-
-/// The size limit of the next request.
-fn request_bytes_max(login: &ConnectionLogin<'_>) -> usize {
-    if login.is_due() {
-        LOGIN_BYTES_MAX
-    } else if login.is_producer {
-        WRITE_BYTES_MAX
-    } else {
-        REQUEST_BYTES_MAX
-    }
 }
 
 /// Sends the response to a write, if it has one.

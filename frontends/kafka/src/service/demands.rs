@@ -12,6 +12,7 @@ use milonga_store::topics::consumer_group::JOINING;
 use milonga_store::topics::error::KafkaError;
 
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
+use crate::protocol::messages::groups::{JoinGroupRequest, SyncGroupRequest};
 use crate::protocol::messages::offsets::OffsetCommitRequest;
 use crate::protocol::messages::share_groups::{
     AlterShareOffsetsRequest, ShareGroupHeartbeatRequest,
@@ -26,12 +27,18 @@ pub(crate) fn demand_of(frame: &RequestFrame, namespace: &Namespace) -> Result<D
         group_bytes,
         ..update
     };
-    let adding_itself = adding(ENTRY_BYTES + frame.bytes as u64);
-    let sharing = |group: &str, topics: &mut dyn Iterator<Item = &str>| {
+    let bytes = frame.bytes as u64;
+    let adding_itself = adding(ENTRY_BYTES + bytes);
+    // Members fail if they are refused, so those that only join again must not be.
+    let joining = |group: &str, member: &str| {
+        let known = namespace.read_stale(|it| it.member_bytes(group, member));
+        known.map_or(adding_itself, |it| adding(bytes.saturating_sub(it)))
+    };
+    let sharing = |base: Demand, group: &str, topics: &mut dyn Iterator<Item = &str>| {
         let partitions = namespace.read_stale(|it| it.partitions_added_by(group, topics));
         Demand {
             partitions,
-            ..adding(adding_itself.group_bytes + partitions * ENTRY_BYTES)
+            ..adding(base.group_bytes + partitions * ENTRY_BYTES)
         }
     };
 
@@ -40,33 +47,39 @@ pub(crate) fn demand_of(frame: &RequestFrame, namespace: &Namespace) -> Result<D
             let request = frame.decode()?;
             adding(namespace.read_stale(|catalog| bytes_added_by(&request, catalog)))
         }
-        ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::TxnOffsetCommit => adding_itself,
+        ApiKey::TxnOffsetCommit => adding_itself,
+        ApiKey::JoinGroup => {
+            let it: JoinGroupRequest = frame.decode()?;
+            joining(&it.group_id, &it.member_id)
+        }
+        ApiKey::SyncGroup => {
+            let group = frame.decode::<SyncGroupRequest>()?.group_id;
+            let replaced = namespace.read_stale(|it| it.assignment_bytes(&group));
+            adding(bytes.saturating_sub(ENTRY_BYTES + replaced))
+        }
         ApiKey::ConsumerGroupHeartbeat => {
             let it: ConsumerGroupHeartbeatRequest = frame.decode()?;
             let subscribes =
                 it.subscribed_topic_names.is_some() || it.subscribed_topic_regex.is_some();
             if it.member_epoch == JOINING || (it.member_epoch > JOINING && subscribes) {
-                adding_itself
+                joining(&it.group_id, &it.member_id)
             } else {
                 Demand::default()
             }
         }
         ApiKey::ShareGroupHeartbeat => {
             let it: ShareGroupHeartbeatRequest = frame.decode()?;
-            match it
-                .subscribed_topic_names
-                .filter(|_| it.member_epoch >= JOINING)
-            {
-                Some(topics) => sharing(&it.group_id, &mut topics.iter().map(String::as_str)),
-                None => Demand::default(),
-            }
+            let topics = it.subscribed_topic_names.as_ref();
+            let topics = topics.filter(|_| it.member_epoch >= JOINING);
+            topics.map_or(Demand::default(), |topics| {
+                let member = joining(&it.group_id, &it.member_id);
+                sharing(member, &it.group_id, &mut topics.iter().map(String::as_str))
+            })
         }
         ApiKey::AlterShareGroupOffsets => {
             let it: AlterShareOffsetsRequest = frame.decode()?;
-            sharing(
-                &it.group_id,
-                &mut it.topics.iter().map(|it| it.name.as_str()),
-            )
+            let mut topics = it.topics.iter().map(|it| it.name.as_str());
+            sharing(adding_itself, &it.group_id, &mut topics)
         }
         ApiKey::InitProducerId => {
             let id = frame.decode::<InitProducerIdRequest>()?.transactional_id;

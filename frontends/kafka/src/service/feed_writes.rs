@@ -5,7 +5,7 @@ use milonga_objects::users::Resource;
 use milonga_objects::{Transaction, View};
 use milonga_store::StoreError;
 use milonga_store::keys::keyspace::Keyspace;
-use milonga_store::limits::Demand;
+use milonga_store::limits::{Demand, StoreLimits};
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch::{BatchHeader, BatchRules};
 use milonga_store::topics::error::{AdminError, KafkaError};
@@ -18,7 +18,6 @@ use milonga_store::transaction::Transactor;
 use milonga_wire::Position;
 
 use crate::service::access::Access;
-use crate::service::requests::context::RequestContext;
 
 /// A batch that a producer has sent to a change feed.
 pub(crate) struct FeedBatch<'a> {
@@ -33,10 +32,11 @@ pub(crate) struct FeedBatch<'a> {
 
 /// Writes the keys of a batch, or adds them to its transaction. A retry changes nothing.
 pub(crate) async fn write_batch(
-    context: RequestContext<'_>,
+    namespace: &Namespace,
+    limits: &StoreLimits,
+    access: &Access,
     sent: FeedBatch<'_>,
 ) -> Result<(), AdminError> {
-    let (namespace, access) = (&*context.services.namespace, context.access);
     let name = &sent.partition.topic;
     let topic = namespace.current_topic(name).await?;
     if topic.created != sent.partition.created {
@@ -70,7 +70,7 @@ pub(crate) async fn write_batch(
 
     let bytes: usize = all.iter().map(KeyWrites::bytes).sum();
     let demand = Demand {
-        key_bytes: bytes as u64,
+        key_bytes: all.iter().map(KeyWrites::put_bytes).sum(),
         group_bytes: if header.is_transactional() {
             bytes as u64
         } else {
@@ -78,7 +78,7 @@ pub(crate) async fn write_batch(
         },
         ..Demand::of_update(bytes)
     };
-    let _admitted = context.admit(demand).await?;
+    let _admitted = limits.admit(access.account().as_ref(), || demand).await?;
 
     if !header.is_transactional() {
         return write_at_once(namespace, &keyspace, sequence, &all).await;
@@ -195,6 +195,7 @@ fn explain(error: &KeyWriteError) -> AdminError {
 fn refusal(error: StoreError) -> AdminError {
     let code = match error {
         StoreError::Write(error) => return KafkaError::from(error).into(),
+        StoreError::OverLimit(refusal) => return refusal.into(),
         StoreError::Open(_) | StoreError::Unavailable(_) => KafkaError::NotWritten,
         StoreError::UnderReplicated(_) => KafkaError::NotEnoughReplicasAfterAppend,
         StoreError::Denied(_) => KafkaError::TopicForbidden,

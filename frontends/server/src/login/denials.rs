@@ -49,7 +49,7 @@ impl Denial {
     }
 
     /// The refusal of a request that would exceed a limit.
-    pub(super) fn of_limit(limit: Limit) -> Self {
+    pub fn of_limit(limit: Limit) -> Self {
         Self {
             does: "exceed",
             kind: LIMIT_KIND,

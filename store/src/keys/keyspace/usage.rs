@@ -7,21 +7,6 @@ use bytes::Bytes;
 use super::{KeyVersion, Keyspace, existing};
 use crate::keys::messages::{Operation, TxnRequest};
 
-/// The bytes that the puts of a transaction add to the keyspace, in the branch that adds more.
-pub fn put_bytes(request: &TxnRequest) -> u64 {
-    let branches = [&request.success, &request.failure].map(|branch| {
-        let added = branch.iter().map(|operation| match &operation.request {
-            Some(Operation::Put(put)) => {
-                (size_of::<KeyVersion>() + put.key.len() + put.value.len()) as u64
-            }
-            Some(Operation::Txn(nested)) => put_bytes(nested),
-            Some(Operation::Range(_) | Operation::DeleteRange(_)) | None => 0,
-        });
-        added.sum::<u64>()
-    });
-    branches[0].max(branches[1])
-}
-
 /// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over
 /// those changes, so the result is kept.
 #[derive(Debug, Default)]
@@ -57,6 +42,24 @@ impl CompactedBytes {
 }
 
 impl Keyspace {
+    /// The bytes that the puts of a transaction add, in the branch that adds more. A put that keeps
+    /// the value of its key stores that once more.
+    pub fn bytes_added_by(&self, request: &TxnRequest) -> u64 {
+        let branches = [&request.success, &request.failure].map(|branch| {
+            let added = branch.iter().map(|operation| match &operation.request {
+                Some(Operation::Put(put)) => {
+                    let kept = put.ignore_value.then(|| self.newest(&put.key)).flatten();
+                    let value_bytes = kept.map_or(put.value.len(), KeyVersion::value_len);
+                    (size_of::<KeyVersion>() + put.key.len() + value_bytes) as u64
+                }
+                Some(Operation::Txn(nested)) => self.bytes_added_by(nested),
+                Some(Operation::Range(_) | Operation::DeleteRange(_)) | None => 0,
+            });
+            added.sum::<u64>()
+        });
+        branches[0].max(branches[1])
+    }
+
     /// Looks at `count` keys from `start` on, and sums the bytes of the chosen ones. Also returns
     /// the next key, if there is one.
     pub(crate) fn count_bytes(

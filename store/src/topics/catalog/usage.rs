@@ -58,6 +58,40 @@ impl Catalog {
         added.sum::<u64>() + saved.map_or(ENTRY_BYTES + group.len() as u64, |_| 0)
     }
 
+    /// The bytes that count for a member, and which its next request to join or subscribe
+    /// replaces; `None` if the group has no such member. Only for a classic one are they exact.
+    pub fn member_bytes(&self, group: &str, member: &str) -> Option<u64> {
+        if let Ok(shared) = self.shares.find(group) {
+            let count = shared.members.len() as u64;
+            return shared
+                .members
+                .contains_key(member)
+                .then(|| ENTRY_BYTES.max(shared.bytes() as u64 / count));
+        }
+
+        let saved = self.groups.get(group)?;
+        if let Some(members) = saved.consumers.as_ref().map(|it| &it.members) {
+            let average = || saved.consumer_bytes as u64 / members.len() as u64;
+            return members
+                .contains_key(member)
+                .then(|| ENTRY_BYTES + average());
+        }
+        let mut members = saved.generation.members.iter();
+        members.find(|it| it.id == member).map(bytes_of_member)
+    }
+
+    /// The bytes that count for the assignments of a classic group, which the next ones replace.
+    pub fn assignment_bytes(&self, group: &str) -> u64 {
+        let members = self
+            .groups
+            .get(group)
+            .into_iter()
+            .flat_map(|it| &it.generation.members);
+        members
+            .map(|it| ENTRY_BYTES + it.assignment.len() as u64)
+            .sum()
+    }
+
     /// The partitions that a share group gets if it begins to read these topics.
     pub fn partitions_added_by<'a>(
         &self,

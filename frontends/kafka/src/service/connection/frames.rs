@@ -19,6 +19,14 @@ use milonga_objects::limits::{Account, Hold, LivePool};
 use tokio::io::AsyncRead;
 use tokio_util::codec::{Decoder, FramedRead};
 
+/// Bytes of the largest request.
+pub(super) const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// Bytes of the largest `Produce` request, as in Kafka: some clients fill that by default.
+const WRITE_BYTES_MAX: usize = 100 << 20;
+/// Bytes of the largest request during a login. Bearer tokens have a few kilobytes.
+const LOGIN_BYTES_MAX: usize = 64 << 10;
+/// Bytes of the largest request whose buffer a connection keeps for the next one.
+const KEPT_BYTES_MAX: usize = 64 << 10;
 /// Room that is reserved for the rest of a request, for each byte of it that has arrived.
 const BUFFER_GROWTH: usize = 16;
 /// Time for the rest of a request that holds memory. Clients give up after 30 seconds.
@@ -26,6 +34,16 @@ const RECEIVE_MAX: Duration = Duration::from_secs(60);
 
 /// A request, and its share of the memory. Keep that until it is answered.
 pub(super) type ReceivedFrame = (Bytes, Option<Hold>);
+
+/// The clients that have different limits on the size of a request.
+#[derive(Clone, Copy)]
+pub(super) enum SenderKind {
+    /// It has not logged in yet.
+    Stranger,
+    /// It may write no records.
+    Reader,
+    Producer,
+}
 
 /// The requests of one connection.
 pub(super) struct RequestFrames<'a> {
@@ -59,9 +77,15 @@ impl<'a> RequestFrames<'a> {
         }
     }
 
-    /// Sets the size limit of further requests, and the user that they count for.
-    pub(super) fn set_limits(&mut self, bytes_max: usize, account: Option<Account>) {
-        self.frames.decoder_mut().bytes_max = bytes_max;
+    /// Sets the sender of further requests, and the user that they count for.
+    pub(super) fn set_sender(&mut self, kind: SenderKind, account: Option<Account>) {
+        let decoder = self.frames.decoder_mut();
+        (decoder.bytes_max, decoder.uncounted_bytes_max) = match kind {
+            // It has no limit in the shared memory, so it must get none of that.
+            SenderKind::Stranger => (LOGIN_BYTES_MAX, LOGIN_BYTES_MAX),
+            SenderKind::Reader => (REQUEST_BYTES_MAX, SMALL_BYTES),
+            SenderKind::Producer => (WRITE_BYTES_MAX, SMALL_BYTES),
+        };
         self.account = account;
     }
 
@@ -115,6 +139,7 @@ impl Stream for RequestFrames<'_> {
 #[derive(Default)]
 struct FrameDecoder {
     bytes_max: usize,
+    uncounted_bytes_max: usize,
     /// True once the start of the present request was reported.
     is_reported: bool,
 }
@@ -142,7 +167,7 @@ impl Decoder for FrameDecoder {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
 
-        if length.min(rest.len()) > SMALL_BYTES && !self.is_reported {
+        if length.min(rest.len()) > self.uncounted_bytes_max && !self.is_reported {
             self.is_reported = true;
             return Ok(Some(DecodedPart::LargeStart(length)));
         }
@@ -151,7 +176,13 @@ impl Decoder for FrameDecoder {
         if missing == 0 {
             self.is_reported = false;
             received.advance(size_of::<u32>());
-            return Ok(Some(DecodedPart::Frame(received.split_to(length).freeze())));
+            let frame = received.split_to(length).freeze();
+            if length > KEPT_BYTES_MAX {
+                // The rest of the buffer would keep all of it allocated while the client is idle.
+                *received = BytesMut::from(&received[..]);
+                received.reserve(SMALL_BYTES);
+            }
+            return Ok(Some(DecodedPart::Frame(frame)));
         }
         if received.len() == received.capacity() {
             let uncounted_max = if self.is_reported {

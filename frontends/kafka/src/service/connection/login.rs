@@ -18,6 +18,7 @@ use milonga_store::topics::catalog::BrokerListener;
 use milonga_store::topics::error::KafkaError;
 
 use super::ConnectionError;
+use super::frames::SenderKind;
 use super::sasl::{SaslFailure, SaslProgress, SaslStep, require_user};
 use crate::protocol::messages::security::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
@@ -51,7 +52,7 @@ pub(super) struct ConnectionLogin<'a> {
     pub(super) may_send_secrets: bool,
     pub(super) listener: &'a BrokerListener,
     /// True once the client was seen to have a right to write.
-    pub(super) is_producer: bool,
+    is_producer: bool,
     standing: watch::Sender<Standing>,
     exchange: Option<SaslExchange>,
     /// The mechanism of the last login, and the end of its session.
@@ -125,6 +126,16 @@ impl<'a> ConnectionLogin<'a> {
     /// True while the client has to begin or finish a login.
     pub(super) fn is_due(&self) -> bool {
         matches!(*self.standing.borrow(), Standing::LogsInBy(_))
+    }
+
+    pub(super) fn sender_kind(&self) -> SenderKind {
+        if self.is_due() {
+            SenderKind::Stranger
+        } else if self.is_producer {
+            SenderKind::Producer
+        } else {
+            SenderKind::Reader
+        }
     }
 
     pub(super) fn expects_bare_message(&self) -> bool {

@@ -184,6 +184,7 @@ async fn read_partitions(
                 break found;
             }
             if is_failed || left.is_zero() {
+                *memory = Some(services.response_budget.force(account.as_ref(), 0));
                 break without_batches(found);
             }
         }

@@ -318,7 +318,13 @@ async fn write(
                 .ok_or(KafkaError::NotWritten)?,
         };
         // Waiting here keeps the batches of a connection in order.
-        Box::pin(write_batch(context, sent)).await?;
+        Box::pin(write_batch(
+            &services.namespace,
+            &services.limits,
+            context.access,
+            sent,
+        ))
+        .await?;
         // The records get no offsets, but Kafka Streams would log a warning for each -1.
         let offset = known_offset(partition.view.read_stale(|it| it.bounds().1));
         return Ok(PendingBatch {

@@ -132,3 +132,14 @@ async fn large_requests_of_one_user_leave_memory_to_another() {
     it.succeed("stranger", "kv/put", put("z", 10)).await;
     it.succeed("writer", "kv/put", put("a", 20_000)).await;
 }
+
+/// Regression: such puts have a few bytes each, and took the whole quota between two measurements.
+#[tokio::test(start_paused = true)]
+async fn a_put_that_keeps_its_value_counts_with_that_value() {
+    let it = GuardedCluster::new().await;
+    it.limit(Limit::KeyBytes, 35_000).await;
+    it.succeed("stranger", "kv/put", put("z", 10_000)).await;
+    let again = json!({"key": base64("z"), "ignore_value": true});
+
+    assert_eq!(it.count_until(Limit::KeyBytes, "kv/put", again).await, 2);
+}

@@ -33,15 +33,19 @@ impl TwoTeams {
         Self { bench, ann, bob }
     }
 
-    /// Gives both the same amount.
     async fn with(limit: Limit, amount: u64) -> Self {
         let mut teams = Self::new().await;
-        let values = [(limit, Some(LimitValue::Amount(amount)))];
-        let set = PolicyChange::SetLimits(None, values.into());
-        teams.bench.change(set).await;
-        teams.bench.front.services.logins.policy().await.unwrap();
+        teams.set(limit, amount).await;
         teams.ann = teams.bench.connect("ann").await;
         teams
+    }
+
+    /// Gives both the same amount.
+    async fn set(&self, limit: Limit, amount: u64) {
+        let values = [(limit, Some(LimitValue::Amount(amount)))];
+        let set = PolicyChange::SetLimits(None, values.into());
+        self.bench.change(set).await;
+        self.bench.front.services.logins.policy().await.unwrap();
     }
 
     async fn check_bob_goes_on(&mut self) {
@@ -284,4 +288,38 @@ async fn a_user_that_reads_no_response_gets_no_further_records() {
     assert!(has_records(&mut teams.bob, "bob").await);
     drop(stalled);
     assert!(has_records(&mut teams.ann, "ann").await);
+}
+
+/// Regression: the next rebalance ended all consumers of a user whose share had shrunk.
+#[tokio::test(start_paused = true)]
+async fn a_member_joins_again_although_its_user_is_beyond_the_limit() {
+    let mut teams = TwoTeams::new().await;
+    let join = |member: &str| ConsumerGroupHeartbeatRequest {
+        group_id: "ann".to_owned(),
+        member_id: member.to_owned(),
+        rebalance_timeout_ms: 10_000,
+        subscribed_topic_names: Some(vec!["ann".to_owned()]),
+        topic_partitions: Some(vec![]),
+        ..Default::default()
+    };
+    assert_eq!(send(&mut teams.ann, join("old")).await.error_code, 0);
+
+    teams.set(Limit::GroupBytes, 1).await;
+
+    assert_eq!(send(&mut teams.ann, join("old")).await.error_code, 0);
+    assert_eq!(send(&mut teams.ann, join("new")).await.error_code, 81);
+}
+
+/// KAFKA-93. Regression: a thousand such connections held up all large writes.
+#[tokio::test(start_paused = true)]
+async fn a_client_without_a_login_gets_none_of_the_shared_memory() {
+    let bench = LoginBench::new().await;
+    let memory = &bench.front.services.request_memory;
+    let mut stranger = connection_to(&bench.front);
+
+    stranger.write_u32(60_000).await.unwrap();
+    stranger.write_all(&vec![0; 30_000]).await.unwrap();
+    bench.clock().sleep(SECOND).await;
+
+    assert_eq!(memory.headroom(None), memory.capacity());
 }
