@@ -23,7 +23,8 @@ use self::histories::{find_dissent_issues, find_history_issues};
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
 use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
-    shared_places, stale_layouts, unemptied_unit, wasteful_writers, wrong_clocks,
+    shared_places, stale_layouts, unemptied_unit, unfinished_replacement, wasteful_writers,
+    wrong_clocks,
 };
 pub use self::machines::{MachineRow, machine_rows};
 use self::machines::{advise_by_machines, explain_by_machines};
@@ -292,6 +293,7 @@ impl ClusterStatus {
             issues.extend(front_ends.failures());
         }
         issues.extend(front_ends.mismatches("kafka"));
+        issues.extend(unfinished_replacement(layout));
 
         // The issue of a machine that is down covers its units, which return by themselves.
         let is_on_machine = |unit: &&ProbedServer| layout.machines.host_of(&unit.listed).is_some();

@@ -47,6 +47,7 @@ pub(crate) fn layout(
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         origin: LayoutOrigin::default(),

@@ -16,7 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use milonga_wire::{Caller, ClusterId, InvalidName, Role};
+use milonga_wire::{Caller, ClusterId, InvalidName, KeyDigest, Revocation, Role};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
@@ -176,6 +176,31 @@ impl Certificate {
             public_key: parsed.public_key().raw.to_vec(),
         })
     }
+
+    /// The digest of its public key.
+    pub fn key(&self) -> KeyDigest {
+        KeyDigest::of(&self.public_key)
+    }
+}
+
+/// The entry that revokes a certificate in DER, which any authority may have issued. Its holder is
+/// the distinguished name.
+///
+/// # Errors
+/// [`CertificateError::NotMilonga`] if it is no certificate, or that of an authority.
+pub fn revocation_of(der: &[u8]) -> Result<Revocation, CertificateError> {
+    const HOLDER_CHARS_MAX: usize = 128;
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(not_x509)?;
+    if parsed.is_ca() {
+        return Err(CertificateError::not_milonga("it belongs to an authority"));
+    }
+
+    let holder = parsed.subject().to_string();
+    Ok(Revocation {
+        key: KeyDigest::of(parsed.public_key().raw),
+        holder: holder.chars().take(HOLDER_CHARS_MAX).collect(),
+        not_after: parsed.validity().not_after.timestamp(),
+    })
 }
 
 fn not_x509(why: impl std::fmt::Display) -> CertificateError {
@@ -191,6 +216,18 @@ pub fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, Certifica
         expected: "certificate",
         why: error.to_string(),
     })
+}
+
+/// The certificates in a PEM text, in DER. Malformed ones are left out.
+pub fn all_certificates(pem: &str) -> Vec<CertificateDer<'static>> {
+    let all = CertificateDer::pem_slice_iter(pem.as_bytes());
+    all.flatten().collect()
+}
+
+/// The digest of the public key in any certificate, in DER.
+pub fn key_of(der: &[u8]) -> Option<KeyDigest> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    Some(KeyDigest::of(parsed.public_key().raw))
 }
 
 /// Parses the URI (CERT-1).

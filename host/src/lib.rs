@@ -27,6 +27,7 @@ pub mod sync;
 pub mod tasks;
 pub mod testing;
 pub mod tls;
+pub mod trust;
 
 pub use clock::{Clock, Moment};
 pub use disk::{Disk, File};
@@ -44,6 +45,7 @@ pub use shutdown::Shutdown;
 pub use tasks::{TaskPanic, Tasks, WeakTasks, run_blocking, run_unpaused};
 pub use testing::memory_disk::{self, MemoryDisk};
 pub use tls::{CredentialFiles, Credentials};
+pub use trust::{Distrust, SharedTrust};
 
 use std::sync::Arc;
 

@@ -20,8 +20,8 @@ use milonga_wire::{
 };
 use tracing::Span;
 
-use crate::Moment;
 use crate::sync::Mutex;
+use crate::{Distrust, Moment};
 
 /// Boxed future, for traits used as objects.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -109,6 +109,8 @@ pub enum CallError {
         peer: String,
         /// The reason, with instructions.
         why: String,
+        /// Set if the server has proved itself, and its trust record refuses this node.
+        distrust: Option<Distrust>,
     },
     /// Definite: the request did not reach the server, whose machine has just said that no process
     /// has its port (QUIC-5).

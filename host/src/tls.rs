@@ -9,8 +9,10 @@
 //! - TLS-3 No session resumption and no early data: every connection proves its certificates, and
 //!   no request can be replayed.
 //! - TLS-4 New credentials replace the old ones at once for new connections, or not at all.
-//! - TLS-5 When a server has reloaded its files, it ends connections whose certificate has expired,
-//!   or whose authority is no longer trusted.
+//! - TLS-5 When a server has reloaded its files, or has a new trust record, it ends connections
+//!   whose certificate it would no longer accept.
+//!
+//! `trust.rs` decides about each chain of certificates.
 //!
 //! Certificates are checked against the node's own [`Clock`], so simulated nodes use simulated
 //! dates.
@@ -21,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use milonga_wire::{Caller, ClusterId, ServerKind};
+use milonga_wire::{Caller, ClusterId, KeyDigest, ServerKind, TrustRecord};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -43,7 +45,8 @@ use tokio::sync::Notify;
 
 use crate::certificates::{self, Certificate, CertificateError, CertificateSubject};
 use crate::sync::watch;
-use crate::{Clock, Peer};
+use crate::trust::{self, ChainCheck};
+use crate::{Clock, Distrust, Peer, SharedTrust};
 
 /// Warnings start this long before a certificate expires.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
@@ -162,6 +165,7 @@ pub struct Credentials(Arc<CredentialState>);
 #[derive(Debug)]
 struct CredentialState {
     current: ArcSwap<CheckedCredentials>,
+    trust: ArcSwap<SharedTrust>,
     clock: Clock,
     /// Notified after every reload.
     read: watch::Sender<()>,
@@ -173,9 +177,11 @@ struct CredentialState {
 /// Credentials that have passed every check.
 struct CheckedCredentials {
     certified: Arc<CertifiedKey>,
-    roots: Arc<RootCertStore>,
-    callers: Arc<dyn ClientCertVerifier>,
+    /// The same without the twins of its certificate, which only members understand.
+    certified_for_others: Arc<CertifiedKey>,
+    authorities: Vec<CertificateDer<'static>>,
     identity: Caller,
+    key: KeyDigest,
     hosts: Vec<String>,
     not_before: i64,
     not_after: i64,
@@ -226,6 +232,7 @@ impl Credentials {
         let clock = clock.clone();
         let credentials = Self(Arc::new(CredentialState {
             current,
+            trust: ArcSwap::default(),
             clock,
             read: watch::Sender::new(()),
             wake: Notify::new(),
@@ -268,13 +275,22 @@ impl Credentials {
         Ok(())
     }
 
-    /// Reloads the files every minute, and after [`Credentials::request_reload`], for as long as it
-    /// is polled. Faulty ones leave the old credentials in use.
+    /// Reloads the files every minute, after [`Credentials::request_reload`], and with each new
+    /// trust record, for as long as it is polled. Faulty ones leave the old credentials in use.
     pub async fn run_reloads(self, files: CredentialFiles) {
         let CredentialState { clock, wake, .. } = &*self.0;
         let mut reported = None;
+        let mut records = self.trust().subscribe();
         loop {
-            let is_due = clock.within(READ_EVERY, wake.notified()).await.is_err();
+            let woken = async {
+                tokio::select! {
+                    biased;
+                    () = wake.notified() => {}
+                    _ = records.changed() => {}
+                }
+            };
+            let is_due = clock.within(READ_EVERY, woken).await.is_err();
+            records = self.trust().subscribe();
             let failed = self.reload(&files).err().map(|error| error.to_string());
             match &failed {
                 None => tracing::debug!("certificates reloaded"),
@@ -293,25 +309,78 @@ impl Credentials {
         self.0.wake.notify_one();
     }
 
+    /// The trust record by which it checks its peers. It is empty until its owner sets one.
+    pub fn trust(&self) -> SharedTrust {
+        SharedTrust::clone(&self.0.trust.load())
+    }
+
+    /// Checks peers by `trust` from now on. Call it before the first connection.
+    pub fn share_trust(&self, trust: SharedTrust) {
+        self.0.trust.store(Arc::new(trust));
+        // The task that reloads the files may be waiting for the former one.
+        self.request_reload();
+    }
+
+    /// Checks the certificates of a client, which must also prove the key of `leaf`.
+    ///
+    /// # Errors
+    /// The reason for its refusal.
+    pub fn check_client(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+    ) -> Result<(), rustls::Error> {
+        self.check_chain(leaf, rest, verify_as_client).map(drop)
+    }
+
+    /// TLS-1.
+    fn check_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        verify: trust::Verify,
+    ) -> Result<Caller, rustls::Error> {
+        let current = self.0.current.load();
+        let cluster = current.identity.cluster;
+        let check = ChainCheck {
+            cluster,
+            record: &self.trust().record(),
+            authorities: &current.authorities,
+            now: unix_time(&self.0.clock),
+            verify,
+        };
+        check.accept(leaf, rest)?;
+        member_of(cluster, leaf)
+    }
+
     /// Waits until the certificates `chain` of a peer are no longer acceptable, and returns the
     /// reason (TLS-5).
     pub async fn until_distrusted(&self, chain: &[CertificateDer<'_>]) -> String {
+        let Some((leaf, rest)) = chain.split_first() else {
+            return std::future::pending().await;
+        };
         let mut read = self.0.read.subscribe();
+        let mut records = self.trust().subscribe();
+
+        // The first check finds a record that has come since the handshake.
+        let mut is_changed = records.borrow().version > 0;
         loop {
-            if read.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            let current = self.0.current.load_full();
-            let Some((leaf, rest)) = chain.split_first() else {
-                continue;
-            };
-            let good = current
-                .callers
-                .verify_client_cert(leaf, rest, unix_time(&self.0.clock));
-            if let Err(error) = good {
+            if is_changed && let Err(error) = self.check_client(leaf, rest) {
                 return explain(&error.to_string(), CertificateOwner::Ours);
             }
+            is_changed = true;
+            tokio::select! {
+                biased;
+                Ok(()) = records.changed() => {}
+                Ok(()) = read.changed() => {}
+                else => return std::future::pending().await,
+            }
         }
+    }
+
+    /// The key in the certificate.
+    pub fn key(&self) -> KeyDigest {
+        self.0.current.load().key
     }
 
     /// Cluster, role and name in the certificate.
@@ -382,7 +451,8 @@ impl Credentials {
 
     /// TLS configuration of a server of the log, which offers `protocols`.
     pub(crate) fn server_config(&self, protocols: Vec<Vec<u8>>) -> rustls::ServerConfig {
-        self.config_for(provider(), &[&version::TLS13], protocols)
+        let own = Arc::new(OwnCertificate(self.clone()));
+        self.config_for(provider(), &[&version::TLS13], protocols, own)
     }
 
     /// TLS configuration of a server of other programs, over HTTP. They prove certificates of this
@@ -401,6 +471,7 @@ impl Credentials {
             Arc::new(provider),
             &versions,
             vec!["h2".into(), "http/1.1".into()],
+            Arc::new(CertificateForOthers(self.clone())),
         )
     }
 
@@ -410,12 +481,13 @@ impl Credentials {
         provider: Arc<CryptoProvider>,
         versions: &[&'static SupportedProtocolVersion],
         protocols: Vec<Vec<u8>>,
+        own: Arc<dyn ResolvesServerCert>,
     ) -> rustls::ServerConfig {
         let mut config = rustls::ServerConfig::builder_with_details(provider, self.time_provider())
             .with_protocol_versions(versions)
             .expect("there are suites of each version")
             .with_client_cert_verifier(Arc::new(CallerCheck(self.clone())))
-            .with_cert_resolver(Arc::new(OwnCertificate(self.clone())));
+            .with_cert_resolver(own);
         config.alpn_protocols = protocols;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -453,10 +525,12 @@ impl Credentials {
     }
 }
 
-/// Cluster, role and name in a verified certificate.
+/// Cluster, role, name and key in a verified certificate.
 pub fn verified_member(chain: &[CertificateDer<'_>]) -> Option<Caller> {
-    match Certificate::from_der(chain.first()?).ok()?.subject {
-        CertificateSubject::Member(caller) => Some(caller),
+    let certificate = Certificate::from_der(chain.first()?).ok()?;
+    let key = Some(certificate.key());
+    match certificate.subject {
+        CertificateSubject::Member(caller) => Some(Caller { key, ..caller }),
         CertificateSubject::Authority(_) => None,
     }
 }
@@ -479,6 +553,8 @@ pub(crate) fn explain(reason: &str, owner: CertificateOwner) -> String {
     let has = |word: &str| reason.contains(word);
     if let Some((_, own)) = reason.split_once("other error: ") {
         format!("{other} refuses {its}: {own}")
+    } else if let Some(distrust) = Distrust::named_in(reason) {
+        format!("{its} {distrust}")
     } else if has("NotValidYet") || has("not valid yet") {
         format!("{its} is not valid yet; check the clocks of both machines")
     } else if has("Expired") || has("expired") {
@@ -487,7 +563,8 @@ pub(crate) fn explain(reason: &str, owner: CertificateOwner) -> String {
         )
     } else if has("UnknownIssuer") || has("BadSignature") {
         format!(
-            "{its} was issued by an authority that {other} does not trust; both ends need the ca.pem of one cluster"
+            "{its} was issued by an authority that {other} does not trust; both ends need the ca.pem of one cluster, \
+             and a machine with an outdated one must join again, with an empty directory and a new token"
         )
     } else if has("extended key usage") || has("InvalidPurpose") {
         format!("{its} is a client's and may not serve; issue one with `--role server`")
@@ -566,6 +643,7 @@ impl CheckedCredentials {
             why: "the file holds none".to_owned(),
         })?;
         let certificate = Certificate::from_der(leaf)?;
+        let own_key = certificate.key();
         let CertificateSubject::Member(identity) = certificate.subject else {
             return Err(CertificateError::not_milonga("it belongs to an authority").into());
         };
@@ -603,30 +681,36 @@ impl CheckedCredentials {
             return Err(CredentialsError::Expired { name, not_after });
         }
 
-        let roots = roots(texts.authorities)?;
-        let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
-            .clear_root_hint_subjects()
-            .build()
-            .expect("there is at least one authority");
-        callers
-            .verify_client_cert(&leaf, &certified.cert[1..], unix_time(clock))
-            .map_err(|error| CredentialsError::UnknownAuthority {
-                name: name.clone(),
-                why: error.to_string(),
-            })?;
-        if identity.role.is_server() {
-            verify_as_server(&leaf, &certified.cert[1..], &roots, unix_time(clock)).map_err(
-                |error| CredentialsError::NotForServers {
-                    name,
-                    why: error.to_string(),
-                },
-            )?;
+        let authorities = parse_authorities(texts.authorities)?;
+        let check = |verify| {
+            let check = ChainCheck {
+                cluster: identity.cluster,
+                record: &TrustRecord::default(),
+                authorities: &authorities,
+                now: unix_time(clock),
+                verify,
+            };
+            let accepted = check.accept(&leaf, &certified.cert[1..]);
+            accepted.map_err(|error| error.to_string())
+        };
+        if let Err(why) = check(verify_as_client) {
+            return Err(CredentialsError::UnknownAuthority { name, why });
         }
+        if identity.role.is_server()
+            && let Err(why) = check(verify_as_server)
+        {
+            return Err(CredentialsError::NotForServers { name, why });
+        }
+
+        let mut for_others = certified.clone();
+        let is_twin = |it: &CertificateDer<'_>| certificates::key_of(it) == Some(own_key);
+        for_others.cert.retain(|it| *it == leaf || !is_twin(it));
         Ok(Self {
             certified: Arc::new(certified),
-            roots,
-            callers,
+            certified_for_others: Arc::new(for_others),
+            authorities,
             identity,
+            key: own_key,
             hosts: certificate.hosts,
             not_before,
             not_after,
@@ -635,22 +719,23 @@ impl CheckedCredentials {
     }
 }
 
-fn roots(authorities: &str) -> Result<Arc<RootCertStore>, CredentialsError> {
+fn parse_authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let bad = |why: String| CredentialsError::NotPem {
         expected: "authority's certificate",
         why,
     };
-    let mut roots = RootCertStore::empty();
-    for authority in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
+    let mut authorities = vec![];
+    for authority in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let authority = authority.map_err(|error| bad(error.to_string()))?;
-        roots
-            .add(authority)
+        RootCertStore::empty()
+            .add(authority.clone())
             .map_err(|error| bad(error.to_string()))?;
+        authorities.push(authority);
     }
-    if roots.is_empty() {
+    if authorities.is_empty() {
         return Err(bad("the file holds none".to_owned()));
     }
-    Ok(Arc::new(roots))
+    Ok(authorities)
 }
 
 /// Contents of the certificate's, the key's and the authorities' file.
@@ -718,6 +803,16 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
+/// Presents the node's current certificate to programs that are no members.
+#[derive(Debug)]
+struct CertificateForOthers(Credentials);
+
+impl ResolvesServerCert for CertificateForOthers {
+    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.0.current.load().certified_for_others.clone())
+    }
+}
+
 /// Signatures of the keys that the authority certifies (CERT-3).
 const SIGNATURES: [SignatureScheme; 2] = [
     SignatureScheme::ED25519,
@@ -762,14 +857,10 @@ impl ClientCertVerifier for CallerCheck {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let current = self.0.0.current.load();
-        let verified = current
-            .callers
-            .verify_client_cert(end_entity, intermediates, now)?;
-        member_of(current.identity.cluster, end_entity)?;
-        Ok(verified)
+        self.0.check_client(end_entity, intermediates)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -789,11 +880,10 @@ impl ServerCertVerifier for ServerCheck {
         intermediates: &[CertificateDer<'_>],
         _server_name: &rustls::pki_types::ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let current = self.credentials.0.current.load();
-        verify_as_server(end_entity, intermediates, &current.roots, now)?;
-        let caller = member_of(current.identity.cluster, end_entity)?;
+        let credentials = &self.credentials;
+        let caller = credentials.check_chain(end_entity, intermediates, verify_as_server)?;
         check_peer(&self.peer, &caller)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -801,11 +891,26 @@ impl ServerCertVerifier for ServerCheck {
     signatures!();
 }
 
+/// Checks that one of `roots` has certified `leaf` for a client.
+fn verify_as_client(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &Arc<RootCertStore>,
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
+    // It fails only without a root.
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+        .build()
+        .map_err(|_| Invalid::UnknownIssuer)?;
+    let verified = verifier.verify_client_cert(leaf, intermediates, now);
+    verified.map(drop)
+}
+
 /// Checks that one of `roots` has certified `leaf` for a server.
 fn verify_as_server(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
-    roots: &RootCertStore,
+    roots: &Arc<RootCertStore>,
     now: UnixTime,
 ) -> Result<(), rustls::Error> {
     let parsed = ParsedCertificate::try_from(leaf)?;

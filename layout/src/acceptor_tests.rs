@@ -48,6 +48,7 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

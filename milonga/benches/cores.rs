@@ -72,6 +72,7 @@ fn serving() -> PositionCounter {
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

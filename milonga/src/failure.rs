@@ -13,6 +13,7 @@ use milonga_admin::stopped_cluster::StoppedClusterError;
 use milonga_client::control::caretaking::{ReappendError, ResetError};
 use milonga_client::control::membership::MembershipError;
 use milonga_client::control::transfer::{MirrorError, RestoreError};
+use milonga_client::control::trust::TrustError;
 use milonga_client::control::{ChangeError, ChangeRequestError, InitError, PlanError, RepairError};
 use milonga_client::{AppendError, ServerFailure, TrimError, Unavailable};
 use milonga_frontend_server::entries::StartPositionError;
@@ -379,6 +380,9 @@ convert! {
         Failed: NoMachines | Removed | Forgotten | Name,
         NotFound: NotFound,
         Conflict: TokenUsed | InUse | Full | TooFewMachines,
+    }
+    TrustError wraps Unavailable | Change {
+        Conflict: LevelTooLow | Refused,
     }
     InitError wraps Server {
         Failed: WrongKind | Invalid | BadSpread,

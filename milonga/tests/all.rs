@@ -49,6 +49,7 @@ mod store;
 mod support;
 mod threats;
 mod topics;
+mod trust;
 mod upgrade;
 mod users;
 mod verify;

@@ -31,5 +31,5 @@ pub use front_end::{
 };
 pub use machine::token::{InvalidToken, JoinToken};
 pub use node::{Ending, Node};
-pub use platform::{CaretakerFactory, MachineFiles, Platform, RunningCaretaker};
+pub use platform::{CaretakerFactory, MachineFiles, MachineTrust, Platform, RunningCaretaker};
 pub use readiness::{READY_TIMEOUT, check_front_end};

@@ -9,10 +9,12 @@
 //!
 //! - `servers.rs` runs the servers, and `service.rs` answers for the machine.
 //! - `token.rs` encodes the tokens with which others join.
+//! - `trust.rs` follows the record of the certificates that the cluster accepts.
 
 mod servers;
 mod service;
 pub(crate) mod token;
+mod trust;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -23,10 +25,13 @@ use milonga_client::control::membership::{self, MembershipError};
 use milonga_client::{Log, SpaceClass, Unavailable};
 use milonga_host::{Clock, Host, Moment, Service, join_all};
 use milonga_layout::LayoutService;
-use milonga_wire::{DecidedLayout, Layout, MachineDescription, MachineServer, MachineState};
+use milonga_wire::{
+    Address, DecidedLayout, FeatureLevel, Layout, MachineDescription, MachineServer, MachineState,
+};
 
 use self::servers::MachineServers;
 use self::service::{MachineService, entry_points};
+use self::trust::TrustFollower;
 use crate::assembly::Assembly;
 use crate::budget::FrontendBudget;
 use crate::config::{CaretakerPlan, MachineConfig};
@@ -60,6 +65,8 @@ pub(crate) struct Machine {
     servers: Arc<MachineServers>,
     service: Arc<MachineService>,
     port: Arc<dyn Service>,
+    /// None if its network uses no certificates.
+    trust: Option<TrustFollower>,
     /// The share of each front end.
     budget: FrontendBudget,
     /// Set once the machine has held its share, since this start.
@@ -83,7 +90,9 @@ impl Machine {
         let log = assembly.passive_client(seeds, ATTEMPT_DEADLINE);
 
         let service = MachineService::new(&log, &config, &servers);
+        let trust = config.files.trust();
         Ok(Self {
+            trust: trust.map(|trust| TrustFollower::new(&log, &servers, trust)),
             budget: assembly
                 .platform
                 .limits()
@@ -198,12 +207,19 @@ impl Machine {
             ..
         } = &self.config;
 
-        let mut newest = self.log.newest_layout().await;
-        if newest.is_err() && !files.is_new() && self.relocate_without_majority().await? {
-            newest = self.log.newest_layout().await;
+        let mut newest = self.read_layout().await;
+        let is_unavailable = matches!(newest, Err(MembershipError::Unavailable(_)));
+        if is_unavailable && !files.is_new() && self.relocate_without_majority().await? {
+            newest = self.read_layout().await;
         }
 
-        self.servers.note_layout(newest?);
+        let newest = newest?;
+        self.servers.note_layout(Arc::clone(&newest));
+        if let Some(trust) = self.trust_at(&newest.layout) {
+            // The record holds even if it is not stored, and the first poll logs that.
+            let _ = trust.apply(&newest.layout).await;
+        }
+
         membership::enrol_machine(&self.log, address, peers, files.is_new()).await?;
         Ok(self.log.newest_layout().await?)
     }
@@ -236,16 +252,22 @@ impl Machine {
     /// Follows the newest layout that it knows, or that a majority has if it `must_read`. False if
     /// the machine is no member any more.
     async fn poll_cluster(&self, must_read: bool) -> Result<bool, NodeError> {
-        if must_read && let Ok(newest) = self.log.newest_layout().await {
-            self.servers.note_layout(newest);
+        let mut is_revoked = false;
+        if must_read {
+            match self.read_layout().await {
+                Ok(newest) => self.servers.note_layout(newest),
+                Err(error) => is_revoked = matches!(error, MembershipError::Removed(_)),
+            }
         }
         let newest = self.servers.layout().expect("it entered with a layout");
 
         let listed = newest.layout.machines.get(&self.log.caller().name);
-        if listed.is_none_or(|machine| machine.state == MachineState::Removed) {
-            tracing::info!(
-                "this machine was removed from its cluster; delete its directory, which has keys of the cluster"
-            );
+        if is_revoked || listed.is_none_or(|machine| machine.state == MachineState::Removed) {
+            tracing::info!("this machine was removed from its cluster; delete its directory");
+            if self.trust_at(&newest.layout).is_some() {
+                // It has nothing to hand over, and the others would refuse its calls.
+                self.service.set_serving(false);
+            }
             return Ok(false);
         }
 
@@ -253,6 +275,34 @@ impl Machine {
         self.front_ends()
             .try_for_each(SupervisedFrontend::check_alive)?;
         Ok(true)
+    }
+
+    /// The follower of the trust record, if `layout` can have one.
+    fn trust_at(&self, layout: &Layout) -> Option<&TrustFollower> {
+        let has_record = layout.level >= FeatureLevel::TRUST_RECORD;
+        self.trust.as_ref().filter(|_| has_record)
+    }
+
+    /// Reads the layout from a majority. A machine that was removed can no longer do that, and
+    /// learns of its removal from the refusal of its key.
+    async fn read_layout(&self) -> Result<Arc<DecidedLayout>, MembershipError> {
+        let Some(trust) = &self.trust else {
+            return Ok(self.log.newest_layout().await?);
+        };
+
+        let MachineConfig { address, peers, .. } = &self.config;
+        let mut others: Vec<Address> = peers.iter().map(Address::without_path).collect();
+        if let Some(known) = self.servers.layout() {
+            others.extend(entry_points(&known.layout, address));
+        }
+        let read = Box::pin(trust.read_layout_unless_revoked(&others)).await;
+
+        // The steps of a replacement need this client, which may know only layout servers that have
+        // died since.
+        if read.is_err() {
+            membership::adopt_layout_of(&self.log, address).await;
+        }
+        read
     }
 
     /// Does what `layout` asks of this machine.
@@ -272,6 +322,9 @@ impl Machine {
         }
 
         files.refresh(entry_points(layout, address));
+        if let Some(trust) = self.trust_at(layout) {
+            Box::pin(trust.follow()).await;
+        }
 
         Box::pin(self.watch_broken_link(layout)).await;
         Ok(())
@@ -304,6 +357,13 @@ impl Machine {
 
     async fn check_caught_up(&self) -> Result<(), Waiting> {
         membership::check_machine_ready(&self.log).await?;
+        if let Some(newest) = self.servers.layout()
+            && let Some(trust) = self.trust_at(&newest.layout)
+            && !trust.is_pinned(&newest.layout)
+        {
+            return Err(Waiting::Unpinned);
+        }
+
         self.front_ends()
             .try_for_each(SupervisedFrontend::check_ready)
             .map_err(Waiting::FrontEnd)
@@ -360,6 +420,8 @@ impl Machine {
 enum Waiting {
     #[error(transparent)]
     Cluster(#[from] NotReady),
+    #[error("the layout does not have the key of this machine yet")]
+    Unpinned,
     #[error("{0}")]
     FrontEnd(String),
 }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
 use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
-use milonga_wire::{Address, Caller, ServerName};
+use milonga_wire::{
+    Address, AuthorityEntry, Caller, HeldCertificate, MachineEntry, PinnedKey, SecretText,
+    ServerName, TrustRecord,
+};
 
 use crate::budget::ProcessLimits;
 use crate::error::PlatformError;
@@ -92,4 +95,53 @@ pub trait MachineFiles: Send + Sync + 'static {
 
     /// Reads the cluster's authority with its key; `None` if certificates come from outside.
     fn authority(&self) -> Option<Result<CertificatePair, PlatformError>>;
+
+    /// The machine's certificates, if its network uses any.
+    fn trust(&self) -> Option<Arc<dyn MachineTrust>> {
+        None
+    }
+}
+
+/// The certificates and keys of a machine, as the trust record concerns them. The methods that can
+/// fail wait for the disk.
+pub trait MachineTrust: Send + Sync + 'static {
+    /// The record by which the machine checks its peers.
+    fn record(&self) -> Arc<TrustRecord>;
+
+    /// Stores `record`, and checks all peers by it. If the machine holds the key of the current
+    /// authority, it issues with that from now on, beginning with its own certificates.
+    ///
+    /// # Errors
+    /// If the directory cannot be written. The record then holds until the process ends.
+    fn apply(&self, record: &Arc<TrustRecord>) -> Result<(), PlatformError>;
+
+    /// The key that the machine proves in new connections, and the authority that it issues with.
+    fn pin(&self) -> PinnedKey;
+
+    /// The certificates that the machine has issued with the authorities of its record.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    fn issued(&self) -> Result<Vec<HeldCertificate>, PlatformError>;
+
+    /// Returns the authority that the machine issues with, and a new one whose key it has stored.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    fn propose_authority(&self) -> Result<[AuthorityEntry; 2], PlatformError>;
+
+    /// The keys that it holds of the authorities in its record.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    fn load_keys(&self) -> Result<SecretText, PlatformError>;
+
+    /// Stores the keys of another machine, durably.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    fn store_keys(&self, keys: &SecretText) -> Result<(), PlatformError>;
+
+    /// Makes the next call to `machine` prove the present key: an open connection may be older.
+    fn reconnect(&self, machine: &MachineEntry);
 }

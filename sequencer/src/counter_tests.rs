@@ -61,6 +61,7 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

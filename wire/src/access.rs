@@ -3,9 +3,9 @@
 //! Pure. The transport has verified the caller's certificate; this module says what it permits.
 
 use crate::{
-    ClusterId, FillRequest, HealthReport, Identity, Incarnation, LayoutRequest, MachineRequest,
-    Refusal, Request, RequestHead, Role, SequencerRequest, ServerKind, ServerName, UnitRequest,
-    WriteKind,
+    ClusterId, FillRequest, HealthReport, Identity, Incarnation, KeyDigest, LayoutRequest,
+    MachineRequest, Refusal, Request, RequestHead, Role, SequencerRequest, ServerKind, ServerName,
+    UnitRequest, WriteKind,
 };
 
 /// Client or server that a certificate names.
@@ -19,6 +19,8 @@ pub struct Caller {
     pub name: ServerName,
     /// Streams that it may read and write, by name or id. Empty: all that its role permits.
     pub streams: Vec<String>,
+    /// The key that it has proved in a handshake, if it is the peer of a connection.
+    pub key: Option<KeyDigest>,
 }
 
 impl Caller {
@@ -29,6 +31,7 @@ impl Caller {
             role,
             name,
             streams: vec![],
+            key: None,
         }
     }
 
@@ -150,9 +153,13 @@ impl RequiredRole {
                 LayoutRequest::Genesis { .. } => Self::AdminOrMachine,
             },
             Request::Machine(request) => match request {
-                MachineRequest::Describe | MachineRequest::FindSetAside => Self::Anyone,
+                MachineRequest::Describe
+                | MachineRequest::FindSetAside
+                | MachineRequest::DescribeTrust => Self::Anyone,
                 MachineRequest::ListFrontEnds => Self::AnyoneOrToken,
-                MachineRequest::OpenUnit { .. } => Self::AtLeast(Role::Control),
+                MachineRequest::OpenUnit { .. } | MachineRequest::FetchAuthorityKeys => {
+                    Self::AtLeast(Role::Control)
+                }
                 MachineRequest::IssueToken { .. } => Self::AtLeast(Role::Admin),
                 MachineRequest::Join(_) => Self::Token,
             },
@@ -446,7 +453,7 @@ mod tests {
                 // These show positions, sizes and names. The guard filters the records of a read.
                 Request::Describe
                 | Request::Metrics
-                | Request::Machine(MachineRequest::Describe)
+                | Request::Machine(MachineRequest::Describe | MachineRequest::DescribeTrust)
                 | Request::Unit(
                     U::Read { .. }
                     | U::Watermark { .. }

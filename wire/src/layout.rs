@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,7 @@ use crate::limits::{
 };
 use crate::{
     Address, ClusterId, ContentDigest, Ejection, FeatureLevel, Identity, Incarnation, InvalidName,
-    MachineEntry, MachineTable, Position, ServerName, Span, Spread, Stripes, Term,
+    MachineEntry, MachineTable, Position, ServerName, Span, Spread, Stripes, Term, TrustRecord,
 };
 
 /// Server, as listed in a layout.
@@ -308,6 +309,8 @@ pub struct Layout {
     pub incomplete_below: Vec<(Identity, Position)>,
     /// The last ejection of each site that has had one. Empty below [`FeatureLevel::EJECTIONS`].
     pub ejections: Vec<Ejection>,
+    /// The certificates that the cluster accepts. Empty below [`FeatureLevel::TRUST_RECORD`].
+    pub trust: Arc<TrustRecord>,
 }
 
 /// Reason why a layout is not valid.
@@ -492,6 +495,8 @@ impl Layout {
         if self.ejections.len() > EJECTIONS_MAX {
             return Err(wrong(format!("more than {EJECTIONS_MAX} ejections")));
         }
+        let trust = self.trust.validate();
+        trust.map_err(|invalid| wrong(invalid.to_string()))?;
         let mut names = BTreeSet::new();
         let mut identities = BTreeSet::new();
         for server in self.all_servers() {
@@ -756,6 +761,7 @@ pub(crate) mod tests {
             previous: None,
             incomplete_below: vec![],
             ejections: vec![],
+            trust: Arc::default(),
             machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -39,6 +39,9 @@ impl FeatureLevel {
     /// Users have limits on what they store, and an admin can set them.
     pub const USER_LIMITS: Self = Self(2);
 
+    /// Layouts have a trust record: revocations, the keys of machines, and their authorities.
+    pub const TRUST_RECORD: Self = Self(2);
+
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

@@ -30,6 +30,7 @@ pub mod space;
 mod stream;
 mod stream_access;
 mod testing;
+mod trust;
 mod versioned;
 mod voucher;
 
@@ -59,7 +60,8 @@ pub use message::layout::{
     UnitProgress,
 };
 pub use message::machine::{
-    JoinRequest, MachineDescription, MachineReply, MachineRequest, MachineSpace, SecretText,
+    JoinGrant, JoinRequest, MachineDescription, MachineReply, MachineRequest, MachineSpace,
+    SecretText,
 };
 pub use message::sequencer::{
     BootstrapPage, SequencerReply, SequencerRequest, StreamTail, Token, TokenHolder,
@@ -83,5 +85,9 @@ pub use stream::{
 };
 pub use stream_access::{COMMON_STREAMS, USERS_STREAM};
 pub use testing::Frame;
+pub use trust::{
+    AuthorityEntry, HeldCertificate, KeptCertificate, KeyDigest, PinnedKey, Revocation,
+    TrustChangeError, TrustRecord,
+};
 pub use versioned::UnreadableFormat;
 pub use voucher::{VouchedStep, VouchedWrite, Voucher, VoucherKey};

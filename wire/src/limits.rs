@@ -57,6 +57,15 @@ pub const MACHINE_UNITS_MAX: usize = 256;
 /// Longest time for which a join token can be used: a week.
 pub const TOKEN_SECONDS_MAX: u32 = 7 * 86_400;
 
+/// Certificates that admins may have revoked at one time.
+pub const REVOKED_MAX: usize = 1_024;
+/// Certificates that may outlive their authorities.
+pub const KEPT_MAX: usize = 2_048;
+/// Authorities whose keys the machines hold: the current one, and former ones.
+pub const AUTHORITIES_MAX: usize = 32;
+/// Retired authorities that a layout remembers. None is ever forgotten.
+pub const RETIRED_MAX: usize = 4_096;
+
 /// Removed units that a layout remembers.
 pub const REMOVED_MAX: usize = 64;
 /// Ejections that a layout remembers.

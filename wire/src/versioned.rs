@@ -5,6 +5,7 @@
 //! struct. A new field does not compile until the lists here account for it; `docs/formats.md` has
 //! the steps.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -13,7 +14,7 @@ use crate::{
     CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest, Ejection,
     FeatureLevel, Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position, Segment,
     ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, SpaceClass, Span, Spread,
-    Term, TokenRequests,
+    Term, TokenRequests, TrustRecord,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -93,6 +94,7 @@ enum VersionedLayout {
         previous: Option<ContentDigest>,
         incomplete_below: Vec<(Identity, Position)>,
         ejections: Vec<Ejection>,
+        trust: Arc<TrustRecord>,
     },
 }
 
@@ -122,6 +124,8 @@ struct LayoutV1 {
     incomplete_below: Vec<(Identity, Position)>,
     #[serde(skip)]
     ejections: Vec<Ejection>,
+    #[serde(skip)]
+    trust: Arc<TrustRecord>,
 }
 
 impl From<Layout> for VersionedLayout {
@@ -133,6 +137,7 @@ impl From<Layout> for VersionedLayout {
                 previous: layout.previous,
                 incomplete_below: layout.incomplete_below.clone(),
                 ejections: layout.ejections.clone(),
+                trust: Arc::clone(&layout.trust),
                 layout,
             },
         }
@@ -149,11 +154,13 @@ impl From<VersionedLayout> for Layout {
                 previous,
                 incomplete_below,
                 ejections,
+                trust,
             } => Self {
                 level,
                 previous,
                 incomplete_below,
                 ejections,
+                trust,
                 ..layout
             },
         }

@@ -14,8 +14,11 @@
 //!   Ed25519 authority, as in simulations and older clusters, have such keys, too, except front
 //!   ends.
 //!
-//! `rotation.rs` replaces an authority.
+//! `rotation.rs` replaces an authority whose key is in one place. On machines, `keyring.rs` follows
+//! the cluster's replacements, and `ledger.rs` remembers the certificates that outlive them.
 
+mod keyring;
+mod ledger;
 mod rotation;
 
 use std::fs::{self, OpenOptions};
@@ -40,6 +43,11 @@ use rustix::io::retry_on_intr;
 use serde::Serialize;
 use time::{Duration, OffsetDateTime};
 
+pub use keyring::{
+    adopt_authority, certificate_text, certify_machine, has_issued, is_fully_certified,
+    issuing_authority, load_keys, propose_authority, store_keys,
+};
+pub use ledger::{held_certificates, open_ledger};
 pub use rotation::{RotationPhase, RotationResult, rotate};
 
 /// Certificates are backdated by this much, for members whose clocks run slow.
@@ -412,6 +420,7 @@ pub fn issue(
     };
 
     let [certificate, key] = store(dir, name, &pair, force)?;
+    ledger::note(dir, &pair.certificate)?;
     Ok(IssuedFiles {
         not_after: details(&pair.certificate)?.not_after,
         certificate,
@@ -459,7 +468,7 @@ pub fn sign(
     hosts: &[String],
     valid: Validity,
 ) -> Result<CertificatePair, IssueError> {
-    sign_between(authority, caller, hosts, valid.bounds()?)
+    sign_key(authority, caller, hosts, valid.bounds()?, None)
 }
 
 /// Issues the certificate of a join token, which is valid for `seconds` after `from_ms`.
@@ -475,14 +484,16 @@ pub fn new_token(
     let caller = Caller::new(cluster_of(&authority.certificate)?, Role::Token, name);
     let (not_before, _) = Validity { from_ms, days: 1 }.bounds()?;
     let not_after = not_before + BACKDATED + Duration::seconds(seconds.into());
-    sign_between(authority, &caller, &[], (not_before, not_after))
+    sign_key(authority, &caller, &[], (not_before, not_after), None)
 }
 
-fn sign_between(
+/// Certifies the private `key`, which is PEM, or a new one.
+fn sign_key(
     authority: &CertificatePair,
     caller: &Caller,
     hosts: &[String],
     (not_before, not_after): (OffsetDateTime, OffsetDateTime),
+    key: Option<&str>,
 ) -> Result<CertificatePair, IssueError> {
     let certificate = Certificate::from_pem(&authority.certificate)?;
     let ends = OffsetDateTime::from_unix_timestamp(certificate.not_after)
@@ -496,17 +507,17 @@ fn sign_between(
     let authority_name = certificate.name_der;
 
     let is_frontend = !caller.role.is_server() && !hosts.is_empty();
-    let key = new_key(
-        if is_frontend || !issuer.key().is_compatible(&PKCS_ED25519) {
-            &PKCS_ECDSA_P256_SHA256
-        } else {
-            &PKCS_ED25519
-        },
-    );
+    let key = match key {
+        Some(key) => parse_key(key)?,
+        None if is_frontend || !issuer.key().is_compatible(&PKCS_ED25519) => {
+            new_key(&PKCS_ECDSA_P256_SHA256)
+        }
+        None => new_key(&PKCS_ED25519),
+    };
     let mut params = CertificateParams::default();
     params.not_before = not_before;
     params.not_after = not_after.min(ends);
-    params.serial_number = Some(SerialNumber::from_slice(&serial(&key)));
+    params.serial_number = Some(SerialNumber::from_slice(&serial(&key, not_before)));
     params.distinguished_name = named(caller.name.as_str());
 
     check_streams(caller)?;
@@ -549,15 +560,19 @@ fn issuer(
     authority: &CertificatePair,
     certificate: &Certificate,
 ) -> Result<Issuer<'static, KeyPair>, IssueError> {
-    let key = KeyPair::from_pem(&authority.key).map_err(|error| CertificateError::NotPem {
-        expected: "private key",
-        why: error.to_string(),
-    })?;
+    let key = parse_key(&authority.key)?;
     if key.subject_public_key_info() != certificate.public_key {
         return Err(IssueError::KeyMismatch);
     }
     let der = first_certificate(&authority.certificate)?;
     Ok(Issuer::from_ca_cert_der(&der, key).map_err(CertificateError::not_milonga)?)
+}
+
+fn parse_key(pem: &str) -> Result<KeyPair, CertificateError> {
+    KeyPair::from_pem(pem).map_err(|error| CertificateError::NotPem {
+        expected: "private key",
+        why: error.to_string(),
+    })
 }
 
 fn new_key(kind: &'static SignatureAlgorithm) -> KeyPair {
@@ -592,10 +607,12 @@ fn without_public_key(pkcs8: &[u8]) -> yasna::ASN1Result<Vec<u8>> {
     }))
 }
 
-/// Unique serial number of 16 bytes, positive in DER.
-fn serial(key: &KeyPair) -> [u8; 16] {
+/// Unique serial number of 16 bytes, positive in DER. A renewal may keep its key.
+fn serial(key: &KeyPair, not_before: OffsetDateTime) -> [u8; 16] {
+    let mut unique = key.subject_public_key_info();
+    unique.extend(not_before.unix_timestamp().to_le_bytes());
     let mut serial = [0; 16];
-    serial.copy_from_slice(&digest(key.subject_public_key_info().as_ref())[..16]);
+    serial.copy_from_slice(&digest(&unique)[..16]);
     serial[0] = serial[0] & 0x3f | 0x40;
     serial
 }

@@ -94,6 +94,25 @@ pub(super) fn expiring_certificates(probe: &ClusterProbe) -> Vec<ClusterIssue> {
     }).collect()
 }
 
+/// A replacement of the authority that has not finished.
+pub(super) fn unfinished_replacement(layout: &Layout) -> Option<ClusterIssue> {
+    let record = &layout.trust;
+    let lagging = record.lagging(&layout.machines);
+    let lagging: Vec<&str> = lagging.into_iter().map(ServerName::as_str).collect();
+    let fix = if record.is_replacement_due {
+        "wait for a machine to make the new one; if none does, see their logs".to_owned()
+    } else {
+        let names = lagging.join(", ");
+        format!(
+            "wait for {names}; start or remove each that is down, or run `milonga certs replace --now`"
+        )
+    };
+
+    let text = "is being replaced, and the former key still gives access";
+    let found = issue("old-authority", "the authority", text, fix);
+    record.is_replacing().then_some(found)
+}
+
 /// Caretakers that cannot replace failed servers, now or soon. Their certificates are not those of
 /// their layout servers, and easily forgotten.
 pub(super) fn failing_caretakers(probe: &ClusterProbe) -> Vec<ClusterIssue> {

@@ -15,6 +15,7 @@
 //! - `request/` turns the requests of admins into changes.
 //! - `copy/` moves records: healing, repair, restores and mirrors.
 //! - `machines/` places the servers of a cluster that consists of machines.
+//! - `trust.rs` changes the record of the certificates that the cluster accepts.
 //! - `forget.rs` drops the trim points of deleted streams, once no copy can bring a record back.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
@@ -28,6 +29,7 @@ mod handle;
 mod health;
 mod machines;
 mod request;
+pub mod trust;
 
 pub use change::error::ChangeError;
 pub use change::genesis::{Genesis, InitError};
@@ -73,7 +75,7 @@ pub mod membership {
         MembershipError, MembershipPreview, admit_machine, ask_machine, enrol_machine,
         find_machine, found_cluster, plan_machine_state, prepare_first_machine, set_machine_state,
     };
-    pub use super::machines::moved::{fetch_layout_hint, relocate_machines};
+    pub use super::machines::moved::{adopt_layout_of, fetch_layout_hint, relocate_machines};
     pub use super::machines::placer::place_servers;
     pub use super::machines::restart::{HandOverError, check_machine_ready, hand_over};
     pub use super::machines::survey::describe_machine;

@@ -3,6 +3,7 @@
 mod certificates;
 mod expiry;
 mod tls;
+mod verifier;
 
 use std::io;
 use std::net::SocketAddr;

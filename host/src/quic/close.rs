@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quinn::{ConnectionError, VarInt};
 
+use crate::Distrust;
 use crate::tls::{self, CertificateOwner};
 
 /// Timeout for the last packets of closed connections.
@@ -42,6 +43,16 @@ pub(super) fn is_crypto(error: &ConnectionError) -> bool {
         _ => return false,
     };
     (0x100..0x200).contains(&u64::from(code))
+}
+
+/// The reason why the peer's trust record has refused this node, if that has ended the connection.
+pub(super) fn distrust_in(error: &ConnectionError) -> Option<Distrust> {
+    let ConnectionError::ConnectionClosed(close) = error else {
+        return None;
+    };
+    Distrust::ALL.into_iter().find(|distrust| {
+        close.error_code == quinn::TransportErrorCode::crypto(distrust.alert().into())
+    })
 }
 
 /// Explains why a connection ended, and what to do about it if that is known.

@@ -12,7 +12,7 @@ use tokio::sync::broadcast;
 
 use super::byte_streams::{ByteReceiver, ByteSender, ByteService, halves};
 use super::client::dial::resolve;
-use super::client::pool::{ConnectionPool, call_result};
+use super::client::pool::{ConnectionPool, PeerState, call_result};
 use super::client::port_check::PortCheck;
 use super::close::{CLOSE_WITHIN, CloseReason};
 use super::options::TransportOptions;
@@ -216,6 +216,20 @@ impl Transport {
             .clock
             .within(CLOSE_WITHIN, endpoint.wait_idle())
             .await;
+    }
+
+    /// The credentials of its connections.
+    pub fn credentials(&self) -> &Credentials {
+        &self.pool.credentials
+    }
+
+    /// Makes the next call to `peer` open a new connection, which proves the present certificate.
+    /// Calls in flight go on.
+    pub fn reconnect(&self, peer: &Peer) {
+        let mut peers = self.pool.peers.lock();
+        if matches!(peers.get(peer), Some(PeerState::Up { .. })) {
+            peers.remove(peer);
+        }
     }
 
     /// Local address of the endpoint: the source of calls and, over a [`DatagramSocket`], the

@@ -114,6 +114,7 @@ fn decided(term: Term) -> DecidedLayout {
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -3,6 +3,7 @@
 use std::io;
 
 use milonga_host::disk::{is_full, replace_file};
+use milonga_host::trust::TRUST_FILES;
 use milonga_host::{Disk, Random};
 use milonga_wire::{ClusterId, Identity, Position, ServerName, UnreadableFormat};
 
@@ -115,7 +116,7 @@ impl OpenError {
     }
 }
 
-/// True for files of the store other than data files.
+/// True for files of the store other than data files, and for those of its process.
 pub(super) fn is_known(name: &str) -> bool {
     [
         IDENTITY,
@@ -129,6 +130,7 @@ pub(super) fn is_known(name: &str) -> bool {
         LOST_AND_FOUND,
     ]
     .contains(&name)
+        || TRUST_FILES.contains(&name)
         || LastRewind::parse(name).is_some()
 }
 

@@ -8,7 +8,8 @@ use milonga_host::certificates::CertificateError;
 use milonga_host::{Clock, Random};
 use milonga_wire::{Role, ServerName};
 
-use super::context::CommandContext;
+use super::context::{CommandContext, block_on};
+use super::trust;
 use crate::failure::{Failure, Outcome};
 use crate::output::printed;
 
@@ -63,7 +64,37 @@ pub(super) enum CertsCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Replaces the certificate authority without downtime, in three steps.
+    /// Revokes a certificate at all servers and front ends, and closes its connections.
+    #[command(after_help = "Example:
+  milonga certs revoke certs/app.pem")]
+    Revoke {
+        /// Certificate file. A machine keeps those that it has issued in `certs/issued`.
+        file: PathBuf,
+    },
+    /// Lists the revoked certificates and tokens, and the authorities after a replacement.
+    #[command(after_help = "Example:
+  milonga certs list")]
+    List,
+    /// Replaces the authority on all machines, without downtime.
+    ///
+    /// Afterwards the former key can issue nothing, and all join tokens are void. The certificates
+    /// that were issued on the machines stay valid, and clients need no change.
+    #[command(after_help = "Example:
+  milonga certs replace")]
+    Replace {
+        /// Does not wait for machines that are down. They get back in by themselves, and until then
+        /// the certificates that they have issued are refused.
+        #[arg(long)]
+        now: bool,
+    },
+    /// Ends all trust in the authorities that the machines have replaced.
+    ///
+    /// First give each client the present ca.pem, and a certificate that was issued after the last
+    /// replacement. All others stop working.
+    #[command(after_help = "Example:
+  milonga certs drop-former")]
+    DropFormer,
+    /// Replaces an authority whose key no machine holds, without downtime, in three steps.
     ///
     /// After each step, copy the files to all servers and clients, which reload them within a
     /// minute. Servers, and the TLS listeners of front ends, also reload them on SIGHUP.
@@ -156,6 +187,10 @@ impl CertsCommand {
                     )
                 })
             }
+            Self::Revoke { file } => block_on(context, trust::revoke_file(context, &file)),
+            Self::List => block_on(context, trust::list(context)),
+            Self::Replace { now } => block_on(context, trust::replace(context, now)),
+            Self::DropFormer => block_on(context, trust::drop_former(context)),
             Self::Rotate { step, dir } => rotate(context, step, &dir),
             Self::Show { file } => {
                 let details = milonga_certs::show(&file).map_err(|error| match error {

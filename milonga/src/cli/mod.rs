@@ -44,6 +44,7 @@ mod start_file;
 mod status;
 mod stream;
 mod topic;
+mod trust;
 mod txn;
 mod upgrade;
 mod user;
@@ -174,7 +175,7 @@ enum Command {
     Sequencer(servers::ServerArguments<servers::SequencerFlags>),
     /// Runs a log unit, which stores records on its disk.
     Logunit(servers::ServerArguments<servers::UnitFlags>),
-    /// Creates, rotates and shows certificates.
+    /// Creates, shows and revokes certificates, and replaces their authority.
     #[command(
         subcommand,
         after_help = "Example:

@@ -8,6 +8,7 @@ use milonga_client::control::membership::{MembershipError, MembershipPreview};
 use milonga_client::control::{caretaking, membership};
 use milonga_client::{Log, ServerFailure};
 use milonga_host::join_all;
+use milonga_node::JoinToken;
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
     Address, Layout, MachineReply, MachineRequest, MachineState, Refusal, ServerName, WriteMode,
@@ -15,6 +16,7 @@ use milonga_wire::{
 
 use super::context::CommandContext;
 use super::genesis::print_layout;
+use super::trust;
 use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, notice, or_dash, printed};
@@ -29,11 +31,15 @@ pub(super) enum NodeCommand {
     /// Prints a token with which one machine can join, once.
     #[command(after_help = "Example:
   milonga node token
-  milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the new machine")]
+  milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the new machine
+  milonga node token --revoke TOKEN")]
     Token {
         /// Time for which the token can be used, at most `7d`.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_validity)]
         valid: u32,
+        /// Revokes this unused token instead. `milonga certs replace` ends all tokens at once.
+        #[arg(long, value_name = "TOKEN", conflicts_with = "valid")]
+        revoke: Option<String>,
     },
     /// Lists the machines, with their states and their shares.
     #[command(after_help = "Example:
@@ -52,6 +58,9 @@ pub(super) enum NodeCommand {
         machine: String,
     },
     /// Drains a machine, or rebuilds the share of a dead one, and removes it permanently.
+    ///
+    /// The other machines then replace the authority, so that its directory gives no access. The
+    /// certificates that were issued on it stop working, and so do all join tokens.
     #[command(after_help = "Example:
   milonga node remove node-4 --plan
   milonga node remove node-4")]
@@ -93,7 +102,16 @@ impl NodeCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let log = context.cluster.connect_passive(None)?;
         match self {
-            Self::Token { valid } => token(context, &log, valid).await,
+            Self::Token {
+                revoke: Some(token),
+                ..
+            } => {
+                let token = JoinToken::decode(&token).map_err(|_| {
+                    Failure::usage("the value of `--revoke` is not a whole token; expected the one line that `milonga node token` prints")
+                })?;
+                trust::revoke(context, &token.pair.certificate).await
+            }
+            Self::Token { valid, .. } => token(context, &log, valid).await,
             Self::List => list(context, &log).await,
             Self::Drain(change) => change.run(context, &log, MachineState::Draining).await,
             Self::Remove(change) => change.run(context, &log, MachineState::Removing).await,
@@ -164,7 +182,8 @@ async fn list(context: &CommandContext, log: &Log) -> Outcome {
 impl MachineChange {
     async fn run(self, context: &CommandContext, log: &Log, state: MachineState) -> Outcome {
         let newest = log.newest_layout().await?;
-        let name = &membership::find_machine(&newest.layout, &self.machine)?.name;
+        let machine = membership::find_machine(&newest.layout, &self.machine)?;
+        let name = &machine.name;
         let preview = membership::plan_machine_state(log, name, state).await?;
         if self.plan {
             return print_plan(context, log, &newest.layout, name, &preview).await;
@@ -172,6 +191,13 @@ impl MachineChange {
 
         membership::set_machine_state(log, name, state).await?;
         if self.no_wait || preview.needs_machine {
+            if state == MachineState::Removing {
+                if self.no_wait || membership::describe_machine(log, machine).await.is_ok() {
+                    trust::warn_of_access(name);
+                } else {
+                    trust::end_access(log, name).await?;
+                }
+            }
             return context
                 .output
                 .one(&printed! { name, state, done: false }, || {
@@ -185,13 +211,14 @@ impl MachineChange {
         }
 
         let state = await_empty(log, name, state).await?;
+        if state == MachineState::Removed {
+            trust::end_access(log, name).await?;
+        }
         context
             .output
             .one(&printed! { name, state, done: true }, || match state {
                 MachineState::Removed => {
-                    format!(
-                        "{name} was removed; delete its directory, which has keys of the cluster"
-                    )
+                    format!("{name} was removed; delete its directory, which has copies of records")
                 }
                 _ => format!("{name} is drained; `milonga node remove {name}` removes it"),
             })

@@ -10,12 +10,16 @@ use milonga_certs::ClusterMember;
 use milonga_client::ClusterConfig;
 use milonga_host::certificates::{Certificate, read};
 use milonga_host::{Clock, CredentialFiles, Credentials};
-use milonga_wire::{Address, Role, ServerName};
+use milonga_wire::{Address, Role, ServerName, TrustRecord};
 
 use crate::failure::Outcome;
 
 /// Name of the admin's certificate.
 pub(super) const ADMIN: &str = "admin";
+
+/// Validity of an authority that machines make: a century. Every machine has its key, so an earlier
+/// end would protect nothing, and would stop the cluster.
+pub(super) const AUTHORITY_DAYS: u32 = 36_500;
 
 /// The certificates in one directory.
 #[derive(Clone, Debug)]
@@ -31,36 +35,50 @@ impl OwnCertificates {
         files_of(&self.dir, self.name.as_str())
     }
 
-    /// Reissues the certificates that are missing, unusable, for other hosts, or in the last third
-    /// of their validity. Returns true if it has issued any.
-    pub(super) fn renew(&self, clock: &Clock) -> Outcome<bool> {
+    /// Takes the current authority of `record`, if its key is here. Then reissues the certificates
+    /// that are missing, unusable, revoked, of other authorities, for other hosts, or in the last
+    /// third of their validity. Returns true if it has issued any.
+    pub(super) fn renew(&self, record: &TrustRecord, clock: &Clock) -> Outcome<bool> {
+        let dir = &self.dir;
+        milonga_certs::adopt_authority(dir, record)?;
         let machine = ClusterMember {
             hosts: self.hosts.clone(),
             ..ClusterMember::new(Role::Machine, self.name.clone())
         };
         let admin = ClusterMember::new(Role::Admin, ADMIN.parse()?);
 
-        let mut has_renewed = false;
-        for member in [machine, admin] {
-            if !self.is_current(&member, clock) {
-                milonga_certs::issue(&self.dir, &member, clock, milonga_certs::DAYS, true)?;
-                tracing::info!(name = %member.name, "issued a certificate");
-                has_renewed = true;
-            }
+        let is_machine_due = !self
+            .read_current(&machine, clock)
+            .is_some_and(|(chain, _)| milonga_certs::is_fully_certified(dir, &chain, record));
+        if is_machine_due {
+            milonga_certs::certify_machine(dir, &machine, record, clock)?;
+            tracing::info!(name = %machine.name, "issued a certificate");
         }
-        Ok(has_renewed)
+
+        let authority = read(&self.files().authorities, "")?;
+        let is_admin_due = !self
+            .read_current(&admin, clock)
+            .is_some_and(|(pem, found)| {
+                milonga_certs::has_issued(&authority, &pem) && !record.is_revoked(found.key())
+            });
+        if is_admin_due {
+            milonga_certs::issue(dir, &admin, clock, milonga_certs::DAYS, true)?;
+            tracing::info!(name = %admin.name, "issued a certificate");
+        }
+        Ok(is_machine_due || is_admin_due)
     }
 
-    fn is_current(&self, member: &ClusterMember, clock: &Clock) -> bool {
+    /// The text and contents of the certificate of `member`, if it is usable and not due.
+    fn read_current(&self, member: &ClusterMember, clock: &Clock) -> Option<(String, Certificate)> {
         let files = files_of(&self.dir, member.name.as_str());
-        let found = read(&files.certificate, "").and_then(|pem| Certificate::from_pem(&pem));
-        let Ok(found) = found else {
-            return false;
-        };
+        let pem = read(&files.certificate, "").ok()?;
+        let found = Certificate::from_pem(&pem).ok()?;
+
         let due = found.not_after - (found.not_after - found.not_before) / 3;
-        (clock.wall_ms() / 1_000).cast_signed() < due
+        let is_current = (clock.wall_ms() / 1_000).cast_signed() < due
             && member.hosts.iter().all(|host| found.hosts.contains(host))
-            && Credentials::load(&files, clock).is_ok()
+            && Credentials::load(&files, clock).is_ok();
+        is_current.then_some((pem, found))
     }
 }
 
@@ -104,6 +122,7 @@ mod tests {
             name: "node-1".parse().unwrap(),
             hosts: vec!["db-1".to_owned()],
         };
+        let record = TrustRecord::default();
 
         // The last of these days comes after a clock that was far ahead.
         for (day, is_due) in [
@@ -113,15 +132,15 @@ mod tests {
             (2_000, true),
             (260, true),
         ] {
-            assert_eq!(own.renew(&at(day)).unwrap(), is_due, "day {day}");
+            assert_eq!(own.renew(&record, &at(day)).unwrap(), is_due, "day {day}");
             Credentials::load(&own.files(), &at(day)).unwrap();
             Credentials::load(&files_of(dir.path(), ADMIN), &at(day)).unwrap();
         }
         own.hosts.push("10.0.0.1".to_owned());
-        assert!(own.renew(&at(260)).unwrap());
+        assert!(own.renew(&record, &at(260)).unwrap());
         // A crash between the two files of a renewal.
         std::fs::copy(dir.path().join("admin.key"), own.files().key).unwrap();
-        assert!(own.renew(&at(260)).unwrap());
-        assert!(!own.renew(&at(260)).unwrap());
+        assert!(own.renew(&record, &at(260)).unwrap());
+        assert!(!own.renew(&record, &at(260)).unwrap());
     }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! machine.json   its name, its cluster, how far its first start has come, and other machines
 //! milonga.toml   an admin's cluster file
+//! trust.json     the newest trust record that it knows
 //! certs/         the authority and its key, and the certificates of the machine and the admin
 //! layout/        the layout server
 //! unit-1/ …      the log units
@@ -13,17 +14,19 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::disk::replace_file;
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Credentials, Disk, Moment};
-use milonga_wire::{Address, Caller, ClusterId, MachineServer, ServerName, WriteMode};
+use milonga_wire::{Address, Caller, ClusterId, MachineServer, ServerName, TrustRecord, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{ADMIN, OwnCertificates, client_config, files_of};
 use crate::dev::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
+use crate::serve::trust::TrustFile;
 
 const STATE_FILE: &str = "machine.json";
 const CERTS: &str = "certs";
@@ -63,6 +66,8 @@ pub(super) struct MachineDirectory {
     path: PathBuf,
     disk: FsDisk,
     state: MachineRecord,
+    /// The contents of `trust.json`.
+    trust: Arc<TrustRecord>,
     /// The certificates to renew, and their last check.
     renewed: Option<(OwnCertificates, Moment)>,
     /// The addresses in the cluster file, once this process has written it.
@@ -102,6 +107,7 @@ impl MachineDirectory {
             path: path.to_owned(),
             disk,
             state,
+            trust: TrustFile::in_directory(path).read()?,
             renewed: None,
             written: vec![],
             reported: None,
@@ -118,6 +124,19 @@ impl MachineDirectory {
 
     pub(super) fn state(&self) -> &MachineRecord {
         &self.state
+    }
+
+    pub(super) fn trust(&self) -> Arc<TrustRecord> {
+        Arc::clone(&self.trust)
+    }
+
+    /// Changes `trust.json`, durably and in one step.
+    pub(super) fn save_trust(&mut self, record: &Arc<TrustRecord>) -> Outcome {
+        if self.trust != *record {
+            TrustFile::in_directory(&self.path).write(record)?;
+            self.trust = Arc::clone(record);
+        }
+        Ok(())
     }
 
     /// The numbers of the log units that have a directory.
@@ -195,12 +214,24 @@ impl MachineDirectory {
 
     /// Issues the `certificates` that are due, now and from now on.
     pub(super) fn keep_current(&mut self, certificates: OwnCertificates, clock: &Clock) -> Outcome {
-        let renewed = certificates.renew(clock);
+        if let Err(error) = milonga_certs::open_ledger(&certificates.dir) {
+            self.report(&error.into());
+        }
+
+        let renewed = certificates.renew(&self.trust, clock);
         // On a full disk the present ones may still do.
         if renewed.is_err() && Credentials::load(&certificates.files(), clock).is_err() {
             renewed?;
         }
         self.renewed = Some((certificates, clock.now()));
+        Ok(())
+    }
+
+    /// Issues the certificates that are due, or that the stored trust record asks for.
+    pub(super) fn renew(&self, clock: &Clock) -> Outcome {
+        if let Some((certificates, _)) = &self.renewed {
+            certificates.renew(&self.trust, clock)?;
+        }
         Ok(())
     }
 
@@ -210,7 +241,7 @@ impl MachineDirectory {
             && clock.now().since(*checked) >= RENEWAL_INTERVAL
         {
             *checked = clock.now();
-            if certificates.renew(clock)? {
+            if certificates.renew(&self.trust, clock)? {
                 credentials.request_reload();
             }
         }

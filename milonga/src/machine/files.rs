@@ -1,16 +1,19 @@
 //! The directory of a running machine, as its node uses it.
 
+use std::sync::Arc;
+
 use milonga_certs::CertificatePair;
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Credentials};
-use milonga_node::{MachineFiles, PlatformError};
+use milonga_node::{MachineFiles, MachineTrust, PlatformError};
 use milonga_wire::Address;
 
 use super::directory::{MachineDirectory, Stage};
 use super::set_aside;
 
 pub(super) struct DirectoryInUse {
-    pub(super) directory: Mutex<MachineDirectory>,
+    pub(super) directory: Arc<Mutex<MachineDirectory>>,
+    pub(super) trust: Arc<dyn MachineTrust>,
     pub(super) address: Address,
     pub(super) clock: Clock,
     /// The machine's certificate, unless it comes from outside.
@@ -61,5 +64,9 @@ impl MachineFiles for DirectoryInUse {
         self.own_credentials.as_ref()?;
         let loaded = milonga_certs::load_authority(&self.directory.lock().certs());
         Some(loaded.map_err(Into::into))
+    }
+
+    fn trust(&self) -> Option<Arc<dyn MachineTrust>> {
+        Some(Arc::clone(&self.trust))
     }
 }

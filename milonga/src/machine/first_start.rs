@@ -18,12 +18,12 @@ use milonga_host::tls::{CredentialTexts, CredentialsError};
 use milonga_host::{CallError, Clock, CredentialFiles, Credentials, Host, Random, Tasks, join_all};
 use milonga_node::JoinToken;
 use milonga_wire::{
-    Address, ClusterId, Identity, JoinRequest, MachineReply, MachineRequest, Refusal, SecretText,
-    ServerName,
+    Address, ClusterId, Identity, JoinGrant, JoinRequest, MachineReply, MachineRequest, Refusal,
+    SecretText, ServerName, TrustRecord,
 };
 use tokio::net::UdpSocket;
 
-use super::certificates::{ADMIN, OwnCertificates};
+use super::certificates::{ADMIN, AUTHORITY_DAYS, OwnCertificates};
 use super::directory::{MachineDirectory, Stage};
 use super::listeners;
 use super::settings::{MachineSettings, bare_host};
@@ -32,9 +32,6 @@ use crate::failure::{Failure, Outcome};
 use crate::serve::front_ends::plan::PlannedFrontends;
 use crate::serve::front_ends::restore::RestorePlan;
 
-/// Validity of a new cluster's authority: a century. Every machine has its key, so an earlier end
-/// would protect nothing, and would stop the cluster.
-const AUTHORITY_DAYS: u32 = 36_500;
 /// Time for which a machine listens for its former cluster before it begins a new one. Caretakers
 /// call a silent machine more often.
 const LISTEN_TIME: Duration = Duration::from_secs(2);
@@ -229,6 +226,8 @@ async fn found(
     let writes = settings.writes.unwrap_or(DEFAULT_WRITES);
     let restores = settings.backup.is_given();
     directory.update(|state| state.stage = Stage::Founding { writes, restores })?;
+    // An attempt to join may have left the record of another cluster.
+    directory.save_trust(&Arc::default())?;
     let certs = directory.certs();
     let cluster =
         milonga_certs::create_authority(&certs, clock, &Random::real(), AUTHORITY_DAYS, true)?;
@@ -279,28 +278,49 @@ async fn join(
     let reply = ask_any(&log, &token.addresses, &request).await;
     transport.close().await;
 
-    let MachineReply::Joined {
-        name,
-        authorities,
-        authority_key,
-    } = reply?
-    else {
-        return Err(Failure::failed(
-            "the cluster runs another version; use one on all machines",
-        ));
-    };
-
-    let authority = CertificatePair {
-        certificate: authorities,
-        key: authority_key.0,
-    };
-    milonga_certs::store_authority(&directory.certs(), &authority)?;
+    let name = store_admission(directory, reply?)?;
 
     if settings.writes.is_some() {
         tracing::warn!("`--writes` is for a new cluster; see `milonga cluster set writes=MODE`");
     }
     tracing::info!(%name, "joined the cluster");
     Ok((log.caller().cluster, name))
+}
+
+/// Stores the authorities and the trust record in the `reply` to a request to join, and returns the
+/// machine's name.
+fn store_admission(directory: &mut MachineDirectory, reply: MachineReply) -> Outcome<ServerName> {
+    let grant = match reply {
+        MachineReply::Joined {
+            name,
+            authorities,
+            authority_key,
+        } => JoinGrant {
+            name,
+            authorities,
+            authority_key,
+            listed_keys: SecretText(String::new()),
+            trust: TrustRecord::default(),
+        },
+        MachineReply::JoinedWithTrust(grant) => *grant,
+        _ => {
+            return Err(Failure::failed(
+                "the cluster runs another version; use one on all machines",
+            ));
+        }
+    };
+
+    let certs = directory.certs();
+    let authority = CertificatePair {
+        certificate: grant.authorities,
+        key: grant.authority_key.0,
+    };
+    milonga_certs::store_authority(&certs, &authority)?;
+    if !grant.trust.authorities.is_empty() {
+        milonga_certs::store_keys(&certs, &grant.listed_keys.0)?;
+    }
+    directory.save_trust(&Arc::new(grant.trust))?;
+    Ok(grant.name)
 }
 
 /// A client with the certificate in `token`, which trusts only the authority in it.
@@ -373,7 +393,7 @@ async fn ask_any(
         )),
         Some(failure @ ServerFailure::Call(CallError::Untrusted { .. })) => {
             Failure::failed(format!(
-                "the token is not accepted; it may be of another cluster, or have expired; get a new one with `milonga node token` ({failure})"
+                "the token is not accepted; it may be of another cluster, have expired, or have been revoked; get a new one with `milonga node token` ({failure})"
             ))
         }
         Some(failure) => Failure::unavailable(format!(

@@ -4,7 +4,8 @@
 //! - `settings.rs` has the flags, and `listeners.rs` compares some with those of the others.
 //! - `directory.rs` has the files, which `files.rs` offers to the node.
 //! - `first_start.rs` begins a cluster, or joins one with a token.
-//! - `certificates.rs` issues and renews the machine's own certificates.
+//! - `certificates.rs` issues and renews the machine's own certificates, and `trust.rs` applies the
+//!   cluster's trust record to them.
 //! - `temporary.rs` gives a machine for tests its directory and its ports.
 //! - `set_aside.rs` gives up a history that the cluster does not share.
 
@@ -16,6 +17,7 @@ mod listeners;
 mod set_aside;
 pub(crate) mod settings;
 mod temporary;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +36,7 @@ use sd_notify::NotifyState;
 use self::directory::{MachineDirectory, Stage};
 use self::files::DirectoryInUse;
 use self::settings::MachineSettings;
+use self::trust::CertificatesInUse;
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputFormat, ignore_closed_stdout, line};
 use crate::serve::admin::MetricsRegistry;
@@ -133,6 +136,9 @@ async fn start(
     );
     listeners::check_change(settings, &front_ends, &directory, &log, &peers).await?;
 
+    let directory = Arc::new(Mutex::new(directory));
+    let trust = Arc::new(CertificatesInUse::new(&directory, &files, &endpoint)?);
+
     // The front ends find the cluster through this machine.
     let clients = certificates::client_config(vec![address.clone()], files.clone());
     let roles = Roles::Machine(Box::new(MachineConfig {
@@ -146,9 +152,11 @@ async fn start(
             front_ends.into_roles(),
             &clients,
             FrontendOwner::Machine,
+            Some(&endpoint.credentials.trust()),
         ),
         files: Arc::new(DirectoryInUse {
-            directory: Mutex::new(directory),
+            directory,
+            trust,
             address: address.clone(),
             clock: endpoint.host.clock.clone(),
             own_credentials: (!is_outside).then(|| endpoint.credentials.clone()),

@@ -21,6 +21,7 @@ pub(crate) mod size;
 pub(crate) mod systemd;
 pub(crate) mod threads;
 pub(crate) mod time;
+pub(crate) mod trust;
 
 use std::path::Path;
 

@@ -112,9 +112,11 @@ impl Platform for ProcessPlatform {
     ) -> Result<RunningCaretaker, PlatformError> {
         let files = self.resources.caretaker.clone();
         let files = files.ok_or("the caretaker has no certificate")?;
+        let trust = self.credentials.trust();
 
         let thread = ClientThread::start("caretaker", move || {
             let endpoint = Endpoint::open(&files, None)?;
+            endpoint.credentials.share_trust(trust);
             endpoint.reload_certificates(files);
             let caretaker = factory(endpoint.host, endpoint.caller, Some(endpoint.credentials))?;
             Ok((endpoint.transport, caretaker.run()))

@@ -1,6 +1,7 @@
 //! Starts a node with one server from its settings.
 
-use milonga_host::{InlineJobs, SettingsReader};
+use milonga_client::{Log, Options};
+use milonga_host::{Host, InlineJobs, SettingsReader, Tasks};
 use milonga_layout::LayoutConfig;
 use milonga_logunit::UnitConfig;
 use milonga_node::{CaretakerPlan, Roles};
@@ -13,6 +14,7 @@ use super::limits::raise_descriptors;
 use super::listening::ListeningNode;
 use super::platform::{NodeResources, ServerDirectories};
 use super::settings::{CaretakerConfig, DirectorySetting, ServerConfig};
+use super::trust::TrustFile;
 use crate::failure::{Failure, Outcome};
 
 #[derive(Copy, Clone, Debug, Eq, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -52,6 +54,7 @@ pub(crate) async fn start(
     raise_descriptors();
     let (server, roles, resources) = settings.read(|keys| read_role(role, keys))?;
     let endpoint = open_endpoint(&server, role)?;
+    follow_trust(&server, &resources, &endpoint)?;
     let lacks_caretaker = matches!(roles, Roles::Layout(_, None));
 
     let resources = NodeResources {
@@ -65,6 +68,29 @@ pub(crate) async fn start(
         tracing::info!("no caretaker: it is off, or has no `caretaker-cert` and `caretaker-key`");
     }
     Ok(node)
+}
+
+/// Has the server apply its stored trust record, and the later ones of its cluster.
+fn follow_trust(server: &ServerConfig, resources: &NodeResources, endpoint: &Endpoint) -> Outcome {
+    let file = match &resources.directories {
+        ServerDirectories::One(dir) | ServerDirectories::Below(dir) => TrustFile::in_directory(dir),
+        ServerDirectories::None => TrustFile::beside(&server.files.certificate),
+    };
+
+    let mut seeds = server.layout.clone();
+    if seeds.is_empty() {
+        seeds.push(server.listen.clone());
+    }
+    let options = Options::default()
+        .with_reconfigure(false)
+        .with_maintain(false);
+    // With the server's own tasks, the client would keep them alive from within.
+    let host = Host {
+        tasks: Tasks::new(),
+        ..endpoint.host.clone()
+    };
+    let log = Log::new(host, endpoint.caller.clone(), seeds, options);
+    file.follow(&log, &endpoint.host.tasks, endpoint.credentials.trust())
 }
 
 fn read_role(role: ServerRole, keys: &mut SettingsReader) -> (ServerConfig, Roles, NodeResources) {

@@ -130,7 +130,10 @@ impl MachineServers {
     }
 
     /// Runs `work`, which waits for the disk, without holding up the servers.
-    async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         let (send, result) = oneshot::channel();
         run_blocking(&self.assembly.host.clock, move || drop(send.send(work()))).await;
 

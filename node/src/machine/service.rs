@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use milonga_certs::certificate_text;
 use milonga_client::Log;
 use milonga_client::control::membership::admit_machine;
 use milonga_host::certificates::digest;
@@ -11,18 +12,19 @@ use milonga_host::net::NetworkRequest;
 use milonga_host::{Responder, Service};
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
-    Address, Caller, DecidedLayout, Identity, JoinRequest, Layout, LayoutReply, LayoutRequest,
-    MachineDescription, MachineReply, MachineRequest, MachineServer, MachineState, Refusal, Reply,
-    Request, Role, SecretText, TermProgress, admit,
+    Address, Caller, DecidedLayout, FeatureLevel, Identity, JoinGrant, JoinRequest, Layout,
+    LayoutReply, LayoutRequest, MachineDescription, MachineReply, MachineRequest, MachineServer,
+    MachineState, Refusal, Reply, Request, Role, SecretText, TermProgress, TrustRecord, admit,
 };
 use tokio::sync::Semaphore;
 
 use super::servers::MachineServers;
 use super::token::JoinToken;
+use super::trust::check_recipient;
 use crate::config::MachineConfig;
 use crate::error::NodeError;
 use crate::front_end::SupervisedFrontend;
-use crate::platform::{MachineFiles, Platform};
+use crate::platform::{MachineFiles, MachineTrust, Platform};
 
 /// Deadline of the term that admits a machine.
 const ADMISSION_DEADLINE: Duration = Duration::from_secs(8);
@@ -38,6 +40,7 @@ pub(super) struct MachineService {
     address: Address,
     servers: Arc<MachineServers>,
     files: Arc<dyn MachineFiles>,
+    trust: Option<Arc<dyn MachineTrust>>,
     is_new: AtomicBool,
     is_serving: AtomicBool,
     was_reached: AtomicBool,
@@ -74,6 +77,7 @@ impl MachineService {
             address: config.address.clone(),
             servers: Arc::clone(servers),
             files: Arc::clone(&config.files),
+            trust: config.files.trust(),
             is_new: config.files.is_new().into(),
             is_serving: false.into(),
             was_reached: false.into(),
@@ -135,9 +139,11 @@ impl MachineService {
         }))
     }
 
+    /// Answers a request that has arrived while the machine `applied` this trust record.
     async fn answer(
         &self,
         caller: &Caller,
+        applied: &TrustRecord,
         request: MachineRequest,
     ) -> Result<MachineReply, Refusal> {
         match request {
@@ -149,8 +155,22 @@ impl MachineService {
                     .map_err(Refusal::declined)?;
                 Ok(MachineReply::Opened)
             }
-            MachineRequest::IssueToken { valid_seconds } => self.issue_token(valid_seconds),
-            MachineRequest::Join(request) => self.admit(caller, &request).await,
+            MachineRequest::IssueToken { valid_seconds } => {
+                self.confirm_recipient(caller, applied).await?;
+                self.issue_token(valid_seconds, applied)
+            }
+            MachineRequest::Join(request) => {
+                let newest = self.confirm_recipient(caller, applied).await?;
+                self.admit(caller, &request, &newest.layout).await
+            }
+            MachineRequest::DescribeTrust => Ok(MachineReply::Trust(Box::new(applied.clone()))),
+            MachineRequest::FetchAuthorityKeys if caller.role == Role::Machine => {
+                self.confirm_recipient(caller, applied).await?;
+                Ok(MachineReply::AuthorityKeys(self.listed_keys()?))
+            }
+            MachineRequest::FetchAuthorityKeys => {
+                Err(Refusal::declined("only machines get the authority's key"))
+            }
             MachineRequest::FindSetAside => {
                 Ok(MachineReply::HasSetAside(self.files.has_set_aside()))
             }
@@ -162,6 +182,31 @@ impl MachineService {
         }
     }
 
+    /// Checks `caller` against the newest layout (TRUST-9), and returns that.
+    async fn confirm_recipient(
+        &self,
+        caller: &Caller,
+        applied: &TrustRecord,
+    ) -> Result<Arc<DecidedLayout>, Refusal> {
+        let newest = self.log.newest_layout().await;
+        let newest = newest.map_err(|_| Refusal::busy("reads of the layout"))?;
+        check_recipient(caller, applied, &newest.layout.trust)?;
+
+        // A machine that lags would pass a retired authority on.
+        let current = newest.layout.trust.current().map(|it| it.key);
+        let held = self.trust.as_ref().and_then(|trust| trust.pin().authority);
+        if current.is_some() && held != current {
+            return Err(Refusal::busy("changes of the trust record"));
+        }
+        Ok(newest)
+    }
+
+    fn listed_keys(&self) -> Result<SecretText, Refusal> {
+        let trust = self.trust.as_ref();
+        let trust = trust.ok_or_else(|| Refusal::declined("this machine has no certificates"))?;
+        trust.load_keys().map_err(Refusal::declined)
+    }
+
     fn authority(&self) -> Result<milonga_certs::CertificatePair, Refusal> {
         let loaded = self.files.authority().ok_or_else(|| {
             Refusal::declined(
@@ -171,7 +216,11 @@ impl MachineService {
         loaded.map_err(Refusal::declined)
     }
 
-    fn issue_token(&self, valid_seconds: u32) -> Result<MachineReply, Refusal> {
+    fn issue_token(
+        &self,
+        valid_seconds: u32,
+        record: &TrustRecord,
+    ) -> Result<MachineReply, Refusal> {
         let allowed = 1..=TOKEN_SECONDS_MAX as usize;
         Refusal::check_count("seconds of validity", valid_seconds as usize, allowed)?;
         let authority = self.authority()?;
@@ -183,16 +232,24 @@ impl MachineService {
         if let Some(newest) = self.servers.layout() {
             addresses.extend(entry_points(&newest.layout, &self.address));
         }
+        // With a former authority in the token, its key could pose as the cluster.
+        let current = record.current().map(|it| certificate_text(&it.certificate));
         let token = JoinToken {
             addresses,
-            authorities: authority.certificate,
+            authorities: current.unwrap_or(authority.certificate),
             pair: pair.map_err(Refusal::declined)?,
         };
         Ok(MachineReply::Token(SecretText(token.encode())))
     }
 
-    async fn admit(&self, token: &Caller, request: &JoinRequest) -> Result<MachineReply, Refusal> {
+    async fn admit(
+        &self,
+        token: &Caller,
+        request: &JoinRequest,
+        layout: &Layout,
+    ) -> Result<MachineReply, Refusal> {
         let authority = self.authority()?;
+        let listed_keys = self.listed_keys()?;
         let claim = digest(request.secret.0.as_bytes());
         let admitted = admit_machine(&self.log, &token.name, claim, request).await;
         let name = admitted.map_err(|error| {
@@ -203,10 +260,22 @@ impl MachineService {
                 Refusal::declined(error)
             }
         })?;
-        Ok(MachineReply::Joined {
-            name,
-            authorities: authority.certificate,
-            authority_key: SecretText(authority.key),
+
+        let (authorities, authority_key) = (authority.certificate, SecretText(authority.key));
+        Ok(if layout.level < FeatureLevel::TRUST_RECORD {
+            MachineReply::Joined {
+                name,
+                authorities,
+                authority_key,
+            }
+        } else {
+            MachineReply::JoinedWithTrust(Box::new(JoinGrant {
+                name,
+                authorities,
+                authority_key,
+                listed_keys,
+                trust: TrustRecord::clone(&layout.trust),
+            }))
         })
     }
 }
@@ -238,8 +307,14 @@ impl Service for MachineService {
             return respond.send(Err(Refusal::busy("requests to the machine")));
         };
         let caller = caller.clone();
+        let applied = self
+            .trust
+            .as_ref()
+            .map(|it| it.record())
+            .unwrap_or_default();
         self.log.host().tasks.spawn(async move {
-            respond.send(service.answer(&caller, request).await.map(Reply::Machine));
+            let answer = service.answer(&caller, &applied, request).await;
+            respond.send(answer.map(Reply::Machine));
             drop(room);
         });
     }

@@ -105,6 +105,7 @@ impl Cluster {
             previous: None,
             incomplete_below: vec![],
             ejections: vec![],
+            trust: Arc::default(),
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),

@@ -137,6 +137,7 @@ mod tests {
             previous: None,
             incomplete_below: vec![],
             ejections: vec![],
+            trust: std::sync::Arc::default(),
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Address, FrontendReport, ServerName};
+use crate::{Address, FrontendReport, ServerName, TrustRecord};
 
 /// Requests to a machine.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -33,6 +33,11 @@ pub enum MachineRequest {
     FindSetAside,
     /// Asks for its front ends. The holder of a token may, too: it compares them with its own.
     ListFrontEnds,
+    /// Asks for the trust record that it applies.
+    DescribeTrust,
+    /// Asks for the keys of the authorities in that record. Only a member gets them, and only on a
+    /// connection with its pinned key.
+    FetchAuthorityKeys,
 }
 
 impl MachineRequest {
@@ -45,6 +50,8 @@ impl MachineRequest {
             Self::Join(_) => "join",
             Self::FindSetAside => "ask for findings",
             Self::ListFrontEnds => "list front ends",
+            Self::DescribeTrust => "ask for the trust record",
+            Self::FetchAuthorityKeys => "fetch the keys of the authorities",
         }
     }
 }
@@ -122,4 +129,25 @@ pub enum MachineReply {
     HasSetAside(bool),
     /// Reply to [`MachineRequest::ListFrontEnds`].
     FrontEnds(Vec<FrontendReport>),
+    /// Reply to [`MachineRequest::DescribeTrust`].
+    Trust(Box<TrustRecord>),
+    /// Reply to [`MachineRequest::FetchAuthorityKeys`]: those that it holds, as PEM.
+    AuthorityKeys(SecretText),
+    /// Reply to [`MachineRequest::Join`], from [`crate::FeatureLevel::TRUST_RECORD`] on.
+    JoinedWithTrust(Box<JoinGrant>),
+}
+
+/// All that a new machine gets from its cluster.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct JoinGrant {
+    /// Its name, with its place.
+    pub name: ServerName,
+    /// The certificates of the cluster's authorities, as PEM, the current one first.
+    pub authorities: String,
+    /// The key of the current one, as PEM.
+    pub authority_key: SecretText,
+    /// The keys of those in the trust record, as PEM.
+    pub listed_keys: SecretText,
+    /// The trust record, which the machine applies before it serves.
+    pub trust: TrustRecord,
 }

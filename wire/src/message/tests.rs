@@ -41,6 +41,8 @@ pub(crate) fn every_request() -> Vec<Request> {
             address: "m:1".parse().unwrap(),
             secret: SecretText("s".to_owned()),
         }))),
+        Request::Machine(MachineRequest::DescribeTrust),
+        Request::Machine(MachineRequest::FetchAuthorityKeys),
     ];
     let all = others.into_iter().chain(units);
     all.chain(sequencers).chain(layouts).collect()

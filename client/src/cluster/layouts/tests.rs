@@ -91,6 +91,7 @@ fn of_term(term: u64) -> DecidedLayout {
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -303,6 +303,7 @@ fn first_layout(
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
+        trust: std::sync::Arc::default(),
         machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {

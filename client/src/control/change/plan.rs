@@ -35,12 +35,13 @@
 //! - P13 No open chain has two units of one machine: they would count as two copies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use milonga_wire::limits::{EJECTIONS_MAX, REMOVED_MAX};
 use milonga_wire::{
     Address, Chain, ClusterMode, ClusterSettings, Ejection, FeatureLevel, Identity, Incarnation,
     Layout, LayoutOrigin, MachineState, MachineTable, Position, SealReply, Segment, ServerEntry,
-    ServerKind, ServerName, Span, Spread, Stripes, TermCause, WriteMode,
+    ServerKind, ServerName, Span, Spread, Stripes, TermCause, TrustRecord, WriteMode,
 };
 
 use crate::chain::spans;
@@ -129,6 +130,8 @@ pub struct LayoutEdit {
     pub relocate: BTreeMap<Identity, Address>,
     /// The table of machines. Set it only for the term after the one that it was made from.
     pub machines: Option<MachineTable>,
+    /// The trust record. Set it only for the term after the one that it was made from.
+    pub trust: Option<Arc<TrustRecord>>,
     /// The next entry of its site among the ejections.
     pub ejection: Option<Ejection>,
     /// Seconds for which a silent machine keeps its place.
@@ -365,6 +368,9 @@ pub(crate) fn next(
     }
 
     relocate_servers(old, change, &mut layout);
+    if level >= FeatureLevel::TRUST_RECORD {
+        layout.trust = next_trust(old, change, &layout.machines);
+    }
 
     layout
         .validate()
@@ -502,6 +508,18 @@ fn next_settings(old: &Layout, change: &LayoutEdit) -> ClusterSettings {
             .rebuild_after_seconds
             .unwrap_or(old.settings.rebuild_after_seconds),
     }
+}
+
+/// The next trust record. A machine loses its access in the term that removes it (TRUST-3).
+fn next_trust(old: &Layout, change: &LayoutEdit, machines: &MachineTable) -> Arc<TrustRecord> {
+    let mut record = TrustRecord::clone(change.trust.as_ref().unwrap_or(&old.trust));
+    record.follow_machines(&old.machines, machines);
+    if record == *old.trust {
+        return Arc::clone(&old.trust);
+    }
+
+    record.version = old.trust.version + 1;
+    Arc::new(record)
 }
 
 /// The next table of machines. A machine moves with its servers.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use milonga_wire::{ClusterMode, Identity, Layout, ServerEntry, truncate};
+use milonga_wire::{ClusterMode, Identity, Layout, ServerEntry, TrustRecord, truncate};
 
 use crate::control::request::lookup::names;
 
@@ -18,6 +18,7 @@ pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
     words.extend(copies(old, new));
     words.extend(servers(old, new));
     words.extend(settings(old, new));
+    words.extend(trust(&old.trust, &new.trust));
     if words.is_empty() {
         words.push("same servers".to_owned());
     }
@@ -43,6 +44,21 @@ fn machines(old: &Layout, new: &Layout) -> Vec<String> {
     changed
         .map(|it| format!("{} is {}", it.name, it.state))
         .collect()
+}
+
+fn trust(old: &TrustRecord, new: &TrustRecord) -> Vec<String> {
+    let pins = new.pins.iter().filter(|it| !old.pins.contains(it));
+    let revoked = new.revoked.iter().filter(|it| !old.is_revoked(it.key));
+    let retired = new.retired.iter().filter(|it| !old.is_retired(**it));
+    let current = |record: &TrustRecord| record.current().map(|it| it.key);
+    let added = current(new).filter(|key| current(old) != Some(*key));
+
+    let mut words = vec![];
+    words.extend(pins.map(|it| format!("{} has the key {}", it.machine, it.key)));
+    words.extend(revoked.map(|it| format!("the key {} is revoked", it.key)));
+    words.extend(added.map(|key| format!("the authority {key} is current")));
+    words.extend(retired.map(|key| format!("the authority {key} is retired")));
+    words
 }
 
 fn units(old: &Layout, new: &Layout) -> Vec<String> {

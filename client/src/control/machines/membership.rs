@@ -60,7 +60,7 @@ pub enum MembershipError {
     InUse(ServerName, Address),
     /// The machine was removed, and its directory is outdated. Nothing changed.
     #[error(
-        "{0} was removed from its cluster; to use this machine again, empty its directory and join with a new token"
+        "{0} was removed from its cluster; to use this machine again, empty its directory and join with a new token or a new certificate"
     )]
     Removed(ServerName),
     /// The layout has no trace of a machine that was a member. Nothing changed.
@@ -386,6 +386,10 @@ fn check_state(
     serves: bool,
 ) -> Result<(), MembershipError> {
     find_machine(layout, name.as_str())?;
+    if state != MachineState::Removing && layout.trust.locked_out.contains(name) {
+        return Err(MembershipError::Removed(name.clone()));
+    }
+
     let stays = |it: &&MachineEntry| it.state == MachineState::Active && it.name != *name;
     let others = layout.machines.members().filter(stays).count();
     let needed = machines_needed(layout);

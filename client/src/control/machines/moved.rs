@@ -37,6 +37,22 @@ pub fn fetch_layout_hint<'a>(
     })
 }
 
+/// Adopts the newest layout of the layout server on the machine at `address`, if that continues the
+/// one that `log` knows (C6). A client cannot read on by itself once a majority of the layout
+/// servers that it knows has died, although others have taken their place.
+pub fn adopt_layout_of<'a>(log: &'a Log, address: &'a Address) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let server = MachineServer::Layout.address_on(address);
+        if let Some(known) = log.shared.layouts.known()
+            && let Ok(Some(answer)) = NewestAnswer::fetch(&log.calls, &server).await
+            && answer.term() > known.layout.term
+            && answer.continues(&log.calls, &known.layout).await == Some(true)
+        {
+            log.shared.layouts.adopt(answer.decided);
+        }
+    })
+}
+
 /// Gives the servers that `layout` lists on the caller's machine their new `address`, and those of
 /// machines that have moved to one of `peers` theirs. False if no such server runs.
 ///

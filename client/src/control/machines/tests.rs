@@ -50,6 +50,7 @@ impl Fleet {
             previous: None,
             incomplete_below: vec![],
             ejections: vec![],
+            trust: std::sync::Arc::default(),
             removed: vec![],
             machines: MachineTable::default(),
             settings: ClusterSettings::new(1),

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
+use milonga_host::certificates::key_of;
 use milonga_host::sync::watch;
 use milonga_host::tls::{CredentialTexts, CredentialsError, verified_member};
-use milonga_host::{Clock, Credentials};
+use milonga_host::{Clock, Credentials, Distrust, SharedTrust};
 use milonga_wire::Caller;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::crypto::ring::cipher_suite;
@@ -21,11 +22,12 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{self, CertificateError, RootCertStore, ServerConfig};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::expiry::CertificateExpiry;
+use super::verifier::PortVerifier;
 use crate::login::CertifiedName;
 
 /// The part of a certificate that names its user.
@@ -104,6 +106,11 @@ impl PortCertificates {
         })
     }
 
+    /// Checks clients by the record in `trust`, too. Call it before the port opens.
+    pub fn share_trust(&self, trust: SharedTrust) {
+        self.credentials.share_trust(trust);
+    }
+
     /// Replaces the front end's certificate of the cluster, and the cluster's authorities.
     ///
     /// # Errors
@@ -178,15 +185,17 @@ impl PortCertificates {
     pub(super) fn server_config(&self, is_certificate_optional: bool) -> ServerConfig {
         let usual = self.credentials.http_config();
         let current = self.current.borrow();
-        let mut all = RootCertStore::clone(&current.members);
-        all.roots
-            .extend(current.users.iter().flat_map(|(it, _)| it.roots.clone()));
+        let port = self.clone();
+        let verifier = PortVerifier {
+            usual: self.verifier(current.members.clone(), is_certificate_optional),
+            check: Box::new(move |leaf, rest| port.verify(leaf, rest).map(drop)),
+        };
 
         let mut config =
             ServerConfig::builder_with_details(self.provider.clone(), usual.time_provider)
                 .with_safe_default_protocol_versions()
                 .expect("there are suites of each version")
-                .with_client_cert_verifier(self.verifier(Arc::new(all), is_certificate_optional))
+                .with_client_cert_verifier(Arc::new(verifier))
                 .with_cert_resolver(usual.cert_resolver);
 
         if let Some((own, _)) = &current.own {
@@ -201,30 +210,46 @@ impl PortCertificates {
     /// The identity of a client that has proved the key of `chain`, or the reason for a refusal.
     pub(super) fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<CertifiedName, String> {
         let (leaf, rest) = chain.split_first().ok_or("there is no certificate")?;
-        let now = UnixTime::since_unix_epoch(Duration::from_millis(self.clock.wall_ms()));
-        let verify = |roots: &Arc<RootCertStore>| {
-            self.verifier(roots.clone(), false)
-                .verify_client_cert(leaf, rest, now)
-        };
-
-        let current = self.current.borrow();
         // AUTH-30.
-        if let Some((users, field)) = &current.users
-            && verify(users).is_ok()
-        {
+        if let Some(field) = self.verify(leaf, rest).map_err(|why| explain(&why))? {
             return field.read(leaf).map(CertifiedName::User).ok_or_else(|| {
                 format!("the certificate has no single name of the kind {field:?}")
             });
         }
 
-        verify(&current.members).map_err(|why| why.to_string())?;
         verified_member(chain)
-            .filter(|it| it.cluster == self.credentials.identity().cluster)
             .map(|it| match it.role {
                 milonga_wire::Role::User => CertifiedName::User(it.name.as_str().into()),
                 _ => CertifiedName::Member(Arc::new(it)),
             })
             .ok_or_else(|| "the certificate names no member of this cluster".to_owned())
+    }
+
+    /// Checks a client's certificates. For those of an authority for users, it returns the field
+    /// with the name.
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+    ) -> Result<Option<UserNameField>, rustls::Error> {
+        let record = self.credentials.trust().record();
+        if key_of(leaf).is_some_and(|key| record.is_revoked(key)) {
+            return Err(Distrust::Revoked.into());
+        }
+
+        let as_member = || self.credentials.check_client(leaf, rest).map(|()| None);
+        let Some((users, field)) = self.current.borrow().users.clone() else {
+            return as_member();
+        };
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(self.clock.wall_ms()));
+        match self
+            .verifier(users, false)
+            .verify_client_cert(leaf, rest, now)
+        {
+            Ok(_) => Ok(Some(field)),
+            Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => as_member(),
+            Err(why) => as_member().or(Err(why)),
+        }
     }
 
     /// Identifies a client. The future gives the reason once that no longer holds (TLS-5).
@@ -233,12 +258,18 @@ impl PortCertificates {
         chain: Vec<CertificateDer<'static>>,
     ) -> Result<(CertifiedName, impl Future<Output = String> + Send), String> {
         let mut reloads = self.current.subscribe();
+        let mut records = self.credentials.trust().subscribe();
         let name = self.identify(&chain)?;
         let first = name.clone();
 
         let distrusted = async move {
             loop {
-                reloads.changed().await.expect("this future holds a sender");
+                let changed = tokio::select! {
+                    biased;
+                    changed = records.changed() => changed,
+                    changed = reloads.changed() => changed,
+                };
+                changed.expect("this future holds a sender of each");
                 match self.identify(&chain) {
                     Ok(name) if name == first => {}
                     Ok(_) => return "its authority has another purpose now".to_owned(),
@@ -285,6 +316,12 @@ impl UserNameField {
         };
         (!name.is_empty() && !name.contains(char::is_control)).then(|| name.to_owned())
     }
+}
+
+/// The text of a failed handshake, in words of its own if the trust record has refused the client.
+pub(super) fn explain(why: &impl ToString) -> String {
+    let text = why.to_string();
+    Distrust::named_in(&text).map_or(text, |it| format!("the certificate {it}"))
 }
 
 fn only<T>(mut all: impl Iterator<Item = T>) -> Option<T> {

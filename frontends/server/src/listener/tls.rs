@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::certificates::PortCertificates;
+use super::certificates::{PortCertificates, explain};
 use crate::login::CertifiedName;
 
 /// Concurrent handshakes; above that, the oldest are aborted.
@@ -177,7 +177,7 @@ pub(super) fn prepare(stream: &TcpStream) {
 
 /// Adds the client's address to the error of a handshake, and advice where its text gives none.
 fn explain_failure(address: SocketAddr, why: &io::Error) -> io::Error {
-    let mut text = format!("{address}: {why}");
+    let mut text = format!("{address}: {}", explain(why));
     // rustls has no variant of its own for this error of its verifier.
     if text.contains("UnsupportedCertVersion") {
         text.push_str(

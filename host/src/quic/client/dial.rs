@@ -11,10 +11,10 @@ use tokio::task::JoinSet;
 
 use super::connection::{ClientConnection, QuicStream};
 use super::pool::ConnectionPool;
-use crate::quic::close::{explain_close, is_crypto};
+use crate::quic::close::{distrust_in, explain_close, is_crypto};
 use crate::quic::levels::protocol_names;
 use crate::quic::options::is_loopback;
-use crate::{CallError, Peer};
+use crate::{CallError, Distrust, Peer};
 
 /// Delay before the next address of a name is tried, in parallel with the ones before.
 const STAGGER: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ const SERVER_NAME: &str = "milonga";
 #[derive(Clone, Debug)]
 pub(crate) enum DialError {
     /// A certificate was refused.
-    Untrusted(Arc<str>),
+    Untrusted(Arc<str>, Option<Distrust>),
     /// No process has the port, at any address of the peer (QUIC-5).
     PortClosed,
     Other(Arc<str>),
@@ -46,9 +46,10 @@ impl DialError {
     /// Error of a call to `peer`.
     pub(crate) fn to_call_error(&self, peer: &Peer) -> CallError {
         match self {
-            Self::Untrusted(why) => CallError::Untrusted {
+            Self::Untrusted(why, distrust) => CallError::Untrusted {
                 peer: peer.to_string(),
                 why: why.to_string(),
+                distrust: *distrust,
             },
             Self::PortClosed => CallError::PortClosed {
                 peer: peer.to_string(),
@@ -159,21 +160,20 @@ impl ConnectionPool {
         let credentials = self.credentials.clone();
         async move {
             let connecting = connecting.map_err(|error| error.to_string())?;
-            let connected = async {
-                let connection = connecting.await?;
-                round_trip.get_or_init(|| connection.rtt());
-                let greeting = connection.accept_uni().await?;
-                Ok((connection, greeting))
-            };
-            let (connection, greeting) = connected.await.map_err(|error: ConnectionError| {
-                let why = explain_close(&error).into();
-                if !is_crypto(&error) {
+            let failed = |error: &ConnectionError, distrust| {
+                let why = explain_close(error).into();
+                if !is_crypto(error) {
                     return DialError::Other(why);
                 }
                 // The certificates may have been replaced since this node read its own.
                 credentials.request_reload();
-                DialError::Untrusted(why)
-            })?;
+                DialError::Untrusted(why, distrust)
+            };
+            // Until the server has proved itself, any host on the path can send an alert.
+            let connection = connecting.await.map_err(|error| failed(&error, None))?;
+            round_trip.get_or_init(|| connection.rtt());
+            let greeting = connection.accept_uni().await;
+            let greeting = greeting.map_err(|error| failed(&error, distrust_in(&error)))?;
             read_greeting(greeting).await?;
             match connection.open_bi().await {
                 Ok(stream) => Ok((connection, stream)),

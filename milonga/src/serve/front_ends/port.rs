@@ -7,6 +7,7 @@ use axum::http::Uri;
 use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::listener::PortSecurity;
 use milonga_frontend_server::login::LoginOptions;
+use milonga_host::SharedTrust;
 use milonga_wire::ListenerSecurity;
 
 use super::port_files::CertificateFiles;
@@ -79,11 +80,12 @@ pub(super) fn protect(
     options: &PortOptions,
     log: &Log,
     config: &ClusterConfig,
+    trust: &SharedTrust,
 ) -> Outcome<PortSecurity> {
     let host = log.host();
     let tls = options
         .is_encrypted(address)
-        .then(|| options.certificates.load(config, host));
+        .then(|| options.certificates.load(config, host, trust));
     let audit = options.audit.as_deref().map(|path| {
         open_sink(
             log.caller().name.clone(),

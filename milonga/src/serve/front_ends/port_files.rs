@@ -1,12 +1,13 @@
-//! Reads the certificates of a port: at the start, every minute, and at SIGHUP.
+//! Reads the certificates of a port: at the start, every minute, at SIGHUP, and with each new trust
+//! record.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use milonga_client::ClusterConfig;
 use milonga_frontend_server::listener::{PortCertificates, UserNameField};
-use milonga_host::Host;
 use milonga_host::certificates::{read, read_key};
+use milonga_host::{Host, SharedTrust};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::{Failure, Outcome};
@@ -40,9 +41,16 @@ impl CertificateFiles {
     }
 
     /// Reads these files and those of `config`, and starts the task that reads them again.
-    pub(super) fn load(&self, config: &ClusterConfig, host: &Host) -> Outcome<PortCertificates> {
+    pub(super) fn load(
+        &self,
+        config: &ClusterConfig,
+        host: &Host,
+        trust: &SharedTrust,
+    ) -> Outcome<PortCertificates> {
+        let mut records = trust.subscribe();
         let loaded = PortCertificates::new((&read_cluster(config)?).into(), &host.clock)
             .map_err(Failure::failed)?;
+        loaded.share_trust(trust.clone());
         self.load_own(&loaded)?;
         self.load_authorities(&loaded)?;
         self.report_expiry(&loaded);
@@ -52,7 +60,14 @@ impl CertificateFiles {
         let port = loaded.clone();
         let clock = host.clock.clone();
         host.tasks.spawn_essential("certificates", async move {
-            while !matches!(clock.within(READ_EVERY, hangups.recv()).await, Ok(None)) {
+            loop {
+                tokio::select! {
+                    biased;
+                    Ok(()) = records.changed() => {}
+                    woken = clock.within(READ_EVERY, hangups.recv()) => if let Ok(None) = woken {
+                        break;
+                    },
+                }
                 files.reload(&config, &port);
                 files.report_expiry(&port);
             }

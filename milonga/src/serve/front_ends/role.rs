@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::{ClusterConfig, Log, SpaceClass};
 use milonga_frontend_server::listener::ClientListener;
-use milonga_host::BoxFuture;
+use milonga_host::{BoxFuture, SharedTrust};
 use milonga_node::{FrontendBudget, ServingCheck};
 use milonga_wire::FrontendDescription;
 use serde_json::Value;
@@ -17,6 +17,7 @@ use super::listeners::ListenerPlan;
 use super::port::{PortOptions, protect};
 use crate::failure::{Failure, Outcome};
 use crate::serve::admin::add_report;
+use crate::serve::trust::TrustFile;
 
 /// A front end as the command line knows it.
 #[derive(Debug)]
@@ -123,16 +124,25 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
 }
 
 impl dyn FrontendRole + '_ {
-    /// Opens the ports, for [`FrontendRole::open`].
+    /// Opens the ports, for [`FrontendRole::open`]. Without the `trust` of a machine, those with
+    /// TLS follow the trust record through `log`.
     pub(crate) async fn listen(
         &self,
         log: &Log,
         config: &ClusterConfig,
         budget: FrontendBudget,
+        trust: Option<&SharedTrust>,
     ) -> Outcome<ClientListener> {
         let plans = self.listeners();
+        let is_encrypted = plans.iter().any(|it| it.port.is_encrypted(it.listen));
+        let own = SharedTrust::default();
+        if trust.is_none() && is_encrypted {
+            TrustFile::beside(&config.cert).follow(log, &log.host().tasks, own.clone())?;
+        }
+
+        let trust = trust.unwrap_or(&own);
         let descriptors = budget.descriptors / plans.len();
-        let protection = |plan: &ListenerPlan| protect(plan.listen, &plan.port, log, config);
+        let protection = |plan: &ListenerPlan| protect(plan.listen, &plan.port, log, config, trust);
 
         let (main, named) = plans.split_first().expect("`default` is the first");
         let (security, bytes) = (protection(main)?, budget.message_bytes);

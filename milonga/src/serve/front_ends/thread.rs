@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log};
-use milonga_host::{BoxFuture, TaskPanic};
+use milonga_host::{BoxFuture, SharedTrust, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
 use milonga_wire::FrontendDescription;
 use tokio::sync::oneshot;
@@ -30,6 +30,8 @@ pub(crate) struct FrontendThread {
     role: Arc<dyn FrontendRole>,
     config: ClusterConfig,
     owner: FrontendOwner,
+    /// The trust record of its machine, if it has one.
+    trust: Option<SharedTrust>,
 }
 
 impl FrontendThread {
@@ -38,6 +40,7 @@ impl FrontendThread {
         roles: Vec<Arc<dyn FrontendRole>>,
         config: &ClusterConfig,
         owner: FrontendOwner,
+        trust: Option<&SharedTrust>,
     ) -> Vec<Arc<dyn Frontend>> {
         let thread = |role| -> Arc<dyn Frontend> {
             let config = config.clone();
@@ -45,6 +48,7 @@ impl FrontendThread {
                 role,
                 config,
                 owner,
+                trust: trust.cloned(),
             })
         };
         roles.into_iter().map(thread).collect()
@@ -55,6 +59,9 @@ impl FrontendThread {
             .config
             .connect_on(|host| run.with_local_servers(host))
             .map_err(|error| classify(error.into()))?;
+        if let Some(trust) = &self.trust {
+            transport.credentials().share_trust(trust.clone());
+        }
         let log = log.with_options(
             log.options()
                 .clone()
@@ -78,7 +85,7 @@ impl FrontendThread {
     async fn start(&self, log: &Log, run: &FrontendRun) -> Result<OpenFrontend, FrontendFailure> {
         let listener = self
             .role
-            .listen(log, &self.config, run.budget)
+            .listen(log, &self.config, run.budget, self.trust.as_ref())
             .await
             .map_err(classify)?;
 

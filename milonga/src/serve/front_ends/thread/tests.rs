@@ -78,6 +78,7 @@ async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
         vec![Arc::new(FaultyFrontend(questions))],
         &config,
         FrontendOwner::Machine,
+        None,
     );
     let (clock, tasks) = (Clock::real(), Tasks::new());
     let budget = crate::serve::limits::read_limits().budget_alone();

@@ -1,0 +1,208 @@
+//! The commands that take trust back: revocations, and replacements of the authority.
+//!
+//! Each changes the trust record in one term, and then waits until the machines apply it. The
+//! machines carry a replacement out by themselves, so it goes on if the command is interrupted.
+
+mod survey;
+
+use std::path::Path;
+use std::time::Duration;
+
+use milonga_client::Log;
+use milonga_client::control::trust::change_trust;
+use milonga_host::certificates::{
+    Certificate, CertificateSubject, first_certificate, key_of, moment_text, revocation_of,
+};
+use milonga_wire::{FeatureLevel, Layout, Role, ServerName, TrustRecord};
+
+use self::survey::{POLL_PAUSE, await_record, await_replacement};
+use super::context::CommandContext;
+use crate::failure::{Failure, Outcome};
+use crate::output::{counted, notice, printed};
+
+/// The least time for which a command waits for the next step of the machines.
+const STEP_TIME_MIN: Duration = Duration::from_secs(10);
+
+fn connect_as_admin(context: &CommandContext) -> Outcome<Log> {
+    let log = context.cluster.connect_passive(None)?;
+    let role = log.caller().role;
+    if role != Role::Admin {
+        return Err(Failure::failed(format!(
+            "a {role} certificate may not take trust back; use one of role admin"
+        )));
+    }
+    Ok(log)
+}
+
+fn read_text(file: &Path) -> Outcome<String> {
+    std::fs::read_to_string(file).map_err(|why| Failure::file(file, why))
+}
+
+/// `milonga certs revoke`.
+pub(super) async fn revoke_file(context: &CommandContext, file: &Path) -> Outcome {
+    revoke(context, &read_text(file)?).await
+}
+
+/// Revokes the first certificate in `pem`.
+pub(super) async fn revoke(context: &CommandContext, pem: &str) -> Outcome {
+    let log = connect_as_admin(context)?;
+    let der = first_certificate(pem)?;
+    let mut revocation = revocation_of(&der)?;
+    if let Ok(CertificateSubject::Member(it)) = Certificate::from_der(&der).map(|it| it.subject) {
+        if it.cluster != log.caller().cluster {
+            return Err(Failure::conflict(format!(
+                "it belongs to cluster {}; use the cluster file of that one",
+                it.cluster
+            )));
+        }
+        revocation.holder = format!("{} {}", it.role, it.name);
+    }
+
+    let own = read_text(&context.cluster.config()?.cert)?;
+    if key_of(&first_certificate(&own)?) == Some(revocation.key) {
+        return Err(Failure::conflict(
+            "this command uses that certificate itself; run it with the cluster file of another admin",
+        ));
+    }
+
+    let why = format!("{} is revoked", revocation.holder);
+    let decided = change_trust(&log, &why, &|record, _| record.revoke(revocation.clone())).await?;
+    await_record(&log, &decided.layout, step_time(&log)).await?;
+
+    let (holder, key) = (&revocation.holder, revocation.key.to_string());
+    context.output.one(&printed! { holder, key }, || why)
+}
+
+/// `milonga certs replace`.
+pub(super) async fn replace(context: &CommandContext, now: bool) -> Outcome {
+    let log = connect_as_admin(context)?;
+    await_first_report(&log).await?;
+
+    let why = "the authority is to be replaced";
+    let decided = change_trust(&log, why, &|record, _| record.request_replacement()).await?;
+    await_replacement(&log, &decided.layout, step_time(&log), now).await?;
+
+    context.output.one(&printed! { done: true }, || {
+        "the authority was replaced; the certificates that the machines have issued stay valid\n\
+         To end those, too: give each client the new ca.pem and a new certificate, then run `milonga certs drop-former`."
+            .to_owned()
+    })
+}
+
+/// Gives the machines time to report their keys, as they do just after `cluster upgrade`.
+async fn await_first_report(log: &Log) -> Outcome {
+    let clock = &log.host().clock;
+    let began = clock.now();
+    loop {
+        let layout = &log.newest_layout().await?.layout;
+        let is_expected = layout.level >= FeatureLevel::TRUST_RECORD
+            && layout.has_machines()
+            && layout.trust.pins.is_empty();
+        if !is_expected || clock.now().since(began) >= step_time(log) {
+            return Ok(());
+        }
+        clock.sleep(POLL_PAUSE).await;
+    }
+}
+
+/// `milonga certs drop-former`.
+pub(super) async fn drop_former(context: &CommandContext) -> Outcome {
+    let log = connect_as_admin(context)?;
+    let edit = |record: &mut TrustRecord, layout: &Layout| record.drop_former(&layout.machines);
+    let decided = change_trust(&log, "the former authorities are dropped", &edit).await?;
+    let Some(current) = decided.layout.trust.current() else {
+        return Err(Failure::conflict(
+            "the cluster has no former authority; `milonga certs replace` makes a new one",
+        ));
+    };
+    await_record(&log, &decided.layout, step_time(&log)).await?;
+
+    let authority = current.key.to_string();
+    context.output.one(&printed! { authority }, || {
+        "only the current authority is trusted; give each client ca.pem once more, which now has no former one".to_owned()
+    })
+}
+
+/// `milonga certs list`.
+pub(super) async fn list(context: &CommandContext) -> Outcome {
+    let log = context.cluster.connect_passive(None)?;
+    let newest = log.newest_layout().await?;
+    let record = &newest.layout.trust;
+    let now = (log.host().clock.wall_ms() / 1_000).cast_signed();
+
+    let mut rows = vec![];
+    for (age, authority) in record.authorities.iter().rev().enumerate() {
+        let state = match (age, record.is_retired(authority.key)) {
+            (0, _) => "current",
+            (_, false) => "retiring",
+            (_, true) => "retired",
+        };
+        let not_after = Certificate::from_der(&authority.certificate)?.not_after;
+        let kept = Some(authority.kept.len()).filter(|_| age > 0);
+        rows.push((state, "authority", authority.key, not_after, kept));
+    }
+    let revoked = record.revoked.iter().filter(|it| it.not_after >= now);
+    rows.extend(revoked.map(|it| ("revoked", &*it.holder, it.key, it.not_after, None)));
+
+    let rows: Vec<_> = rows
+        .into_iter()
+        .map(|(state, holder, key, not_after, kept)| {
+            printed! { state, holder, key: key.to_string(), not_after: moment_text(not_after), kept }
+        })
+        .collect();
+    let head = ["STATE", "HOLDER", "KEY", "EXPIRES", "KEEPS"];
+    context.output.list(&rows, &head, |row| {
+        vec![
+            row.state.to_owned(),
+            row.holder.to_owned(),
+            row.key.clone(),
+            row.not_after.clone(),
+            row.kept
+                .map_or("-".to_owned(), |it| counted(it, "certificate")),
+        ]
+    })
+}
+
+/// Takes the access of the machine `name`, which is removed, or dead and being removed. Returns
+/// once the other machines refuse its files, or after a warning if they cannot.
+pub(super) async fn end_access(log: &Log, name: &ServerName) -> Outcome {
+    // The removal may have ended the command's own access.
+    let mut newest = log.layout().await?;
+    if newest.layout.level < FeatureLevel::TRUST_RECORD || newest.layout.trust.pins.is_empty() {
+        notice(format_args!(
+            "warning: the directory of {name} still gives access to the cluster; run `milonga cluster upgrade`, and then \
+             `milonga certs replace`, or `milonga certs revoke` if its certificate is from outside"
+        ));
+        return Ok(());
+    }
+
+    if newest.layout.machines.members().any(|it| it.name == *name) {
+        let edit = |record: &mut TrustRecord, layout: &Layout| {
+            let units: Vec<_> = layout.units.iter().map(|unit| &unit.name).collect();
+            record.lock_out(name, &layout.machines, &units);
+            Ok(())
+        };
+        newest = change_trust(log, &format!("{name} is locked out"), &edit).await?;
+    }
+
+    let layout = &newest.layout;
+    if layout.machines.members().any(|it| it.name == *name)
+        && !layout.trust.locked_out.contains(name)
+    {
+        warn_of_access(name);
+        return Ok(());
+    }
+    let replaced = await_replacement(log, layout, step_time(log), false).await;
+    replaced.map_err(|it| it.about(format!("the directory of {name} may still give access")))
+}
+
+/// Warns that the machine `name`, whose removal has begun, can still use the cluster.
+pub(super) fn warn_of_access(name: &ServerName) {
+    notice(format_args!(
+        "warning: {name} keeps its access until its removal has finished; `milonga node remove {name}` waits for that"
+    ));
+}
+
+fn step_time(log: &Log) -> Duration {
+    log.options().deadline.max(STEP_TIME_MIN)
+}
