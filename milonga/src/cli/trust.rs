@@ -20,8 +20,9 @@ use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, notice, printed};
 
-/// The least time for which a command waits for the next step of the machines.
-const STEP_TIME_MIN: Duration = Duration::from_secs(10);
+/// The least time for which a command waits for the next step of the machines. A step is a change
+/// of the layout, which busy machines may have to attempt several times.
+const STEP_TIME_MIN: Duration = Duration::from_secs(30);
 
 fn connect_as_admin(context: &CommandContext) -> Outcome<Log> {
     let log = context.cluster.connect_passive(None)?;
