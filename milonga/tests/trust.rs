@@ -138,9 +138,12 @@ async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
     let status = fleet.run(1, &["cluster", "status", "-o", "json"]);
     late.has_access(&fleet, &[1, 2]);
     fleet.run(2, &["certs", "replace", "--now"]).done();
+    let listed = fleet.run(2, &["certs", "list"]);
 
     waited.refused(3, &["waits for node-3", "--now"]);
     assert!(status.out.contains("old-authority"), "{status:?}");
+    // `--now` has ended that replacement, and has not begun another.
+    assert_eq!(listed.out.matches("retired").count(), 1, "{listed:?}");
     forged.is_refused(&fleet, &[1, 2], RETIRED);
     late.is_refused(&fleet, &[1, 2], RETIRED);
     fleet

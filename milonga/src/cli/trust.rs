@@ -80,7 +80,15 @@ pub(super) async fn replace(context: &CommandContext, now: bool) -> Outcome {
     await_first_report(&log).await?;
 
     let why = "the authority is to be replaced";
-    let decided = change_trust(&log, why, &|record, _| record.request_replacement()).await?;
+    let edit = |record: &mut TrustRecord, _: &Layout| {
+        // A machine may have died with a new key that it has not reported. Only the authority of
+        // the running replacement vouches for that key, so a further one would lock it out.
+        if now && record.is_replacing() {
+            return Ok(());
+        }
+        record.request_replacement()
+    };
+    let decided = change_trust(&log, why, &edit).await?;
     await_replacement(&log, &decided.layout, step_time(&log), now).await?;
 
     context.output.one(&printed! { done: true }, || {

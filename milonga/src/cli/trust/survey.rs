@@ -131,11 +131,12 @@ pub(super) async fn await_replacement(
         }
         let lagging = newest.lagging(&layout.machines);
         let is_late = clock.now().since(changed) >= limit;
+        // One that runs is never skipped: it may hold a key that the others would then refuse.
         let only_silent_lag = lagging.iter().all(|it| survey.is_down(it));
         // If no running machine had the new key, no admin's certificate would be left.
         let has_holder = survey.records.iter().any(|it| !lagging.contains(&it.0));
 
-        if skips_late && !newest.is_replacement_due && has_holder && (is_late || only_silent_lag) {
+        if skips_late && !newest.is_replacement_due && has_holder && only_silent_lag {
             let surveyed = newest.current().map(|it| it.key);
             let edit = |record: &mut TrustRecord, _: &Layout| {
                 if record.current().map(|it| it.key) == surveyed {
@@ -146,10 +147,14 @@ pub(super) async fn await_replacement(
             change_trust(log, "the former authority is retired", &edit).await?;
             (skips_late, changed) = (false, clock.now());
         } else if is_late {
+            let advice = if only_silent_lag && !lagging.is_empty() {
+                "ends by itself once each runs or is removed; to end it at once, run `milonga certs replace --now`"
+            } else {
+                "goes on by itself; if `milonga cluster status` keeps reporting it, read the logs of those machines"
+            };
             let names = if lagging.is_empty() { awaited } else { lagging };
             return Err(Failure::unavailable(format!(
-                "the replacement of the authority waits for {}, and ends by itself once each runs or is removed; \
-                 to end it at once, run `milonga certs replace --now`",
+                "the replacement of the authority waits for {}, and {advice}",
                 list(&names)
             )));
         }
