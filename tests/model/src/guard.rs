@@ -253,6 +253,22 @@ pub enum Guard {
     UnitProvesRecords,
     /// 6.10 A machine's own copy comes before a new unit.
     OwnCopyComesFirst,
+    /// TRUST-10 A machine shows a new key only once the record has pinned it.
+    KeyPinnedBeforeUse,
+    /// TRUST-10 The key before it stays accepted.
+    FormerKeyStays,
+    /// TRUST-10 That key is dropped only after its machine has confirmed the new one.
+    DropNeedsConfirmedKeys,
+    /// TRUST-10 A report brings no new key once its authority is retired.
+    NewKeyNeedsTrustedAuthority,
+    /// TRUST-3 The removal of a machine makes a new authority due.
+    RemovalNeedsAuthority,
+    /// TRUST-3 An authority is added only while its maker is a member.
+    MakerIsMember,
+    /// TRUST-9 A request for keys is checked against the newest record.
+    GiverReadsNewestRecord,
+    /// TRUST-9 The answer has no later authority than that record.
+    GivenKeyWasChecked,
 }
 
 impl Guard {
@@ -376,6 +392,14 @@ impl Guard {
         Guard::LayoutsAreChained,
         Guard::UnitProvesRecords,
         Guard::OwnCopyComesFirst,
+        Guard::KeyPinnedBeforeUse,
+        Guard::FormerKeyStays,
+        Guard::DropNeedsConfirmedKeys,
+        Guard::NewKeyNeedsTrustedAuthority,
+        Guard::RemovalNeedsAuthority,
+        Guard::MakerIsMember,
+        Guard::GiverReadsNewestRecord,
+        Guard::GivenKeyWasChecked,
     ];
 }
 

@@ -10,7 +10,8 @@
 //! Coarser models cover what takes too many terms or servers for this one: [`membership`] has
 //! liveness, [`rollback`] has layout servers that forget, [`collection`] has trims of single
 //! streams, [`replay`] has objects and mirrors under such trims, [`vouchers`] has untrusted
-//! writers, and [`histories`] has machines that go on from old directories.
+//! writers, [`histories`] has machines that go on from old directories, and [`trust`] has
+//! replacements of the authority.
 //!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
@@ -51,6 +52,7 @@ pub mod sequencer;
 pub mod snapshots;
 pub mod state;
 pub mod traffic;
+pub mod trust;
 pub mod unit;
 pub mod vouchers;
 pub mod wide;

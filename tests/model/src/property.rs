@@ -33,6 +33,9 @@
 //! - M26 No stored time exceeds the sequencer's clock.
 //! - M27 The cluster follows no layout of another history, and no layout server joins two.
 //! - M28 No machine gets a new unit beside its own copy.
+//! - M29 The newest trust record accepts the key that each member shows.
+//! - M30 So does the record of each other member, however old that is.
+//! - M31 Once a replacement has ended, no removed machine has the key of the current authority.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -105,6 +108,12 @@ pub const NO_FUTURE_TIME: &str = "M26 no time from the future";
 pub const ONE_HISTORY: &str = "M27 one history";
 /// M28.
 pub const ONE_COPY: &str = "M28 one copy on a machine";
+/// M29.
+pub const MEMBER_ACCEPTED: &str = "M29 the record accepts each member";
+/// M30.
+pub const MEMBERS_ACCEPT_EACH_OTHER: &str = "M30 members accept each other";
+/// M31.
+pub const REMOVED_HAS_NO_AUTHORITY: &str = "M31 no authority for a removed machine";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

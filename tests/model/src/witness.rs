@@ -115,6 +115,8 @@ pub enum Event {
     VouchedRecordHealed,
     /// A machine of another history was set aside.
     HistorySetAside,
+    /// A machine's report of a new key came after the retirement of its authority.
+    ReportOvertaken,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }
