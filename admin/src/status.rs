@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use self::front_ends::FrontendSurvey;
 use self::histories::{find_dissent_issues, find_history_issues};
-pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
+pub use self::issues::{ClusterIssue, crowded_chains, describe_overflow, missing_copies};
 use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
     shared_places, stale_layouts, unemptied_unit, unfinished_replacement, wasteful_writers,

@@ -160,8 +160,8 @@ impl ChainCheck<'_> {
             return Err(unknown);
         }
 
-        let pin = self.record.pin_of(&holder.name);
-        let is_pinned = holder.role == Role::Machine && pin.is_some_and(|it| it.key == shown.key());
+        let is_pinned =
+            holder.role == Role::Machine && self.record.is_key_of(&holder.name, shown.key());
         let is_valid =
             (shown.not_before..=shown.not_after).contains(&self.now.as_secs().cast_signed());
         if is_valid && (is_pinned || self.record.keeps(ContentDigest::of_record(leaf))) {

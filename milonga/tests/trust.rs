@@ -7,11 +7,16 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use milonga_certs::{ClusterMember, Validity, load_authority, new_leaf};
 use milonga_client::ClusterConfig;
 use milonga_client::control::trust::is_caller_revoked;
+use milonga_host::Clock;
+use milonga_wire::Role;
+use milonga_wire::limits::KEPT_MAX;
 use rustix::process::Signal;
 
 use self::holder::{ETCD_PORT, Holder, RETIRED, REVOKED, request};
+use crate::old_directories::replace;
 use crate::releases::unpack_machine;
 use crate::support::fleet::Fleet;
 use crate::support::load::{Load, Wait, connect};
@@ -169,6 +174,60 @@ async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
     load.goes_on(20).await;
     load.stop().all_acknowledged();
     fleet.check(3);
+}
+
+/// TRUST-10. The copy knows neither the first authority nor the current one as trusted.
+#[test]
+fn an_older_copy_of_a_directory_returns_after_replacements() {
+    let mut fleet = three_machines();
+    fleet.run(1, &["certs", "replace"]).done();
+    fleet.stop(3, Signal::TERM);
+    let copy = PathBuf::from(fleet.path("copy"));
+    replace(&fleet.dir(3), &copy);
+    start(&mut fleet, 3, &[]);
+    for _ in 0..2 {
+        fleet.run(1, &["certs", "replace"]).done();
+    }
+    fleet.stop(3, Signal::KILL);
+    replace(&copy, &fleet.dir(3));
+
+    start(&mut fleet, 3, &[]);
+
+    fleet.run(1, &["certs", "replace"]).done();
+    fleet.check(3);
+}
+
+/// TRUST-4
+#[test]
+fn a_removal_that_cannot_keep_all_certificates_says_so_and_can_be_finished() {
+    let fleet = three_machines();
+    let servers = addresses(&fleet, &[1, 2]);
+    let folder = certs(&fleet, 2);
+    let app = Holder::issue(&folder, "writer", "app", &servers);
+    let authority = load_authority(&folder).unwrap();
+    let member = ClusterMember::new(Role::Writer, "job".parse().unwrap());
+    let from_ms = Clock::real().wall_ms();
+    for number in 0..KEPT_MAX {
+        let pair = new_leaf(&authority, &member, Validity { from_ms, days: 9 }).unwrap();
+        fs::write(
+            folder.join(format!("issued/{number}.pem")),
+            pair.certificate,
+        )
+        .unwrap();
+    }
+    let token = fleet.token(3);
+    fleet.run(1, &["cluster", "set", "replicas=2"]).done();
+
+    let removals = [(); 1].map(|()| fleet.run(1, &["node", "remove", "node-3"]));
+    let status = fleet.run(1, &["cluster", "status"]);
+    fleet.run(2, &["certs", "replace", "--now"]).done();
+
+    for removal in removals {
+        removal.refused(4, &["may still give access", "at most 2048", "--now"]);
+    }
+    assert!(status.out.contains("at most 2048"), "{status:?}");
+    check_locked_out(&fleet, &token);
+    app.has_access(&fleet, &[1, 2]);
 }
 
 /// TRUST-5, TLS-5

@@ -6,8 +6,8 @@ use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
 use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
 use milonga_wire::{
-    Address, AuthorityEntry, Caller, HeldCertificate, MachineEntry, PinnedKey, SecretText,
-    ServerName, TrustRecord,
+    Address, AuthorityEntry, Caller, HeldCertificate, KeyDigest, MachineEntry, PinnedKey,
+    SecretText, TrustRecord,
 };
 
 use crate::budget::ProcessLimits;
@@ -117,6 +117,9 @@ pub trait MachineTrust: Send + Sync + 'static {
 
     /// The key that the machine proves in new connections, and the authority that it issues with.
     fn pin(&self) -> PinnedKey;
+
+    /// The key that the machine has made for its authority, and takes once that is pinned.
+    fn next_key(&self) -> Option<KeyDigest>;
 
     /// The certificates that the machine has issued with the authorities of its record.
     ///

@@ -16,12 +16,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::{HeldCertificate, TrustChangeError};
-use crate::limits::{AUTHORITIES_MAX, KEPT_MAX, MACHINES_MAX, RETIRED_MAX, REVOKED_MAX};
+use crate::limits::{AUTHORITIES_MAX, MACHINES_MAX, RETIRED_MAX, REVOKED_MAX};
 use crate::{ContentDigest, MachineTable, ServerName};
 
-/// Authorities between the first and the current one that certify a machine. A handshake has room
-/// for about twenty certificates.
-const INTERIM_CERTIFIERS_MAX: usize = 8;
+/// Replacements that the directory of a machine may have missed. The others show it a certificate
+/// of each authority since, and one of the first: Java's clients accept a chain of ten.
+const MISSED_MAX: usize = 8;
 
 /// The SHA-256 of a public key with its algorithm, in DER.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
@@ -57,6 +57,12 @@ pub struct TrustRecord {
     pub is_replacement_due: bool,
     /// The key of each machine, as it has reported it.
     pub pins: Vec<PinnedKey>,
+    /// The keys that members had before, oldest first. A machine may still show one: it has crashed
+    /// before it learnt of its new pin, or runs from an older copy of its directory.
+    pub former_pins: Vec<PinnedKey>,
+    /// The machines that have issued more certificates than the record has room for. The present
+    /// replacement waits for an admin, since its end will lock some clients out.
+    pub overflowing: Vec<ServerName>,
     /// Dead machines that have lost their access before their removal could finish.
     pub locked_out: Vec<ServerName>,
     /// The certificates that are refused, whichever authority has issued them.
@@ -70,7 +76,8 @@ pub struct AuthorityEntry {
     pub certificate: Vec<u8>,
     /// Its key.
     pub key: KeyDigest,
-    /// Its certificates that stay valid once it is retired.
+    /// Its certificates that stay valid once it is retired. The first authority also has those of
+    /// the authorities that the record no longer lists.
     pub kept: Vec<KeptCertificate>,
 }
 
@@ -91,9 +98,9 @@ pub struct KeptCertificate {
 pub struct PinnedKey {
     /// The machine.
     pub machine: ServerName,
-    /// The key in its certificate.
+    /// The key in its certificate, or the one that it takes once that is pinned.
     pub key: KeyDigest,
-    /// The end of that certificate's validity.
+    /// A time by which that certificate has expired.
     pub not_after: i64,
     /// The authority with which it issues certificates; none if its own comes from outside.
     pub authority: Option<KeyDigest>,
@@ -142,6 +149,12 @@ impl TrustRecord {
         self.pins.iter().find(|pin| pin.machine == *machine)
     }
 
+    /// True if `key` is the pinned key of `machine`, or a former one.
+    pub fn is_key_of(&self, machine: &ServerName, key: KeyDigest) -> bool {
+        let mut all = self.pins.iter().chain(&self.former_pins);
+        all.any(|pin| pin.machine == *machine && pin.key == key)
+    }
+
     /// True if any machine has reported that it holds the key of an authority.
     pub fn has_key_holders(&self) -> bool {
         self.pins.iter().any(|pin| pin.authority.is_some())
@@ -167,42 +180,36 @@ impl TrustRecord {
     }
 
     /// The authorities that must each certify a machine, oldest first. Clients may know only the
-    /// first one, and a machine that is down knows only those up to its own.
+    /// first one. A machine that was down, or that comes back from an older copy of its directory,
+    /// trusts only the one that was current then.
     pub fn certifiers(&self) -> Vec<&AuthorityEntry> {
         let Some((first, later)) = self.authorities.split_first() else {
             return vec![];
         };
-        let least = self
-            .authorities
-            .len()
-            .saturating_sub(INTERIM_CERTIFIERS_MAX + 1);
-        let from = self.oldest_in_use().max(least).saturating_sub(1);
+        let from = later.len().saturating_sub(MISSED_MAX + 1);
         [first].into_iter().chain(&later[from..]).collect()
     }
 
     /// The index of the oldest authority that is not retired, or that a machine issues with.
     fn oldest_in_use(&self) -> usize {
         let is_in_use = |entry: &AuthorityEntry| {
-            let mut pins = self.pins.iter();
+            let mut pins = self.pins.iter().chain(&self.former_pins);
             !self.is_retired(entry.key) || pins.any(|pin| pin.authority == Some(entry.key))
         };
         self.authorities.iter().position(is_in_use).unwrap_or(0)
     }
 
-    /// Checks TRUST-1 and all limits.
+    /// Checks TRUST-1, and the limits that a change can exceed.
     ///
     /// # Errors
     /// The first violation.
     pub fn validate(&self) -> Result<(), TrustChangeError> {
-        let kept: usize = self.authorities.iter().map(|it| it.kept.len()).sum();
         if self.current().is_some_and(|it| self.is_retired(it.key)) {
             Err(TrustChangeError::AlreadyRetired)
         } else if self.authorities.len() > AUTHORITIES_MAX {
             Err(TrustChangeError::TooManyAuthorities)
         } else if self.retired.len() + self.former().len() > RETIRED_MAX {
             Err(TrustChangeError::TooManyReplacements)
-        } else if kept > KEPT_MAX {
-            Err(TrustChangeError::TooManyKept)
         } else if self.revoked.len() > REVOKED_MAX + MACHINES_MAX {
             // The room above the limit of `revoke` is for machines that are removed.
             Err(TrustChangeError::TooManyRevocations)

@@ -4,6 +4,7 @@
 //! ca.pem       the current authority, then the former ones, then those that an operator added
 //! ca.key       the key of the current one
 //! ca.keyring   the keys of all in the record, and of those that this machine has proposed
+//! next-key     the machine's key for the current authority, until the record has pinned it
 //! ```
 //! - TRUST-7 A key is in `ca.keyring` before any layout names its authority, and before `ca.key`
 //!   loses it. So [`adopt_authority`] can finish a change that a crash has interrupted.
@@ -13,18 +14,20 @@ use std::path::Path;
 
 use milonga_host::Clock;
 use milonga_host::certificates::{
-    Certificate, CertificateError, all_certificates, first_certificate, key_of, read, read_key,
+    Certificate, CertificateError, all_certificates, file_error, first_certificate, key_of, read,
+    read_key,
 };
-use milonga_wire::{AuthorityEntry, Caller, KeyDigest, TrustRecord};
+use milonga_wire::{AuthorityEntry, Caller, KeyDigest, ServerName, TrustRecord};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 
 use super::{
-    CertificatePair, ClusterMember, DAYS, HINT, IssueError, Validity, cluster_of, ledger,
-    load_authority, lock_directory, self_sign, sign_key, store, write_new,
+    CertificatePair, ClusterMember, DAYS, HINT, IssueError, Validity, cluster_of, load_authority,
+    lock_directory, new_key, self_sign, sign_key, store, write_new,
 };
 
 /// It has another ending than `.key`, so that no member's files can replace it.
 const KEYRING: &str = "ca.keyring";
+const NEXT_KEY: &str = "next-key";
 
 /// Private keys as PEM, by the digests of their public keys.
 #[derive(Default)]
@@ -133,7 +136,8 @@ pub fn store_keys(dir: &Path, text: &str) -> Result<(), CertificateError> {
 }
 
 /// Makes the current authority of `record` the one that issues in `dir`, if its key is there.
-/// Deletes the keys that no layout can name any more.
+/// Deletes the keys that no layout can name any more. With a new authority the machine gets a
+/// [`next_key`], since its present one may have leaked with that of the former authority.
 ///
 /// # Errors
 /// Any fault of the files.
@@ -150,6 +154,12 @@ pub fn adopt_authority(dir: &Path, record: &TrustRecord) -> Result<(), Certifica
         .retain(|key, _| is_listed(*key) || record.is_replacement_due);
     keys.store(dir)?;
 
+    // The issuing authority changes last, so a crash cannot skip this.
+    if digest_of(&key) != Some(issuing_authority(dir)?.key) {
+        let next = new_key(&PKCS_ECDSA_P256_SHA256).serialize_pem();
+        write_new(&dir.join(NEXT_KEY), next.as_bytes(), 0o600)?;
+    }
+
     let path = dir.join("ca.pem");
     let mut added = all_certificates(&read(&path, HINT)?);
     added.retain(|der| key_of(der).is_some_and(|key| !is_listed(key) && !record.is_retired(key)));
@@ -158,6 +168,33 @@ pub fn adopt_authority(dir: &Path, record: &TrustRecord) -> Result<(), Certifica
 
     write_changed(&dir.join("ca.key"), &key, 0o600)?;
     write_changed(&path, &all.map(certificate_text).collect::<String>(), 0o644)
+}
+
+/// The key that the machine in `dir` takes once the cluster has pinned it, if there is one.
+pub fn next_key(dir: &Path) -> Option<KeyDigest> {
+    digest_of(&read_key(&dir.join(NEXT_KEY), HINT).ok()?)
+}
+
+/// Makes the next key that of the machine `name`, if `record` has pinned it (TRUST-10). The machine
+/// then needs [`certify_machine`].
+///
+/// # Errors
+/// Any fault of the files.
+pub fn take_next_key(
+    dir: &Path,
+    name: &ServerName,
+    record: &TrustRecord,
+) -> Result<(), CertificateError> {
+    let _lock = lock_directory(dir);
+    let pinned = record.pin_of(name).map(|pin| pin.key);
+    if pinned.is_none() || pinned != next_key(dir) {
+        return Ok(());
+    }
+
+    let path = dir.join(NEXT_KEY);
+    let key = read_key(&path, HINT)?;
+    write_new(&dir.join(format!("{name}.key")), key.as_bytes(), 0o600)?;
+    std::fs::remove_file(&path).map_err(|why| file_error(&path, why, HINT))
 }
 
 /// The authorities with which the machine in `dir` certifies itself: the certifiers of `record`
@@ -203,8 +240,8 @@ pub fn is_fully_certified(dir: &Path, chain: &str, record: &TrustRecord) -> bool
         && signers.iter().all(|it| has_issued(&it.certificate, chain))
 }
 
-/// Issues the certificate of the machine in `dir`, with its twins. It gets a new key with a new
-/// authority, and otherwise keeps the one that the cluster has pinned.
+/// Issues the certificate of the machine in `dir`, with its twins. It keeps its key, which the
+/// cluster may have pinned.
 ///
 /// # Errors
 /// Any fault of the files or of `member`.
@@ -223,15 +260,8 @@ pub fn certify_machine(
     let days = DAYS;
     let bounds = Validity { from_ms, days }.bounds()?;
 
-    let file = |end| dir.join(format!("{name}.{end}"));
-    let earlier = CertificatePair::load(&file("pem"), &file("key"), HINT).ok();
-    let earlier = earlier.filter(|pair| {
-        let certified = Certificate::from_pem(&pair.certificate).ok();
-        has_issued(&issuing, &pair.certificate)
-            && certified.is_some_and(|it| Some(it.key()) == digest_of(&pair.key))
-    });
-
-    let mut key = earlier.map(|pair| pair.key);
+    let key = read_key(&dir.join(format!("{name}.key")), HINT).ok();
+    let mut key = key.filter(|key| digest_of(key).is_some());
     let mut certificate = String::new();
     for signer in signers(dir, record)? {
         let pair = sign_key(&signer, &caller, &hosts, bounds, key.as_deref())?;
@@ -240,7 +270,6 @@ pub fn certify_machine(
     }
 
     let key = key.ok_or(IssueError::KeyMismatch)?;
-    ledger::note(dir, &certificate)?;
     store(dir, name, &CertificatePair { certificate, key }, true).map(drop)
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use milonga_host::certificates::{
     Certificate, CertificateError, CertificateSubject, file_error, first_certificate, read,
 };
-use milonga_wire::{ContentDigest, HeldCertificate, Role, ServerName, TrustRecord};
+use milonga_wire::{Caller, ContentDigest, HeldCertificate, Role, TrustRecord};
 
 use super::{HINT, lock_directory, write_new};
 
@@ -45,14 +45,13 @@ pub(super) fn note(dir: &Path, pem: &str) -> Result<(), CertificateError> {
 }
 
 /// The certificates in `dir` and in its ledger that the authorities of `record` have issued,
-/// without those of other machines than `own`. Deletes the entries that have expired at `now`, in
-/// seconds since 1970.
+/// without those of machines, whose keys are pinned instead. Deletes the entries that have expired
+/// at `now`, in seconds since 1970.
 ///
 /// # Errors
 /// Any fault of the files: a certificate that was left out would stop working.
 pub fn held_certificates(
     dir: &Path,
-    own: &ServerName,
     record: &TrustRecord,
     now: i64,
 ) -> Result<Vec<HeldCertificate>, CertificateError> {
@@ -70,10 +69,7 @@ pub fn held_certificates(
     let mut held = vec![];
     for (path, pem) in [read_folder(dir)?, read_folder(&folder)?].concat() {
         let certificate = Certificate::from_pem(&pem)?;
-        let is_other_machine = matches!(
-            &certificate.subject,
-            CertificateSubject::Member(it) if it.role == Role::Machine && it.name != *own
-        );
+        let is_machine = client_in(&certificate).is_none();
         let mut issuers = authorities.iter();
         let issuer = issuers.find(|it| it.name_der == certificate.issuer_der);
 
@@ -82,7 +78,7 @@ pub fn held_certificates(
                 // The next call tries again.
                 let _ = fs::remove_file(path);
             }
-        } else if let (Some(issuer), false) = (issuer, is_other_machine) {
+        } else if let (Some(issuer), false) = (issuer, is_machine) {
             held.push(HeldCertificate {
                 authority: issuer.key(),
                 fingerprint: ContentDigest::of_record(&first_certificate(&pem)?),
@@ -91,6 +87,13 @@ pub fn held_certificates(
         }
     }
     Ok(held)
+}
+
+fn client_in(certificate: &Certificate) -> Option<&Caller> {
+    match &certificate.subject {
+        CertificateSubject::Member(holder) if holder.role != Role::Machine => Some(holder),
+        _ => None,
+    }
 }
 
 /// The paths and texts of the members' certificates in `folder`, in the order of their names.

@@ -45,7 +45,7 @@ use time::{Duration, OffsetDateTime};
 
 pub use keyring::{
     adopt_authority, certificate_text, certify_machine, has_issued, is_fully_certified,
-    issuing_authority, load_keys, propose_authority, store_keys,
+    issuing_authority, load_keys, next_key, propose_authority, store_keys, take_next_key,
 };
 pub use ledger::{held_certificates, open_ledger};
 pub use rotation::{RotationPhase, RotationResult, rotate};

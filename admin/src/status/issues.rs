@@ -9,9 +9,10 @@ use std::time::Duration;
 use milonga_client::control::caretaking::{ClusterProbe, ProbedServer};
 use milonga_client::control::{caretaking, transfer};
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines};
+use milonga_wire::limits::KEPT_MAX;
 use milonga_wire::{
     Chain, ClusterMode, Ejection, Layout, ServerEntry, ServerKind, ServerName, ServerState, Span,
-    Spread, Stripes, Symptom, Term,
+    Spread, Stripes, Symptom, Term, TrustRecord,
 };
 use serde::Serialize;
 
@@ -101,6 +102,8 @@ pub(super) fn unfinished_replacement(layout: &Layout) -> Option<ClusterIssue> {
     let lagging: Vec<&str> = lagging.into_iter().map(ServerName::as_str).collect();
     let fix = if record.is_replacement_due {
         "wait for a machine to make the new one; if none does, see their logs".to_owned()
+    } else if let Some(overflow) = describe_overflow(record) {
+        overflow
     } else {
         let names = lagging.join(", ");
         format!(
@@ -111,6 +114,17 @@ pub(super) fn unfinished_replacement(layout: &Layout) -> Option<ClusterIssue> {
     let text = "is being replaced, and the former key still gives access";
     let found = issue("old-authority", "the authority", text, fix);
     record.is_replacing().then_some(found)
+}
+
+/// The cause and the remedy, if the room in `record` keeps a replacement from ending.
+pub fn describe_overflow(record: &TrustRecord) -> Option<String> {
+    let names: Vec<&str> = record.overflowing.iter().map(ServerName::as_str).collect();
+    let text = format!(
+        "the cluster keeps at most {KEPT_MAX} certificates of former authorities, which leaves out some that were issued on {}; \
+         give their clients new ones, and run `milonga certs replace --now`",
+        names.join(", ")
+    );
+    (!names.is_empty() && !record.is_replacement_due).then_some(text)
 }
 
 /// Caretakers that cannot replace failed servers, now or soon. Their certificates are not those of

@@ -15,7 +15,7 @@ use milonga_host::certificates::{
 };
 use milonga_wire::{FeatureLevel, Layout, Role, ServerName, TrustRecord};
 
-use self::survey::{POLL_PAUSE, await_record, await_replacement};
+use self::survey::{POLL_PAUSE, await_record, await_replacement, collect_confirmed_pins};
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{counted, notice, printed};
@@ -81,8 +81,7 @@ pub(super) async fn replace(context: &CommandContext, now: bool) -> Outcome {
 
     let why = "the authority is to be replaced";
     let edit = |record: &mut TrustRecord, _: &Layout| {
-        // A machine may have died with a new key that it has not reported. Only the authority of
-        // the running replacement vouches for that key, so a further one would lock it out.
+        // `--now` is the way to end a replacement that waits, and a further one would wait, too.
         if now && record.is_replacing() {
             return Ok(());
         }
@@ -117,7 +116,12 @@ async fn await_first_report(log: &Log) -> Outcome {
 /// `milonga certs drop-former`.
 pub(super) async fn drop_former(context: &CommandContext) -> Outcome {
     let log = connect_as_admin(context)?;
-    let edit = |record: &mut TrustRecord, layout: &Layout| record.drop_former(&layout.machines);
+    let newest = log.newest_layout().await?;
+    let confirmed = collect_confirmed_pins(&log, &newest.layout, step_time(&log)).await;
+
+    let edit = |record: &mut TrustRecord, layout: &Layout| {
+        record.drop_former(&layout.machines, &confirmed)
+    };
     let decided = change_trust(&log, "the former authorities are dropped", &edit).await?;
     let Some(current) = decided.layout.trust.current() else {
         return Err(Failure::conflict(

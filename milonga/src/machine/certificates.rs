@@ -35,11 +35,12 @@ impl OwnCertificates {
         files_of(&self.dir, self.name.as_str())
     }
 
-    /// Takes the current authority of `record`, if its key is here. Then reissues the certificates
-    /// that are missing, unusable, revoked, of other authorities, for other hosts, or in the last
-    /// third of their validity. Returns true if it has issued any.
+    /// Takes the key that `record` has pinned and its current authority, if these are here. Then
+    /// reissues the certificates that are missing, unusable, revoked, of other authorities, for
+    /// other hosts, or in the last third of their validity. Returns true if it has issued any.
     pub(super) fn renew(&self, record: &TrustRecord, clock: &Clock) -> Outcome<bool> {
         let dir = &self.dir;
+        milonga_certs::take_next_key(dir, &self.name, record)?;
         milonga_certs::adopt_authority(dir, record)?;
         let machine = ClusterMember {
             hosts: self.hosts.clone(),
@@ -138,7 +139,7 @@ mod tests {
         }
         own.hosts.push("10.0.0.1".to_owned());
         assert!(own.renew(&record, &at(260)).unwrap());
-        // A crash between the two files of a renewal.
+        // A crash between a new key and its certificate.
         std::fs::copy(dir.path().join("admin.key"), own.files().key).unwrap();
         assert!(own.renew(&record, &at(260)).unwrap());
         assert!(!own.renew(&record, &at(260)).unwrap());

@@ -1,6 +1,6 @@
 //! The certificates of a running machine, as its node uses them to follow the trust record.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
@@ -15,6 +15,8 @@ use super::directory::MachineDirectory;
 use crate::failure::Outcome;
 use crate::serve::endpoint::Endpoint;
 
+const DAY_SECONDS: u64 = 86_400;
+
 pub(super) struct CertificatesInUse {
     directory: Arc<Mutex<MachineDirectory>>,
     files: CredentialFiles,
@@ -22,8 +24,23 @@ pub(super) struct CertificatesInUse {
     clock: Clock,
     /// The folder of the authority, unless the machine's certificate comes from outside.
     certs: Option<PathBuf>,
-    /// The authority in that folder, once the machine shows a certificate of it.
-    authority: Mutex<Option<KeyDigest>>,
+    /// The keys in that folder, once the machine shows a certificate of its authority.
+    stored: Mutex<Option<StoredKeys>>,
+}
+
+#[derive(Clone, Copy)]
+struct StoredKeys {
+    authority: KeyDigest,
+    next: Option<KeyDigest>,
+}
+
+impl StoredKeys {
+    fn read(certs: &Path) -> Outcome<Self> {
+        Ok(Self {
+            authority: milonga_certs::issuing_authority(certs)?.key,
+            next: milonga_certs::next_key(certs),
+        })
+    }
 }
 
 impl CertificatesInUse {
@@ -37,9 +54,8 @@ impl CertificatesInUse {
         endpoint.credentials.trust().set(opened.trust());
 
         let certs = (!opened.state().has_outside_certificate).then(|| opened.certs());
-        let issuing = certs.as_deref().map(milonga_certs::issuing_authority);
         Ok(Self {
-            authority: Mutex::new(issuing.transpose()?.map(|it| it.key)),
+            stored: Mutex::new(certs.as_deref().map(StoredKeys::read).transpose()?),
             directory: Arc::clone(directory),
             files: files.clone(),
             transport: endpoint.transport.clone(),
@@ -53,6 +69,11 @@ impl CertificatesInUse {
         Ok(self.certs.as_ref().ok_or(why)?)
     }
 
+    /// In seconds since 1970.
+    fn now(&self) -> i64 {
+        (self.clock.wall_ms() / 1_000).cast_signed()
+    }
+
     fn store(&self, record: &Arc<TrustRecord>) -> Outcome {
         let mut directory = self.directory.lock();
         directory.save_trust(record)?;
@@ -62,7 +83,7 @@ impl CertificatesInUse {
 
         directory.renew(&self.clock)?;
         self.transport.credentials().reload(&self.files)?;
-        *self.authority.lock() = Some(milonga_certs::issuing_authority(certs)?.key);
+        *self.stored.lock() = Some(StoredKeys::read(certs)?);
         Ok(())
     }
 }
@@ -84,22 +105,29 @@ impl MachineTrust for CertificatesInUse {
 
     fn pin(&self) -> PinnedKey {
         let credentials = self.transport.credentials();
+        // In whole days, so that a certificate for the next key needs no further report.
+        let days = credentials.not_after_ms().div_ceil(DAY_SECONDS * 1_000);
         PinnedKey {
             machine: credentials.identity().name,
             key: credentials.key(),
-            not_after: (credentials.not_after_ms() / 1_000).cast_signed(),
-            authority: *self.authority.lock(),
+            not_after: (days * DAY_SECONDS).cast_signed(),
+            authority: self.stored.lock().map(|it| it.authority),
         }
+    }
+
+    fn next_key(&self) -> Option<KeyDigest> {
+        self.stored.lock().and_then(|it| it.next)
     }
 
     fn issued(&self) -> Result<Vec<HeldCertificate>, PlatformError> {
         let Some(certs) = &self.certs else {
             return Ok(vec![]);
         };
-        let now = (self.clock.wall_ms() / 1_000).cast_signed();
-        let held =
-            milonga_certs::held_certificates(certs, &self.pin().machine, &self.record(), now);
-        Ok(held?)
+        Ok(milonga_certs::held_certificates(
+            certs,
+            &self.record(),
+            self.now(),
+        )?)
     }
 
     fn propose_authority(&self) -> Result<[AuthorityEntry; 2], PlatformError> {

@@ -17,15 +17,16 @@ use milonga_client::{Log, Unavailable};
 use milonga_host::Distrust;
 use milonga_host::sync::Mutex;
 use milonga_wire::{
-    Address, AuthorityEntry, Caller, DecidedLayout, Layout, PinnedKey, Refusal, Role, TrustRecord,
+    Address, AuthorityEntry, Caller, DecidedLayout, KeyDigest, Layout, PinnedKey, Refusal, Role,
+    TrustRecord,
 };
 
 use super::servers::MachineServers;
 use crate::error::PlatformError;
 use crate::platform::MachineTrust;
 
-/// Steps in one poll: enough to report a key, add an authority, and report that.
-const STEPS_MAX: usize = 4;
+/// Steps in one poll: enough to report a key, add an authority, report that, and take the next key.
+const STEPS_MAX: usize = 5;
 /// Failures in a row that need no warning: the machines compete for terms.
 const FAILURES_UNREPORTED: u32 = 3;
 /// Failures from one warning to the next.
@@ -39,6 +40,15 @@ enum TrustStep {
     Report,
     AddAuthority,
     FetchKeys,
+}
+
+/// The pin that a machine asks for, which shows the key in `shown`, and has made a `next` one. That
+/// must wait for the first pin, and for an authority that can still vouch for it (TRUST-10).
+fn wanted_pin(record: &TrustRecord, shown: PinnedKey, next: Option<KeyDigest>) -> PinnedKey {
+    let may_change = record.pin_of(&shown.machine).is_some()
+        && shown.authority.is_some_and(|key| !record.is_retired(key));
+    let key = next.filter(|_| may_change).unwrap_or(shown.key);
+    PinnedKey { key, ..shown }
 }
 
 /// The step of the machine with `own` key. The report comes first: others check its pin.
@@ -118,8 +128,7 @@ impl TrustFollower {
     /// True if `layout` has the machine's present key.
     pub(super) fn is_pinned(&self, layout: &Layout) -> bool {
         let own = self.trust.pin();
-        let pin = layout.trust.pin_of(&own.machine);
-        pin.is_some_and(|it| it.key == own.key)
+        layout.trust.is_key_of(&own.machine, own.key)
     }
 
     /// Reads the layout from a majority, unless a machine at `peers` refuses this one's key as
@@ -163,7 +172,7 @@ impl TrustFollower {
             let layout = &newest.layout;
             let stored = self.apply(layout).await;
 
-            let own = self.trust.pin();
+            let own = wanted_pin(&layout.trust, self.trust.pin(), self.trust.next_key());
             match next_step(&layout.trust, &own) {
                 Some(TrustStep::Report) => self.report(&own).await?,
                 // The other steps need the disk.
@@ -258,7 +267,7 @@ impl TrustFollower {
 
 #[cfg(test)]
 mod tests {
-    use milonga_wire::{ClusterId, KeyDigest};
+    use milonga_wire::ClusterId;
 
     use super::*;
 
@@ -298,6 +307,18 @@ mod tests {
         assert!(is_given(Role::Machine, 7));
         assert!(!is_given(Role::Machine, 8));
         assert!(!is_given(Role::Admin, 8) && !is_given(Role::Token, 8));
+    }
+
+    /// TRUST-10
+    #[test]
+    fn a_machine_asks_for_its_next_key_only_with_a_pin_and_an_authority_that_is_not_retired() {
+        let shown = record(false).pins.remove(0);
+        let next = KeyDigest([8; 32]);
+        let wanted = |record| wanted_pin(&record, shown.clone(), Some(next)).key;
+
+        assert_eq!(wanted(record(false)), next);
+        assert_eq!(wanted(record(true)), shown.key);
+        assert_eq!(wanted(TrustRecord::default()), shown.key);
     }
 
     /// TRUST-9: it may have accepted a certificate that the others refuse.

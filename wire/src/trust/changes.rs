@@ -8,9 +8,16 @@
 //! - TRUST-3 A machine that leaves the cluster loses its key in the same term, and makes a
 //!   replacement due. The certificates that it has issued end with that replacement.
 //! - TRUST-4 An authority is retired only when all machines have reported the certificates that
-//!   they have issued with it, unless an admin gives up waiting.
+//!   they have issued with it, and the record keeps them all, unless an admin gives up waiting.
+//! - TRUST-10 Whenever a member crashes, the record has the key that it will show at its return. A
+//!   machine uses a new key only once that is pinned, and the former one stays until the machine
+//!   has confirmed the change.
 
-use super::{AuthorityEntry, KeptCertificate, KeyDigest, PinnedKey, Revocation, TrustRecord};
+use std::cmp::Reverse;
+
+use super::{
+    AuthorityEntry, KeptCertificate, KeyDigest, MISSED_MAX, PinnedKey, Revocation, TrustRecord,
+};
 use crate::limits::{AUTHORITIES_MAX, KEPT_MAX, RETIRED_MAX, REVOKED_MAX};
 use crate::{ContentDigest, MachineState, MachineTable, ServerName};
 
@@ -30,9 +37,9 @@ pub enum TrustChangeError {
         "this is the certificate of {0}, which is a member; use `milonga node remove {0}`, or give the machine another certificate first"
     )]
     KeyOfMember(ServerName),
-    /// These machines have not taken the current authority.
+    /// These machines have not confirmed that they use the current authority, and their new keys.
     #[error(
-        "the current authority has not reached {}; start or remove each, and try again",
+        "{} may still need a former authority; start or remove each, and try again",
         .0.join(", ")
     )]
     Lagging(Vec<String>),
@@ -49,11 +56,6 @@ pub enum TrustChangeError {
         "the cluster remembers {RETIRED_MAX} authorities, the limit; restore a backup into a new cluster"
     )]
     TooManyReplacements,
-    /// The record has as many kept certificates as it may have.
-    #[error(
-        "at most {KEPT_MAX} certificates outlive their authority; delete unused ones from `certs` and `certs/issued` of the machines"
-    )]
-    TooManyKept,
     /// The record has as many revocations as it may have.
     #[error(
         "{REVOKED_MAX} certificates are revoked, the limit; wait until some expire, or replace the authority"
@@ -132,33 +134,78 @@ impl TrustRecord {
     /// authorities than its present one. The last report ends the replacement (TRUST-4).
     pub fn report(&mut self, pin: &PinnedKey, issued: &[HeldCertificate], machines: &MachineTable) {
         let is_member = machines.members().any(|it| it.name == pin.machine);
-        if !is_member || self.locked_out.contains(&pin.machine) {
+        if !is_member || self.locked_out.contains(&pin.machine) || self.is_too_late(pin) {
             return;
         }
 
-        match self.pins.iter_mut().find(|it| it.machine == pin.machine) {
-            Some(earlier) => *earlier = pin.clone(),
-            None => self.pins.push(pin.clone()),
+        self.set_pin(pin);
+        self.overflowing.retain(|name| *name != pin.machine);
+        if !self.keep(pin, issued) && self.is_replacing() {
+            self.overflowing.push(pin.machine.clone());
         }
 
-        let mut authorities = self.authorities.iter();
-        let own = authorities.position(|it| Some(it.key) == pin.authority);
-        for authority in &mut self.authorities[..own.unwrap_or(0)] {
-            for held in issued.iter().filter(|it| it.authority == authority.key) {
-                let kept = KeptCertificate {
-                    fingerprint: held.fingerprint,
-                    not_after: held.not_after,
-                    by: Some(pin.machine.clone()),
-                };
-                if !authority.kept.contains(&kept) {
-                    authority.kept.push(kept);
-                }
-            }
-        }
-
-        if self.lagging(machines).is_empty() {
+        if self.lagging(machines).is_empty() && self.overflowing.is_empty() {
             self.retire_former();
         }
+    }
+
+    /// True if `pin` has a new key, whose authority was retired meanwhile. A peer that knows of the
+    /// retirement but not of the pin would refuse that key, and might be needed for a majority.
+    fn is_too_late(&self, pin: &PinnedKey) -> bool {
+        pin.authority.is_some_and(|key| self.is_retired(key))
+            && self.pin_of(&pin.machine).is_some()
+            && !self.is_key_of(&pin.machine, pin.key)
+    }
+
+    /// TRUST-10.
+    fn set_pin(&mut self, pin: &PinnedKey) {
+        let Some(present) = self.pins.iter_mut().find(|it| it.machine == pin.machine) else {
+            return self.pins.push(pin.clone());
+        };
+        let earlier = std::mem::replace(present, pin.clone());
+
+        let former = &mut self.former_pins;
+        former.retain(|it| it.key != pin.key);
+        // A certificate from outside does not depend on its pin.
+        if earlier.key != pin.key && earlier.authority.is_some() {
+            former.push(earlier);
+        }
+
+        let is_own = |it: &PinnedKey| it.machine == pin.machine;
+        if former.iter().filter(|it| is_own(it)).count() > MISSED_MAX {
+            let oldest = former.iter().position(is_own).expect("it has some");
+            former.remove(oldest);
+        }
+    }
+
+    /// Keeps what the machine of `pin` has `issued` with earlier authorities. False if the room was
+    /// not enough: the certificates that expire first are then left out.
+    fn keep(&mut self, pin: &PinnedKey, issued: &[HeldCertificate]) -> bool {
+        let used: usize = self.authorities.iter().map(|it| it.kept.len()).sum();
+        let mut room = KEPT_MAX.saturating_sub(used);
+        let mut authorities = self.authorities.iter();
+        let own = authorities.position(|it| Some(it.key) == pin.authority);
+        let earlier = &mut self.authorities[..own.unwrap_or(0)];
+
+        let mut issued = issued.to_vec();
+        issued.sort_by_key(|held| Reverse(held.not_after));
+        for held in issued {
+            let kept = KeptCertificate {
+                fingerprint: held.fingerprint,
+                not_after: held.not_after,
+                by: Some(pin.machine.clone()),
+            };
+            let issuer = earlier.iter_mut().find(|it| it.key == held.authority);
+            let Some(issuer) = issuer.filter(|it| !it.kept.contains(&kept)) else {
+                continue;
+            };
+            if room == 0 {
+                return false;
+            }
+            room -= 1;
+            issuer.kept.push(kept);
+        }
+        true
     }
 
     /// Ends a replacement, without waiting for further reports. Does nothing while another one is
@@ -168,6 +215,7 @@ impl TrustRecord {
             return;
         }
 
+        self.overflowing.clear();
         let former: Vec<KeyDigest> = self.former().iter().map(|it| it.key).collect();
         for key in former {
             if !self.is_retired(key) {
@@ -179,17 +227,31 @@ impl TrustRecord {
         }
     }
 
-    /// Ends all trust in the former authorities, and in the certificates that have outlived them.
+    /// Ends all trust in the former authorities, in the certificates that have outlived them, and
+    /// in the former keys of the machines. `confirmed` has the pins that their machines have said
+    /// they know of (TRUST-10).
     ///
     /// # Errors
-    /// [`TrustChangeError::Lagging`]: such a machine could not verify the others any more.
-    pub fn drop_former(&mut self, machines: &MachineTable) -> Result<(), TrustChangeError> {
-        let lagging = self.lagging(machines);
+    /// [`TrustChangeError::Lagging`]: such a machine and the others could not verify each other any
+    /// more.
+    pub fn drop_former(
+        &mut self,
+        machines: &MachineTable,
+        confirmed: &[PinnedKey],
+    ) -> Result<(), TrustChangeError> {
+        let is_confirmed = |name| self.pin_of(name).is_some_and(|pin| confirmed.contains(pin));
+        let changed = self.former_pins.iter().map(|pin| &pin.machine);
+        let mut lagging = self.lagging(machines);
+        lagging.extend(changed.filter(|name| !is_confirmed(name)));
+        lagging.sort();
+        lagging.dedup();
         if !lagging.is_empty() {
             let names = lagging.iter().map(ToString::to_string);
             return Err(TrustChangeError::Lagging(names.collect()));
         }
 
+        self.former_pins.clear();
+        self.overflowing.clear();
         let count = self.former().len();
         for authority in self.authorities.drain(..count) {
             if !self.retired.contains(&authority.key) {
@@ -235,6 +297,8 @@ impl TrustRecord {
         self.is_replacement_due |= may_hold_key && self.has_key_holders();
 
         self.pins.retain(|pin| pin.machine != *machine);
+        self.former_pins.retain(|pin| pin.machine != *machine);
+        self.overflowing.retain(|name| name != machine);
         self.revoked.extend(pin.map(|pin| Revocation {
             key: pin.key,
             holder: format!("machine {machine}"),
@@ -246,21 +310,20 @@ impl TrustRecord {
     }
 
     /// Drops the entries of certificates that have expired at `now`, in seconds since 1970, and the
-    /// retired authorities that are no longer needed.
+    /// retired authorities that no machine needs. The first one takes over their certificates.
     pub fn drop_expired(&mut self, now: i64) {
         let is_needed = |not_after: i64| now.saturating_sub(not_after) <= EXPIRY_MARGIN_SECONDS;
         self.revoked.retain(|it| is_needed(it.not_after));
+        self.former_pins.retain(|it| is_needed(it.not_after));
         for authority in &mut self.authorities {
             authority.kept.retain(|it| is_needed(it.not_after));
         }
 
         let unused = 1..self.oldest_in_use();
-        let all = std::mem::take(&mut self.authorities)
-            .into_iter()
-            .enumerate();
-        self.authorities = all
-            .filter(|(index, it)| !unused.contains(index) || !it.kept.is_empty())
-            .map(|(_, authority)| authority)
-            .collect();
+        if !unused.is_empty() {
+            let dropped = self.authorities.drain(unused);
+            let kept: Vec<KeptCertificate> = dropped.flat_map(|it| it.kept).collect();
+            self.authorities[0].kept.extend(kept);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the changes of the trust record.
 
 use super::*;
-use crate::limits::REVOKED_MAX;
+use crate::limits::KEPT_MAX;
 use crate::{MachineEntry, MachineState};
 
 const DAY: i64 = 86_400;
@@ -20,6 +20,16 @@ fn authority(number: u8) -> AuthorityEntry {
         certificate: vec![number],
         key: key(number),
         kept: vec![],
+    }
+}
+
+/// A machine has another key with each authority.
+fn pin(machine: u8, authority: u8) -> PinnedKey {
+    PinnedKey {
+        machine: name(machine),
+        key: KeyDigest::of(&[machine, authority]),
+        not_after: DAY,
+        authority: Some(key(authority)),
     }
 }
 
@@ -58,12 +68,7 @@ impl Cluster {
 
     fn report(&mut self, machines: &[u8], authority: u8) {
         for number in machines {
-            let pin = PinnedKey {
-                machine: name(*number),
-                key: key(*number),
-                not_after: DAY,
-                authority: Some(key(authority)),
-            };
+            let pin = pin(*number, authority);
             let issued = HeldCertificate {
                 authority: key(100),
                 fingerprint: ContentDigest([*number; 32]),
@@ -81,6 +86,25 @@ impl Cluster {
     fn propose(&mut self, maker: u8, new: u8) {
         let (own, new) = (authority(100), authority(new));
         self.record.add_authority(&name(maker), &own, &new);
+    }
+
+    fn replace(&mut self, new: u8) {
+        self.begin(new);
+        self.report(&[1, 2, 3], new);
+        self.record.drop_expired(0);
+    }
+
+    /// The machines `confirming` know of their pins.
+    fn drop_former(&mut self, confirming: &[u8]) -> Result<(), TrustChangeError> {
+        let pins = confirming.iter().map(|it| self.record.pin_of(&name(*it)));
+        let confirmed: Vec<PinnedKey> = pins.flatten().cloned().collect();
+        self.record.drop_former(&self.machines, &confirmed)
+    }
+
+    /// True if the record accepts the key that `machine` has made for `authority`.
+    fn accepts(&self, machine: u8, authority: u8) -> bool {
+        let pin = pin(machine, authority);
+        self.record.is_key_of(&pin.machine, pin.key)
     }
 
     fn set_state(&mut self, number: u8, state: MachineState) {
@@ -129,8 +153,8 @@ fn a_removed_machine_loses_its_key_and_the_certificates_that_it_has_issued() {
     cluster.propose(1, 102);
     cluster.report(&[3, 1, 2], 102);
 
-    assert!(is_due && cluster.record.is_revoked(key(3)));
-    assert_eq!(cluster.record.pin_of(&name(3)), None);
+    assert!(is_due && cluster.record.is_revoked(pin(3, 101).key));
+    assert!(!cluster.accepts(3, 100) && !cluster.accepts(3, 101));
     assert_eq!(cluster.record.retired, [key(100), key(101)]);
     assert_eq!(cluster.kept(), [1, 2]);
 }
@@ -174,29 +198,89 @@ fn a_machine_that_is_locked_out_is_not_awaited_and_causes_one_replacement() {
     cluster.report(&[1, 2], 101);
     cluster.set_state(3, MachineState::Removed);
 
-    assert!(cluster.record.is_revoked(key(3)) && cluster.record.is_retired(key(100)));
+    assert!(cluster.record.is_revoked(pin(3, 100).key) && cluster.record.is_retired(key(100)));
     assert!(!cluster.record.is_replacing() && cluster.record.locked_out.is_empty());
 }
 
-/// It knows no later authority than its own, and clients may know only the first.
+/// A machine trusts only the authority that was current when its directory was last written, and
+/// clients may know only the first. Machines may come and go for years, each with a replacement.
 #[test]
-fn a_machine_that_is_down_can_verify_the_others_and_reports_late() {
+fn older_directories_stay_usable_for_eight_replacements_and_any_number_can_follow() {
     let mut cluster = Cluster::new();
-    for (new, running) in [(101, &[1, 2, 3][..]), (102, &[1, 2, 3]), (103, &[1, 2])] {
-        cluster.begin(new);
-        cluster.report(running, new);
-        cluster.record.retire_former();
-        cluster.record.drop_expired(0);
+    for new in 101..=150 {
+        cluster.replace(new);
+        let admin = KeptCertificate {
+            fingerprint: ContentDigest([new; 32]),
+            not_after: DAY,
+            by: Some(name(1)),
+        };
+        let current = cluster.record.authorities.last_mut().unwrap();
+        current.kept.push(admin);
+        cluster.record.validate().unwrap();
     }
 
-    let while_down = cluster.certifiers();
-    let refused = cluster.record.drop_former(&cluster.machines);
-    cluster.report(&[3], 103);
+    assert_eq!(cluster.certifiers()[..2], [100, 142]);
+    assert_eq!(cluster.certifiers().len(), 10);
+    assert!(cluster.accepts(3, 142) && !cluster.accepts(3, 141));
+    assert!(cluster.record.keeps(ContentDigest([101; 32])));
+}
 
-    assert_eq!(while_down, [100, 102, 103]);
+/// TRUST-10
+#[test]
+fn a_former_key_ends_only_once_its_machine_has_confirmed_the_next() {
+    let mut cluster = Cluster::new();
+    cluster.replace(101);
+
+    let unconfirmed = cluster.drop_former(&[1, 2]);
+    let was_accepted = cluster.accepts(3, 100);
+    cluster.drop_former(&[1, 2, 3]).unwrap();
+
     let lagging = TrustChangeError::Lagging(vec!["node-3".to_owned()]);
-    assert_eq!(refused, Err(lagging));
-    assert_eq!(cluster.certifiers(), [100, 103]);
+    assert_eq!((unconfirmed, was_accepted), (Err(lagging), true));
+    assert!(cluster.accepts(3, 101) && !cluster.accepts(3, 100));
+}
+
+/// TRUST-10: the report is overtaken by a further replacement.
+#[test]
+fn a_retired_authority_brings_no_new_key_but_a_former_one_can_return() {
+    let mut cluster = Cluster::new();
+    cluster.begin(101);
+    cluster.report(&[1, 2], 101);
+    cluster.begin(102);
+    cluster.record.retire_former();
+
+    cluster.report(&[3], 101);
+    cluster.report(&[2], 100);
+
+    assert_eq!(cluster.record.pin_of(&name(3)), Some(&pin(3, 100)));
+    assert_eq!(cluster.record.pin_of(&name(2)), Some(&pin(2, 100)));
+    assert!(cluster.accepts(2, 101));
+}
+
+/// TRUST-4
+#[test]
+fn certificates_beyond_the_limit_hold_a_replacement_up_until_an_admin_ends_it() {
+    let fingerprint = |number: usize| ContentDigest::of_record(&number.to_le_bytes());
+    let held = |number: usize| HeldCertificate {
+        authority: key(100),
+        fingerprint: fingerprint(number),
+        not_after: i64::try_from(number).unwrap(),
+    };
+    let mut cluster = Cluster::new();
+    cluster.begin(101);
+    cluster.report(&[1, 2], 101);
+
+    let many: Vec<_> = (0..KEPT_MAX).map(held).collect();
+    cluster
+        .record
+        .report(&pin(3, 101), &many, &cluster.machines);
+    let waiting = cluster.record.clone();
+    cluster.record.retire_former();
+
+    assert!(waiting.is_replacing() && waiting.lagging(&cluster.machines).is_empty());
+    assert_eq!(waiting.overflowing, [name(3)]);
+    assert!(!cluster.record.is_replacing() && cluster.record.overflowing.is_empty());
+    assert!(cluster.record.keeps(fingerprint(2)) && !cluster.record.keeps(fingerprint(1)));
 }
 
 /// TRUST-1
@@ -206,7 +290,7 @@ fn no_report_brings_a_dropped_authority_back() {
     cluster.begin(101);
     cluster.report(&[1, 2, 3], 101);
 
-    cluster.record.drop_former(&cluster.machines).unwrap();
+    cluster.drop_former(&[1, 2, 3]).unwrap();
     cluster.report(&[1, 2, 3], 101);
 
     assert!(cluster.record.is_retired(key(100)) && cluster.kept().is_empty());
@@ -223,7 +307,7 @@ fn without_a_holder_of_the_key_no_replacement_is_due() {
 
     cluster.set_state(3, MachineState::Removed);
 
-    assert!(cluster.record.is_revoked(key(3)) && !cluster.record.is_replacing());
+    assert!(cluster.record.is_revoked(pin(3, 100).key) && !cluster.record.is_replacing());
     let refused = cluster.record.request_replacement();
     assert_eq!(refused, Err(TrustChangeError::NoKeyHolder));
 }

@@ -65,7 +65,7 @@ impl Machine {
         let dir = self.dir.path();
         let pin = PinnedKey {
             machine: "m".parse().unwrap(),
-            key: key_in(&self.text("m.pem")),
+            key: next_key(dir).unwrap_or_else(|| key_in(&self.text("m.pem"))),
             not_after: i64::MAX,
             authority: Some(issuing_authority(dir).unwrap().key),
         };
@@ -77,7 +77,7 @@ impl Machine {
             }],
             ..MachineTable::default()
         };
-        let held = held_certificates(dir, &pin.machine, &self.record, 0).unwrap();
+        let held = held_certificates(dir, &self.record, 0).unwrap();
         self.record.report(&pin, &held, &machines);
     }
 
@@ -93,6 +93,19 @@ impl Machine {
         adopt_authority(self.dir.path(), &self.record).unwrap();
         self.certify();
         self.report();
+        self.take_next_key();
+    }
+
+    fn take_next_key(&self) -> String {
+        take_next_key(self.dir.path(), &"m".parse().unwrap(), &self.record).unwrap();
+        self.certify()
+    }
+
+    fn drop_former(&mut self) {
+        let confirmed = self.record.pins.clone();
+        let machines = MachineTable::default();
+        self.record.drop_former(&machines, &confirmed).unwrap();
+        adopt_authority(self.dir.path(), &self.record).unwrap();
     }
 
     fn text(&self, name: &str) -> String {
@@ -199,6 +212,41 @@ fn a_machine_that_has_missed_a_replacement_proves_itself_by_its_key() {
     assert_eq!(machine.check(&renewed), Ok(()));
 }
 
+/// TRUST-10: it dies before its report, or before it learns of that, and a further replacement ends
+/// without it.
+#[test]
+fn a_machine_that_dies_in_a_replacement_and_misses_the_next_is_still_accepted() {
+    for has_reported in [false, true] {
+        let mut machine = Machine::new();
+        machine.propose();
+        adopt_authority(machine.dir.path(), &machine.record).unwrap();
+        let shown = machine.take_next_key();
+        if has_reported {
+            machine.report();
+        }
+
+        machine.propose();
+        machine.record.retire_former();
+
+        assert_eq!(machine.check(&shown), Ok(()), "{has_reported}");
+    }
+}
+
+/// TRUST-6: a copy that starts at another address certifies its key again.
+#[test]
+fn the_key_in_an_older_copy_is_accepted_until_the_former_authorities_are_dropped() {
+    let mut machine = Machine::new();
+    let moved = machine.forge(Role::Machine, "m", Some("m.key"));
+
+    machine.replace();
+    let before = machine.check(&moved);
+    machine.drop_former();
+    machine.certify();
+
+    assert_eq!(before, Ok(()));
+    assert_eq!(machine.check(&moved), Err(Some(Distrust::Retired)));
+}
+
 /// Clients may know only the first authority, and no intermediate one may follow that.
 #[test]
 fn a_machine_gets_a_new_key_and_shows_the_first_authority_until_that_is_dropped() {
@@ -211,11 +259,10 @@ fn a_machine_gets_a_new_key_and_shows_the_first_authority_until_that_is_dropped(
 
     machine.replace();
     let (second, was_shown) = (machine.text("m.pem"), is_shown(&machine));
-    let dropped = machine.record.drop_former(&MachineTable::default());
-    adopt_authority(machine.dir.path(), &machine.record).unwrap();
+    machine.drop_former();
     let third = machine.certify();
 
-    assert!(dropped.is_ok() && was_shown && !is_shown(&machine));
+    assert!(was_shown && !is_shown(&machine));
     assert_ne!(key_in(&first), key_in(&second));
     assert_eq!(key_in(&second), key_in(&third));
     assert_eq!(all_certificates(&machine.text("ca.pem")).len(), 1);

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use milonga_admin::status::describe_overflow;
 use milonga_client::Log;
 use milonga_client::control::trust::{change_trust, distrust_in, fetch_trust};
 use milonga_host::{Distrust, join_all};
-use milonga_wire::{Layout, ServerName, TrustRecord};
+use milonga_wire::{Layout, PinnedKey, ServerName, TrustRecord};
 
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
@@ -80,31 +81,55 @@ fn list(names: &[&ServerName]) -> String {
     names.join(", ")
 }
 
-/// Waits, for at most `limit`, until all machines that answer apply the record of `layout`.
-pub(super) async fn await_record(log: &Log, layout: &Layout, limit: Duration) -> Outcome {
+/// Surveys the machines, for at most `limit`, until all that answer apply the record of `layout`.
+/// Also returns those that are still awaited.
+async fn survey_record<'a>(
+    log: &Log,
+    layout: &'a Layout,
+    limit: Duration,
+) -> (TrustSurvey<'a>, Vec<&'a ServerName>) {
     let clock = &log.host().clock;
     let began = clock.now();
     let mut survey = TrustSurvey::default();
     loop {
         survey = survey.repeat(log, layout).await;
         let awaited = survey.awaited(|record| record.version >= layout.trust.version);
-        if awaited.is_empty() {
-            survey.warn_of_silent();
-            return Ok(());
-        }
-
-        if clock.now().since(began) >= limit {
-            return Err(Failure::unavailable(format!(
-                "the change is decided, but has not reached {}; see `milonga cluster status`",
-                list(&awaited)
-            )));
+        if awaited.is_empty() || clock.now().since(began) >= limit {
+            return (survey, awaited);
         }
         clock.sleep(POLL_PAUSE).await;
     }
 }
 
+/// Waits, for at most `limit`, until all machines that answer apply the record of `layout`.
+pub(super) async fn await_record(log: &Log, layout: &Layout, limit: Duration) -> Outcome {
+    let (survey, awaited) = survey_record(log, layout, limit).await;
+    if !awaited.is_empty() {
+        return Err(Failure::unavailable(format!(
+            "the change is decided, but has not reached {}; see `milonga cluster status`",
+            list(&awaited)
+        )));
+    }
+
+    survey.warn_of_silent();
+    Ok(())
+}
+
+/// The pin of each machine that answers, as the record that this machine applies has it.
+pub(super) async fn collect_confirmed_pins(
+    log: &Log,
+    layout: &Layout,
+    limit: Duration,
+) -> Vec<PinnedKey> {
+    let (survey, _) = survey_record(log, layout, limit).await;
+    let records = survey.records.iter();
+    let pins = records.filter_map(|(name, record)| record.pin_of(name));
+    pins.cloned().collect()
+}
+
 /// Waits until the replacement in `layout`, if it has one, has ended at all machines that answer.
-/// Each of its steps may take `limit`. With `skips_late`, it ends without machines that are down.
+/// Each of its steps may take `limit`. With `skips_late`, it ends without machines that are down,
+/// and without certificates for which the record has no room.
 pub(super) async fn await_replacement(
     log: &Log,
     layout: &Layout,
@@ -112,6 +137,7 @@ pub(super) async fn await_replacement(
     mut skips_late: bool,
 ) -> Outcome {
     let clock = &log.host().clock;
+    let is_forced = skips_late;
     let asked = layout.trust.version;
     let mut newest = TrustRecord::clone(&layout.trust);
     let mut changed = clock.now();
@@ -131,7 +157,7 @@ pub(super) async fn await_replacement(
         }
         let lagging = newest.lagging(&layout.machines);
         let is_late = clock.now().since(changed) >= limit;
-        // One that runs is never skipped: it may hold a key that the others would then refuse.
+        // One that runs is never skipped: the certificates that it has issued would be refused.
         let only_silent_lag = lagging.iter().all(|it| survey.is_down(it));
         // If no running machine had the new key, no admin's certificate would be left.
         let has_holder = survey.records.iter().any(|it| !lagging.contains(&it.0));
@@ -146,6 +172,10 @@ pub(super) async fn await_replacement(
             };
             change_trust(log, "the former authority is retired", &edit).await?;
             (skips_late, changed) = (false, clock.now());
+        } else if let Some(why) = describe_overflow(&newest).filter(|_| !is_forced) {
+            return Err(Failure::conflict(format!(
+                "the replacement of the authority cannot end: {why}"
+            )));
         } else if is_late {
             let advice = if only_silent_lag && !lagging.is_empty() {
                 "ends by itself once each runs or is removed; to end it at once, run `milonga certs replace --now`"
