@@ -74,6 +74,7 @@ async fn the_directory_of_a_removed_machine_gives_no_access() {
     let servers = addresses(&fleet, &[1, 2]);
     let app = Holder::issue(&certs(&fleet, 2), "writer", "app", &servers);
     let thief = Holder::of(&certs(&fleet, 3), "admin", &servers);
+    let billing = Holder::issue(&certs(&fleet, 3), "writer", "billing", &servers);
     let token = fleet.token(3);
     let load = Load::start(&app.cluster_file(), 2);
     let [mut kept, mut closed] = [&app, &thief].map(|it| it.connect(&fleet, 1));
@@ -81,8 +82,13 @@ async fn the_directory_of_a_removed_machine_gives_no_access() {
     request(&mut closed).unwrap();
     fleet.run(1, &["cluster", "set", "replicas=2"]).done();
 
-    fleet.run(3, &["node", "remove", "node-3"]).done();
+    let plan = fleet.run(3, &["node", "remove", "node-3", "--plan"]).done();
+    let removed = fleet.run(3, &["node", "remove", "node-3"]).done();
 
+    for told in [&plan.out, &removed.err] {
+        assert!(told.contains("issued for billing stop working"), "{told}");
+    }
+    billing.is_refused(&fleet, &[1, 2], RETIRED);
     check_locked_out(&fleet, &token);
     request(&mut closed).unwrap_err();
     request(&mut kept).unwrap();
@@ -218,7 +224,7 @@ fn a_removal_that_cannot_keep_all_certificates_says_so_and_can_be_finished() {
     let token = fleet.token(3);
     fleet.run(1, &["cluster", "set", "replicas=2"]).done();
 
-    let removals = [(); 1].map(|()| fleet.run(1, &["node", "remove", "node-3"]));
+    let removals = [(); 2].map(|()| fleet.run(1, &["node", "remove", "node-3"]));
     let status = fleet.run(1, &["cluster", "status"]);
     fleet.run(2, &["certs", "replace", "--now"]).done();
 
@@ -269,6 +275,8 @@ async fn a_revoked_certificate_and_token_are_refused_also_after_a_restart() {
     let own = certs(&fleet, 2).join("node-2.pem");
     let member = fleet.run(1, &["certs", "revoke", own.to_str().unwrap()]);
     member.refused(4, &["milonga node remove node-2"]);
+    let authority = fleet.run(1, &["certs", "revoke", &fleet.path("1/certs/ca.pem")]);
+    authority.refused(2, &["milonga certs replace"]);
 
     // Alone, the machine can read no layout.
     for number in 1..=3 {

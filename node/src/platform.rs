@@ -7,7 +7,7 @@ use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
 use milonga_wire::{
     Address, AuthorityEntry, Caller, HeldCertificate, KeyDigest, MachineEntry, PinnedKey,
-    SecretText, TrustRecord,
+    SecretText, ServerName, TrustRecord,
 };
 
 use crate::budget::ProcessLimits;
@@ -126,6 +126,12 @@ pub trait MachineTrust: Send + Sync + 'static {
     /// # Errors
     /// If the directory cannot be read.
     fn issued(&self) -> Result<Vec<HeldCertificate>, PlatformError>;
+
+    /// The clients that have a valid certificate from this machine, besides its own admin.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    fn certified_clients(&self) -> Result<Vec<ServerName>, PlatformError>;
 
     /// Returns the authority that the machine issues with, and a new one whose key it has stored.
     ///

@@ -160,7 +160,9 @@ impl RequiredRole {
                 MachineRequest::OpenUnit { .. } | MachineRequest::FetchAuthorityKeys => {
                     Self::AtLeast(Role::Control)
                 }
-                MachineRequest::IssueToken { .. } => Self::AtLeast(Role::Admin),
+                MachineRequest::IssueToken { .. } | MachineRequest::ListCertifiedClients => {
+                    Self::AtLeast(Role::Admin)
+                }
                 MachineRequest::Join(_) => Self::Token,
             },
         }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use milonga_host::certificates::{
     Certificate, CertificateError, CertificateSubject, file_error, first_certificate, read,
 };
-use milonga_wire::{Caller, ContentDigest, HeldCertificate, Role, TrustRecord};
+use milonga_wire::{Caller, ContentDigest, HeldCertificate, Role, ServerName, TrustRecord};
 
 use super::{HINT, lock_directory, write_new};
 
@@ -87,6 +87,26 @@ pub fn held_certificates(
         }
     }
     Ok(held)
+}
+
+/// The names in the certificates in `dir` and in its ledger that are valid at `now`, in seconds
+/// since 1970, without those of machines. Sorted, and each once.
+///
+/// # Errors
+/// Any fault of the files.
+pub fn certified_clients(dir: &Path, now: i64) -> Result<Vec<ServerName>, CertificateError> {
+    let _lock = lock_directory(dir);
+    let mut clients = vec![];
+    for (_, pem) in [read_folder(dir)?, read_folder(&dir.join(FOLDER))?].concat() {
+        let certificate = Certificate::from_pem(&pem)?;
+        if certificate.not_after >= now {
+            clients.extend(client_in(&certificate).map(|it| it.name.clone()));
+        }
+    }
+
+    clients.sort();
+    clients.dedup();
+    Ok(clients)
 }
 
 fn client_in(certificate: &Certificate) -> Option<&Caller> {

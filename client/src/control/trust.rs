@@ -11,7 +11,7 @@ use milonga_host::net::run_until;
 use milonga_host::{BoxFuture, CallError, Distrust};
 use milonga_wire::{
     Address, DecidedLayout, FeatureLevel, Layout, MachineEntry, MachineReply, MachineRequest,
-    SecretText, TrustChangeError, TrustRecord,
+    SecretText, ServerName, TrustChangeError, TrustRecord,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -122,6 +122,22 @@ pub fn fetch_authority_keys<'a>(
     Box::pin(async move {
         match ask(log, machine, MachineRequest::FetchAuthorityKeys).await? {
             MachineReply::AuthorityKeys(keys) => Ok(keys),
+            _ => Err(unexpected(&machine.name)),
+        }
+    })
+}
+
+/// Asks `machine` for the clients whose certificates it has issued. The caller must be an admin.
+///
+/// # Errors
+/// [`ServerFailure`].
+pub fn fetch_certified_clients<'a>(
+    log: &'a Log,
+    machine: &'a MachineEntry,
+) -> BoxFuture<'a, Result<Vec<ServerName>, ServerFailure>> {
+    Box::pin(async move {
+        match ask(log, machine, MachineRequest::ListCertifiedClients).await? {
+            MachineReply::CertifiedClients(names) => Ok(names),
             _ => Err(unexpected(&machine.name)),
         }
     })

@@ -11,7 +11,8 @@ use milonga_host::join_all;
 use milonga_node::JoinToken;
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
-    Address, Layout, MachineReply, MachineRequest, MachineState, Refusal, ServerName, WriteMode,
+    Address, Layout, MachineEntry, MachineReply, MachineRequest, MachineState, Refusal, ServerName,
+    WriteMode,
 };
 
 use super::context::CommandContext;
@@ -132,21 +133,27 @@ impl NodeCommand {
 async fn token(context: &CommandContext, log: &Log, valid_seconds: u32) -> Outcome {
     let newest = log.newest_layout().await?;
     let mut failure = Failure::from(MembershipError::NoMachines);
+    let mut has_reason = false;
     for machine in newest.layout.machines.members() {
         let request = MachineRequest::IssueToken { valid_seconds };
-        failure = match membership::ask_machine(log, &machine.address, request).await {
+        match membership::ask_machine(log, &machine.address, request).await {
             Ok(MachineReply::Token(token)) => {
                 let token = token.0;
                 return context
                     .output
                     .one(&printed! { token: &token }, || token.clone());
             }
-            Ok(_) => Failure::failed(format!("{} runs another version", machine.name)),
             Err(refused @ ServerFailure::Refused(_, Refusal::WrongRole { .. })) => {
                 return Err(refused.into());
             }
-            Err(other) => other.into(),
-        };
+            // One machine's reason says more than another's silence.
+            Err(refused @ ServerFailure::Refused(_, Refusal::Declined { .. })) => {
+                (failure, has_reason) = (refused.into(), true);
+            }
+            _ if has_reason => {}
+            Ok(_) => failure = Failure::failed(format!("{} runs another version", machine.name)),
+            Err(other) => failure = other.into(),
+        }
     }
     Err(failure)
 }
@@ -182,16 +189,34 @@ async fn list(context: &CommandContext, log: &Log) -> Outcome {
 impl MachineChange {
     async fn run(self, context: &CommandContext, log: &Log, state: MachineState) -> Outcome {
         let newest = log.newest_layout().await?;
-        let machine = membership::find_machine(&newest.layout, &self.machine)?;
+        let layout = &newest.layout;
+        let is_removal = state == MachineState::Removing;
+        let machine = match membership::find_machine(layout, &self.machine) {
+            Ok(machine) => machine,
+            Err(error) => {
+                let unfinished = self.find_unfinished_removal(layout);
+                let name = unfinished.filter(|_| is_removal).ok_or(error)?;
+                return finish(context, log, name, MachineState::Removed).await;
+            }
+        };
+
         let name = &machine.name;
         let preview = membership::plan_machine_state(log, name, state).await?;
+        let clients = if is_removal {
+            trust::find_dependent_clients(log, layout, machine).await
+        } else {
+            Some(vec![])
+        };
         if self.plan {
-            return print_plan(context, log, &newest.layout, name, &preview).await;
+            return print_plan(context, log, layout, name, &preview, clients.as_deref()).await;
         }
 
         membership::set_machine_state(log, name, state).await?;
+        if let Some(text) = trust::describe_dependent_clients(name, clients.as_deref()) {
+            notice(format_args!("warning: {text}"));
+        }
         if self.no_wait || preview.needs_machine {
-            if state == MachineState::Removing {
+            if is_removal {
                 if self.no_wait || membership::describe_machine(log, machine).await.is_ok() {
                     trust::warn_of_access(name);
                 } else {
@@ -211,18 +236,38 @@ impl MachineChange {
         }
 
         let state = await_empty(log, name, state).await?;
-        if state == MachineState::Removed {
-            trust::end_access(log, name).await?;
-        }
-        context
-            .output
-            .one(&printed! { name, state, done: true }, || match state {
-                MachineState::Removed => {
-                    format!("{name} was removed; delete its directory, which has copies of records")
-                }
-                _ => format!("{name} is drained; `milonga node remove {name}` removes it"),
-            })
+        finish(context, log, name, state).await
     }
+
+    /// The machine, if it was removed, and its directory still gives access.
+    fn find_unfinished_removal<'a>(&self, layout: &'a Layout) -> Option<&'a ServerName> {
+        let wanted = self.machine.as_str();
+        let is_wanted = |it: &&MachineEntry| {
+            [it.name.as_str(), it.name.bare(), it.address.as_str()].contains(&wanted)
+        };
+        let found = layout.machines.entries.iter().find(is_wanted)?;
+        (layout.trust.is_replacing() && !self.plan && !self.no_wait).then_some(&found.name)
+    }
+}
+
+/// Reports that the machine has reached `state`. A removed one first loses its access.
+async fn finish(
+    context: &CommandContext,
+    log: &Log,
+    name: &ServerName,
+    state: MachineState,
+) -> Outcome {
+    if state == MachineState::Removed {
+        trust::end_access(log, name).await?;
+    }
+    context
+        .output
+        .one(&printed! { name, state, done: true }, || match state {
+            MachineState::Removed => {
+                format!("{name} was removed; delete its directory, which has copies of records")
+            }
+            _ => format!("{name} is drained; `milonga node remove {name}` removes it"),
+        })
 }
 
 /// Waits until the machine has no servers, or was removed if that is its `state`.
@@ -267,6 +312,7 @@ async fn print_plan(
     layout: &Layout,
     name: &ServerName,
     preview: &MembershipPreview,
+    clients: Option<&[ServerName]>,
 ) -> Outcome {
     let rows = machine_rows(log, layout).await;
     let bytes = rows
@@ -284,6 +330,7 @@ async fn print_plan(
         layout_servers: &preview.layout_servers,
         sequencer: &preview.sequencer,
         needs_machine: preview.needs_machine,
+        ending_certificates: clients,
     };
 
     context.output.one(&printed, || {
@@ -312,6 +359,7 @@ async fn print_plan(
                 "{name} can leave only once enough other machines run"
             ));
         }
+        lines.extend(trust::describe_dependent_clients(name, clients));
         lines.push("nothing was changed".to_owned());
         lines.join("\n")
     })

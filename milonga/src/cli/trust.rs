@@ -9,11 +9,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use milonga_client::Log;
-use milonga_client::control::trust::change_trust;
+use milonga_client::control::trust::{change_trust, fetch_certified_clients};
 use milonga_host::certificates::{
     Certificate, CertificateSubject, first_certificate, key_of, moment_text, revocation_of,
 };
-use milonga_wire::{FeatureLevel, Layout, Role, ServerName, TrustRecord};
+use milonga_wire::{FeatureLevel, Layout, MachineEntry, Role, ServerName, TrustRecord};
 
 use self::survey::{POLL_PAUSE, await_record, await_replacement, collect_confirmed_pins};
 use super::context::CommandContext;
@@ -23,6 +23,8 @@ use crate::output::{counted, notice, printed};
 /// The least time for which a command waits for the next step of the machines. A step is a change
 /// of the layout, which busy machines may have to attempt several times.
 const STEP_TIME_MIN: Duration = Duration::from_secs(30);
+/// Clients that a message names.
+const CLIENTS_SHOWN_MAX: usize = 20;
 
 fn connect_as_admin(context: &CommandContext) -> Outcome<Log> {
     let log = context.cluster.connect_passive(None)?;
@@ -48,8 +50,16 @@ pub(super) async fn revoke_file(context: &CommandContext, file: &Path) -> Outcom
 pub(super) async fn revoke(context: &CommandContext, pem: &str) -> Outcome {
     let log = connect_as_admin(context)?;
     let der = first_certificate(pem)?;
+    let subject = Certificate::from_der(&der).map(|it| it.subject);
+    if let Ok(CertificateSubject::Authority(_)) = subject {
+        return Err(Failure::usage(
+            "this is the certificate of an authority, which cannot be revoked; machines replace theirs with `milonga certs replace`, \
+             and any other is replaced with `milonga certs rotate begin`",
+        ));
+    }
+
     let mut revocation = revocation_of(&der)?;
-    if let Ok(CertificateSubject::Member(it)) = Certificate::from_der(&der).map(|it| it.subject) {
+    if let Ok(CertificateSubject::Member(it)) = subject {
         if it.cluster != log.caller().cluster {
             return Err(Failure::conflict(format!(
                 "it belongs to cluster {}; use the cluster file of that one",
@@ -174,6 +184,41 @@ pub(super) async fn list(context: &CommandContext) -> Outcome {
                 .map_or("-".to_owned(), |it| counted(it, "certificate")),
         ]
     })
+}
+
+/// The clients whose certificates end with the removal of `machine`. None if it does not say.
+pub(super) async fn find_dependent_clients(
+    log: &Log,
+    layout: &Layout,
+    machine: &MachineEntry,
+) -> Option<Vec<ServerName>> {
+    let pin = layout.trust.pin_of(&machine.name);
+    if pin.is_none_or(|pin| pin.authority.is_none()) {
+        return Some(vec![]);
+    }
+    fetch_certified_clients(log, machine).await.ok()
+}
+
+/// Says what the removal of `machine` does to its dependent `clients`, if anything.
+pub(super) fn describe_dependent_clients(
+    machine: &ServerName,
+    clients: Option<&[ServerName]>,
+) -> Option<String> {
+    let advice = "give each a new one from `milonga certs issue` on another machine";
+    let Some(clients) = clients else {
+        return Some(format!(
+            "certificates that were issued on {machine} stop working, and it does not say which those are; {advice}"
+        ));
+    };
+
+    let shown = clients.iter().take(CLIENTS_SHOWN_MAX);
+    let mut names = shown.map(ServerName::as_str).collect::<Vec<_>>().join(", ");
+    if clients.len() > CLIENTS_SHOWN_MAX {
+        names = format!("{names} and {} more", clients.len() - CLIENTS_SHOWN_MAX);
+    }
+    let text =
+        format!("the certificates that {machine} has issued for {names} stop working; {advice}");
+    (!clients.is_empty()).then_some(text)
 }
 
 /// Takes the access of the machine `name`, which is removed, or dead and being removed. Returns

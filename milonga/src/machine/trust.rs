@@ -7,10 +7,11 @@ use milonga_host::sync::Mutex;
 use milonga_host::{Clock, CredentialFiles, Peer, Transport};
 use milonga_node::{MachineTrust, PlatformError};
 use milonga_wire::{
-    AuthorityEntry, HeldCertificate, KeyDigest, MachineEntry, PinnedKey, SecretText, TrustRecord,
+    AuthorityEntry, HeldCertificate, KeyDigest, MachineEntry, PinnedKey, SecretText, ServerName,
+    TrustRecord,
 };
 
-use super::certificates::AUTHORITY_DAYS;
+use super::certificates::{ADMIN, AUTHORITY_DAYS};
 use super::directory::MachineDirectory;
 use crate::failure::Outcome;
 use crate::serve::endpoint::Endpoint;
@@ -128,6 +129,15 @@ impl MachineTrust for CertificatesInUse {
             &self.record(),
             self.now(),
         )?)
+    }
+
+    fn certified_clients(&self) -> Result<Vec<ServerName>, PlatformError> {
+        let Some(certs) = &self.certs else {
+            return Ok(vec![]);
+        };
+        let mut names = milonga_certs::certified_clients(certs, self.now())?;
+        names.retain(|name| name.as_str() != ADMIN);
+        Ok(names)
     }
 
     fn propose_authority(&self) -> Result<[AuthorityEntry; 2], PlatformError> {

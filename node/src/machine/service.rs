@@ -171,6 +171,14 @@ impl MachineService {
             MachineRequest::FetchAuthorityKeys => {
                 Err(Refusal::declined("only machines get the authority's key"))
             }
+            MachineRequest::ListCertifiedClients => {
+                let Some(trust) = self.trust.clone() else {
+                    return Ok(MachineReply::CertifiedClients(vec![]));
+                };
+                let read = self.servers.on_disk(move || trust.certified_clients());
+                let names = read.await.map_err(Refusal::declined)?;
+                Ok(MachineReply::CertifiedClients(names))
+            }
             MachineRequest::FindSetAside => {
                 Ok(MachineReply::HasSetAside(self.files.has_set_aside()))
             }

@@ -38,6 +38,8 @@ pub enum MachineRequest {
     /// Asks for the keys of the authorities in that record. Only a member gets them, and only on a
     /// connection with its pinned key.
     FetchAuthorityKeys,
+    /// Asks for the clients whose certificates it has issued, which end with its removal.
+    ListCertifiedClients,
 }
 
 impl MachineRequest {
@@ -52,6 +54,7 @@ impl MachineRequest {
             Self::ListFrontEnds => "list front ends",
             Self::DescribeTrust => "ask for the trust record",
             Self::FetchAuthorityKeys => "fetch the keys of the authorities",
+            Self::ListCertifiedClients => "list certified clients",
         }
     }
 }
@@ -135,6 +138,8 @@ pub enum MachineReply {
     AuthorityKeys(SecretText),
     /// Reply to [`MachineRequest::Join`], from [`crate::FeatureLevel::TRUST_RECORD`] on.
     JoinedWithTrust(Box<JoinGrant>),
+    /// Reply to [`MachineRequest::ListCertifiedClients`]: their names, in order.
+    CertifiedClients(Vec<ServerName>),
 }
 
 /// All that a new machine gets from its cluster.

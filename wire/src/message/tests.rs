@@ -43,6 +43,7 @@ pub(crate) fn every_request() -> Vec<Request> {
         }))),
         Request::Machine(MachineRequest::DescribeTrust),
         Request::Machine(MachineRequest::FetchAuthorityKeys),
+        Request::Machine(MachineRequest::ListCertifiedClients),
     ];
     let all = others.into_iter().chain(units);
     all.chain(sequencers).chain(layouts).collect()
