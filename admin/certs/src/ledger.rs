@@ -70,8 +70,11 @@ pub fn held_certificates(
     for (path, pem) in [read_folder(dir)?, read_folder(&folder)?].concat() {
         let certificate = Certificate::from_pem(&pem)?;
         let is_machine = client_in(&certificate).is_none();
+        let fingerprint = ContentDigest::of_record(&first_certificate(&pem)?);
         let mut issuers = authorities.iter();
         let issuer = issuers.find(|it| it.name_der == certificate.issuer_der);
+        // The first authority stands for those that the record no longer lists.
+        let issuer = issuer.or_else(|| authorities.first().filter(|_| record.keeps(fingerprint)));
 
         if certificate.not_after < now {
             if path.starts_with(&folder) {
@@ -81,7 +84,7 @@ pub fn held_certificates(
         } else if let (Some(issuer), false) = (issuer, is_machine) {
             held.push(HeldCertificate {
                 authority: issuer.key(),
-                fingerprint: ContentDigest::of_record(&first_certificate(&pem)?),
+                fingerprint,
                 not_after: certificate.not_after,
             });
         }

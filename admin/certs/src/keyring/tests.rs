@@ -269,6 +269,26 @@ fn a_machine_gets_a_new_key_and_shows_the_first_authority_until_that_is_dropped(
     assert_eq!(machine.text(KEYRING), machine.text("ca.key"));
 }
 
+/// Its holder may have copied it here from a machine that is about to be removed.
+#[test]
+fn a_certificate_is_reported_after_the_record_has_dropped_its_authority() {
+    let mut machine = Machine::new();
+    machine.replace();
+    let app = machine.issue("app");
+    for _ in 0..10 {
+        machine.replace();
+        machine.record.drop_expired(0);
+    }
+    let all = machine.record.authorities.iter_mut();
+    for kept in all.flat_map(|it| &mut it.kept) {
+        kept.by = None;
+    }
+
+    machine.replace();
+
+    assert_eq!(machine.check(&app), Ok(()));
+}
+
 /// TRUST-7
 #[test]
 fn a_crash_between_the_two_files_of_the_authority_loses_no_key() {
