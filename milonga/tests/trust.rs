@@ -7,12 +7,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use milonga_certs::{ClusterMember, Validity, load_authority, new_leaf};
+use milonga_certs::{
+    ClusterMember, Validity, issuing_authority, load_authority, new_leaf, propose_authority,
+};
 use milonga_client::ClusterConfig;
-use milonga_client::control::trust::is_caller_revoked;
+use milonga_client::control::trust::{change_trust, is_caller_revoked};
 use milonga_host::Clock;
-use milonga_wire::Role;
 use milonga_wire::limits::KEPT_MAX;
+use milonga_wire::{Layout, Role, TrustRecord};
 use rustix::process::Signal;
 
 use self::holder::{ETCD_PORT, Holder, RETIRED, REVOKED, request};
@@ -153,8 +155,8 @@ async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
 
     waited.refused(3, &["waits for node-3", "--now"]);
     assert!(status.out.contains("old-authority"), "{status:?}");
-    // `--now` has ended that replacement, and has not begun another.
-    assert_eq!(listed.out.matches("retired").count(), 1, "{listed:?}");
+    // A further authority does not depend on the maker of the last one.
+    assert_eq!(listed.out.matches("retired").count(), 2, "{listed:?}");
     forged.is_refused(&fleet, &[1, 2], RETIRED);
     late.is_refused(&fleet, &[1, 2], RETIRED);
     fleet
@@ -180,6 +182,29 @@ async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
     load.goes_on(20).await;
     load.stop().all_acknowledged();
     fleet.check(3);
+}
+
+/// TRUST-4. The record names an authority whose key no running machine has, as after the death of
+/// its maker.
+#[tokio::test]
+async fn a_replacement_whose_new_key_is_lost_can_be_ended_at_once() {
+    let mut fleet = three_machines();
+    let thief = Holder::issue(&certs(&fleet, 3), "admin", "x", &addresses(&fleet, &[1, 2]));
+    fleet.stop(3, Signal::KILL);
+    let own = issuing_authority(&certs(&fleet, 3)).unwrap();
+    let new = propose_authority(&certs(&fleet, 3), &Clock::real(), 9).unwrap();
+    let edit = |record: &mut TrustRecord, _: &Layout| {
+        record.request_replacement()?;
+        record.add_authority(&"node-3".parse().unwrap(), &own, &new);
+        Ok(())
+    };
+    let log = connect(&fleet.dir(1).join("milonga.toml"));
+    change_trust(&log, "a new authority", &edit).await.unwrap();
+
+    fleet.run(1, &["certs", "replace", "--now"]).done();
+
+    thief.is_refused(&fleet, &[1, 2], RETIRED);
+    start(&mut fleet, 3, &[]);
 }
 
 /// TRUST-10. The copy knows neither the first authority nor the current one as trusted.

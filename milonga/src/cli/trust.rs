@@ -8,6 +8,7 @@ mod survey;
 use std::path::Path;
 use std::time::Duration;
 
+use milonga_admin::status::describe_overflow;
 use milonga_client::Log;
 use milonga_client::control::trust::{change_trust, fetch_certified_clients};
 use milonga_host::certificates::{
@@ -91,8 +92,9 @@ pub(super) async fn replace(context: &CommandContext, now: bool) -> Outcome {
 
     let why = "the authority is to be replaced";
     let edit = |record: &mut TrustRecord, _: &Layout| {
-        // `--now` is the way to end a replacement that waits, and a further one would wait, too.
-        if now && record.is_replacing() {
+        // Clients were told to take certificates of this authority, and the next would have no room
+        // for them either. Otherwise a further one is needed: the maker of this one may have died.
+        if now && describe_overflow(record).is_some() {
             return Ok(());
         }
         record.request_replacement()
@@ -101,9 +103,15 @@ pub(super) async fn replace(context: &CommandContext, now: bool) -> Outcome {
     await_replacement(&log, &decided.layout, step_time(&log), now).await?;
 
     context.output.one(&printed! { done: true }, || {
-        "the authority was replaced; the certificates that the machines have issued stay valid\n\
-         To end those, too: give each client the new ca.pem and a new certificate, then run `milonga certs drop-former`."
-            .to_owned()
+        let exception = if now {
+            ", except those of a machine that is down, until it returns, and any beyond the cluster's limit"
+        } else {
+            ""
+        };
+        format!(
+            "the authority was replaced; the certificates that the machines have issued stay valid{exception}\n\
+             To end those, too: give each client the new ca.pem and a new certificate, then run `milonga certs drop-former`."
+        )
     })
 }
 
@@ -204,7 +212,7 @@ pub(super) fn describe_dependent_clients(
     machine: &ServerName,
     clients: Option<&[ServerName]>,
 ) -> Option<String> {
-    let advice = "give each a new one from `milonga certs issue` on another machine";
+    let advice = "give each a new one from `milonga certs issue` on another machine, unless one has a copy of its .pem file";
     let Some(clients) = clients else {
         return Some(format!(
             "certificates that were issued on {machine} stop working, and it does not say which those are; {advice}"

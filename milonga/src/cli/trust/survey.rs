@@ -177,8 +177,9 @@ pub(super) async fn await_replacement(
                 "the replacement of the authority cannot end: {why}"
             )));
         } else if is_late {
-            let advice = if only_silent_lag && !lagging.is_empty() {
-                "ends by itself once each runs or is removed; to end it at once, run `milonga certs replace --now`"
+            // A machine that runs may lag because only one that is down has the new key.
+            let advice = if survey.misses.keys().any(|it| survey.is_down(it)) {
+                "ends by itself once each machine runs or is removed; to end it at once, run `milonga certs replace --now`"
             } else {
                 "goes on by itself; if `milonga cluster status` keeps reporting it, read the logs of those machines"
             };
