@@ -187,6 +187,9 @@ pub(crate) fn read_first<'a>(
             }
         }
 
+        if !positions.is_empty() {
+            observe(&log.shared.metrics.read, backoff.waited());
+        }
         entries.sort_by_key(|entry| entry.position);
         Ok(front_of(positions, entries))
     })
