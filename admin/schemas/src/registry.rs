@@ -38,6 +38,9 @@ impl HttpRegistry {
             .tls_config(tls.build())
             .timeout_global(Some(REQUEST_TIMEOUT))
             .http_status_as_error(false)
+            // A registry may close an idle connection just as it is used again, and each schema is
+            // fetched only once.
+            .max_idle_connections(0)
             .max_redirects(0); // SCHEMA-2.
         Self {
             url,
