@@ -15,7 +15,7 @@ pub(crate) enum ChangeError {
     #[error("this console only reads, since it runs with `--changes none`")]
     ReadOnly,
     #[error(
-        "changes need a login; start the console with `--require-login`, or with `--changes all`"
+        "changes need a login; start the console with `--require-login`, or with `--changes all`, which on a machine is `--console-option changes=all`"
     )]
     Anonymous,
     #[error("the cluster is a mirror; make the change at its source")]

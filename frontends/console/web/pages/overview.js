@@ -62,7 +62,7 @@ function clusterFacts(status, backup) {
 }
 
 function backupAge({ state, end, age_ms: age }, status) {
-  if (state === "unknown") return element("span.hint", prose("pass `--backup`"));
+  if (state === "unknown") return element("span.hint", prose("pass `--backup`, or `--console-option backup=…`"));
   if (state !== "finished") return badge(state === "unreadable" ? state : "none", "warn");
   // The backup of an idle log is complete at any age.
   return status.end != null && end >= status.end ? "complete" : `${millis(Math.max(age, 1000))} old`;
