@@ -269,6 +269,28 @@ pub enum Guard {
     GiverReadsNewestRecord,
     /// TRUST-9 The answer has no later authority than that record.
     GivenKeyWasChecked,
+    /// Local copies are freed only below the end of a committed manifest.
+    OffloadFollowsCommit,
+    /// An archiver downloads the chunks of records before it frees their local copies.
+    OffloadNeedsReadableChunks,
+    /// A chunk that replaces others is downloaded before its commit.
+    RewriteIsReadBack,
+    /// An archiver takes the units' point for a trim only if it lies above the offload point.
+    OffloadIsNoTrim,
+    /// An archiver reads the offload point after the units' point.
+    PointsReadAfterUnits,
+    /// An archive that has the only copy of a live record cannot be disabled.
+    DisableKeepsTieredRecords,
+    /// An offload has no effect if the archive's place has changed since the chunks were read.
+    OffloadNamesPlace,
+    /// A reader whose index ends below a tombstone reads the newest manifest.
+    ShortIndexIsRenewed,
+    /// A reader reports a loss only if the newest manifest names the chunk that has failed.
+    FailedChunkIsSoughtAgain,
+    /// An archiver lists the holds after its commit, and deletes no held chunk.
+    HeldChunksStay,
+    /// A restored copy checks that the newest manifest has its chunks after it has held them.
+    HoldIsConfirmed,
 }
 
 impl Guard {
@@ -400,6 +422,17 @@ impl Guard {
         Guard::MakerIsMember,
         Guard::GiverReadsNewestRecord,
         Guard::GivenKeyWasChecked,
+        Guard::OffloadFollowsCommit,
+        Guard::OffloadNeedsReadableChunks,
+        Guard::RewriteIsReadBack,
+        Guard::OffloadIsNoTrim,
+        Guard::PointsReadAfterUnits,
+        Guard::DisableKeepsTieredRecords,
+        Guard::OffloadNamesPlace,
+        Guard::ShortIndexIsRenewed,
+        Guard::FailedChunkIsSoughtAgain,
+        Guard::HeldChunksStay,
+        Guard::HoldIsConfirmed,
     ];
 }
 

@@ -10,8 +10,8 @@
 //! Coarser models cover what takes too many terms or servers for this one: [`membership`] has
 //! liveness, [`rollback`] has layout servers that forget, [`collection`] has trims of single
 //! streams, [`replay`] has objects and mirrors under such trims, [`vouchers`] has untrusted
-//! writers, [`histories`] has machines that go on from old directories, and [`trust`] has
-//! replacements of the authority.
+//! writers, [`histories`] has machines that go on from old directories, [`trust`] has
+//! replacements of the authority, and [`archive`] has records whose only copy is in a store.
 //!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
@@ -25,6 +25,7 @@
 
 pub mod action;
 mod append;
+pub mod archive;
 mod change;
 pub mod client;
 pub mod collection;

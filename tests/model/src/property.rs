@@ -114,6 +114,12 @@ pub const MEMBER_ACCEPTED: &str = "M29 the record accepts each member";
 pub const MEMBERS_ACCEPT_EACH_OTHER: &str = "M30 members accept each other";
 /// M31.
 pub const REMOVED_HAS_NO_AUTHORITY: &str = "M31 no authority for a removed machine";
+/// M32.
+pub const TIERED_RECORD_HAS_COPY: &str = "M32 a tiered record has a copy";
+/// M33.
+pub const ARCHIVE_ANSWERS_TRULY: &str = "M33 the archive answers truly";
+/// M34.
+pub const RESTORED_COPY_KEEPS_CHUNKS: &str = "M34 a restored copy keeps its chunks";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

@@ -117,6 +117,12 @@ pub enum Event {
     HistorySetAside,
     /// A machine's report of a new key came after the retirement of its authority.
     ReportOvertaken,
+    /// An archiver found that another had committed first.
+    ArchiverLostCommit,
+    /// A chunk with the only copy of a record was replaced.
+    OnlyCopyRewritten,
+    /// A reader was told that the archive has lost a record.
+    LossNamed,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }
