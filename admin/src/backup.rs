@@ -3,11 +3,13 @@
 //! ```text
 //! manifests/N        commit number N: names the layers of the index (`manifest.rs`)
 //! index/N-RANDOM     a layer: chunks, streams and trim points (`index.rs`, `trims.rs`)
-//! chunks/N-RANDOM    the entries of consecutive positions (`chunk.rs`)
+//! chunks/N-RANDOM    the entries of consecutive positions (`chunk.rs`), by stream (`blocks.rs`)
+//! archive/IDENTITY   only in the place of an archive (`checks.rs`)
 //! ```
 //! Manifests and layers have a second copy, since the log cannot replace them. `writer.rs` runs
 //! rounds: `copy.rs` adds the new entries to a draft, `compaction.rs` rewrites older chunks, and
-//! `draft.rs` commits. `stored.rs` and `verify.rs` only read.
+//! `draft.rs` commits. `stored.rs`, `stream_reader.rs` and `verify.rs` only read. `object.rs`
+//! compresses, encrypts and checks each object.
 //!
 //! - BACKUP-1 Once a backup has finished, it can be restored at any time: a manifest is created
 //!   after all that it names, and an object is deleted only after a manifest without it.
@@ -15,6 +17,7 @@
 //!   trimmed them. A cluster's id does not prove that: wiped or restored servers may keep their
 //!   certificates.
 
+mod blocks;
 mod checks;
 mod chunk;
 mod compaction;
@@ -22,26 +25,31 @@ mod copy;
 mod draft;
 mod follow;
 mod index;
+mod keys;
 mod manifest;
 mod memory;
 mod object;
 pub mod offline;
 mod outcome;
+mod part;
 mod pin;
 mod progress;
 mod retry;
 mod store;
 pub(crate) mod stored;
+mod stream_reader;
 mod trims;
 mod verify;
 mod version;
 mod writer;
 
+pub(crate) use self::checks::check_place;
 pub use self::copy::BackupOptions;
 pub use self::follow::follow;
 pub use self::index::{BackupSummary, RestorableRange};
+pub use self::keys::{BackupKeys, InvalidKeys, KeyId};
 pub use self::memory::{MemoryStore, StoreFault};
-pub use self::object::{CHUNKS, INDEX, MANIFESTS};
+pub use self::object::{CHUNKS, INDEX, MANIFESTS, OBJECT_BYTES_MAX};
 pub use self::outcome::{
     BackupError, BackupNotice, MissingRecords, OfflineBackupError, OfflineBackupNotice,
     OpenBackupError, StoreError,
@@ -50,6 +58,8 @@ pub use self::progress::{BackupProgress, read_progress};
 pub use self::retry::with_read_retries;
 pub use self::store::{BackupStore, Creation, SharedStore, StoreFuture};
 pub use self::stored::RestoreTarget;
+pub use self::stream_reader::StreamReader;
+pub(crate) use self::verify::DamageReport;
 pub use self::verify::{BackupReport, DamagedObject, VerifyDepth, verify};
 pub use self::writer::{BackupWriter, take};
 
@@ -60,4 +70,6 @@ mod format_tests;
 #[cfg(test)]
 mod moment_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod packed_tests;
+#[cfg(test)]
+pub(crate) mod tests;

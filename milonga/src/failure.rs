@@ -405,13 +405,13 @@ convert! {
         Conflict: NotMirror,
     }
     StoreError {
-        Failed: Refused | Unfit | OtherFormat,
+        Failed: Refused | Unfit | OtherFormat | MissingKey | NotEncrypted,
         Conflict: ForeignObject | Superseded,
         Unavailable: Unavailable,
         Damage: DamagedIndex,
     }
     BackupError wraps Store | Unavailable | Play {
-        Conflict: OtherCluster | TrimmedBeyond | AboveEnd | OtherEntry,
+        Conflict: OtherCluster | NotTheArchive | TrimmedBeyond | AboveEnd | OtherEntry,
         Unavailable: TrimmedStreams | MirrorLacksSnapshots | MirrorLacksRecords,
         Damage: Unreadable,
     }

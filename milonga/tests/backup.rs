@@ -47,21 +47,23 @@ fn cut_short(folder: &Path) {
     }
 }
 
-/// Flips one bit of the record `text` in the backup.
-fn spoil(backup: &Path, text: &str) {
-    let files = fs::read_dir(backup.join("chunks")).unwrap();
-    for path in files.map(|entry| entry.unwrap().path()) {
-        let mut bytes = fs::read(&path).unwrap();
-        let found = bytes
-            .windows(text.len())
-            .position(|it| it == text.as_bytes());
-        if let Some(at) = found {
-            bytes[at] ^= 1;
-            fs::write(&path, bytes).unwrap();
+/// Flips one bit of the chunk that has `position`. Chunks are compressed, so it tries each.
+fn spoil(backup: &Path, position: u64) {
+    for entry in fs::read_dir(backup.join("chunks")).unwrap() {
+        let path = entry.unwrap().path();
+        let intact = fs::read(&path).unwrap();
+        let mut changed = intact.clone();
+        changed[intact.len() / 2] ^= 1;
+        fs::write(&path, changed).unwrap();
+
+        let report = run(&["inspect", backup.to_str().unwrap(), "-o", "json"]).json();
+        let bound = |name: &str| report["damaged"][0]["span"][name].as_u64().unwrap();
+        if (bound("start")..bound("end")).contains(&position) {
             return;
         }
+        fs::write(&path, intact).unwrap();
     }
-    panic!("{text} is not in the backup");
+    panic!("no chunk has position {position}");
 }
 
 /// A damaged backup can be restored up to the damage; taking it again repairs it.
@@ -77,7 +79,7 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
         dev.run(&["cluster", "backup", backup]).done();
     }
     let whole = dev.run(&["log", "read", "0..900"]).done().out;
-    spoil(&path, "line 400");
+    spoil(&path, 400);
 
     let new = home.path().join("new");
     let restore = ["dev", "--restore", backup, "--dir", new.to_str().unwrap()];
@@ -92,7 +94,7 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
     assert_eq!(read.done().out, whole);
 
     // Records that the log has trimmed since exist only in the damaged backup.
-    spoil(&path, "line 400");
+    spoil(&path, 400);
     dev.run(&["log", "trim", "500"]).done();
     dev.run(&["cluster", "backup", backup, "--verify"])
         .refused(10, &["300..", "trimmed", "up to date"]);
@@ -117,7 +119,7 @@ fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
     for _ in 0..3 {
         dev.run(&["cluster", "backup", &backup]).done();
     }
-    spoil(Path::new(&backup), "line 4");
+    spoil(Path::new(&backup), 4);
     dev.run(&["cluster", "backup", &backup]).done();
 
     let new = dev.file("new");

@@ -42,6 +42,9 @@ impl FeatureLevel {
     /// Layouts have a trust record: revocations, the keys of machines, and their authorities.
     pub const TRUST_RECORD: Self = Self(2);
 
+    /// Backups are compressed, and can be read by stream. Layouts name the cluster's archive.
+    pub const ARCHIVE: Self = Self(2);
+
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
 

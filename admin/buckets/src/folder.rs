@@ -1,6 +1,7 @@
 //! A folder as a store. Each file is synced, then linked to its name, which fails if that exists.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +43,16 @@ impl FolderStore {
         })
     }
 
+    /// A FIFO would block a read.
+    fn check_regular(&self, name: &str) -> Result<(), StoreError> {
+        if fs::metadata(self.root.join(name)).is_ok_and(|it| !it.is_file()) {
+            return Err(StoreError::Refused(format!(
+                "`{name}` is not a regular file; remove it"
+            )));
+        }
+        Ok(())
+    }
+
     /// Deletes the files `NAME#NUMBER` of killed writers, which listings leave out.
     fn delete_abandoned(&self) {
         let folders = [CHUNKS, INDEX].map(|it| fs::read_dir(self.root.join(it)));
@@ -74,13 +85,19 @@ impl BackupStore for FolderStore {
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
         Box::pin(async move {
-            // A FIFO would block the read.
-            if fs::metadata(self.root.join(name)).is_ok_and(|it| !it.is_file()) {
-                return Err(StoreError::Refused(format!(
-                    "`{name}` is not a regular file; remove it"
-                )));
-            }
+            self.check_regular(name)?;
             self.objects.get(name).await
+        })
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+    ) -> StoreFuture<'a, Option<Bytes>> {
+        Box::pin(async move {
+            self.check_regular(name)?;
+            self.objects.read_range(name, range).await
         })
     }
 
@@ -146,6 +163,19 @@ mod tests {
             path.join(CHUNKS).metadata().unwrap().permissions().mode() & 0o077,
             0
         );
+    }
+
+    #[tokio::test]
+    async fn a_part_that_an_object_lacks_is_missing_and_no_failure_of_the_store() {
+        let home = tempfile::tempdir().unwrap();
+        let store = FolderStore::open(home.path()).unwrap();
+        store.create("chunks/a", "0123".into()).await.unwrap();
+        let read = async |name, range| store.read_range(name, range).await.unwrap();
+
+        assert_eq!(read("chunks/a", 1..4).await.unwrap(), "123");
+        assert_eq!(read("chunks/a", 1..5).await, None);
+        assert_eq!(read("chunks/a", 4..5).await, None);
+        assert_eq!(read("chunks/b", 0..1).await, None);
     }
 
     /// Regression: a writer that restarted at once never deleted the files of its predecessor.

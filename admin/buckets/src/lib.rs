@@ -6,11 +6,16 @@ mod folder;
 mod objects;
 mod s3;
 
-use std::fmt;
+use std::io::Read;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::{env, fmt, fs};
 
-use milonga_admin::backup::{SharedStore, StoreError};
+use milonga_admin::backup::{BackupKeys, SharedStore, StoreError};
+
+/// The variable that names the file with the keys of encrypted backups.
+const KEY_FILE: &str = "MILONGA_BACKUP_KEY_FILE";
+/// The part of that file that is read. It has room for a thousand keys.
+const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The place of a backup, as a user names it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -52,16 +57,63 @@ impl BackupLocation {
         })
     }
 
-    /// Prepares access to the place. It sends no request, and creates nothing.
+    /// The place of an archive, from its [`BackupLocation::absolute_url`].
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if the path or the `AWS_*` variables are invalid.
-    pub fn open(&self) -> Result<SharedStore, StoreError> {
-        Ok(match self {
-            Self::Folder(path) => Arc::new(folder::FolderStore::open(path)?),
-            Self::S3 { bucket, prefix } => Arc::new(s3::open(bucket, prefix)?),
-        })
+    /// [`StoreError::Refused`] for any other text.
+    pub fn from_absolute_url(url: &str) -> Result<Self, StoreError> {
+        if url.starts_with('/') {
+            return Ok(Self::Folder(url.into()));
+        }
+        Self::from_url(url).map_err(|why| StoreError::Refused(why.to_string()))
     }
+
+    /// A text that names the same place for a process with another working directory.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] for a path that is empty, or not UTF-8.
+    pub fn absolute_url(&self) -> Result<String, StoreError> {
+        let Self::Folder(path) = self else {
+            return Ok(self.to_string());
+        };
+        // Without `.` and a last slash, so that one folder has one text.
+        let path = std::path::absolute(path).map(|it| it.components().collect::<PathBuf>());
+        let text = path
+            .ok()
+            .and_then(|it| it.into_os_string().into_string().ok());
+        text.ok_or_else(|| StoreError::Refused("expected an absolute path in UTF-8".to_owned()))
+    }
+
+    /// Prepares access to the place, with the keys in the file that `MILONGA_BACKUP_KEY_FILE`
+    /// names, if that is set. It sends no request, and creates nothing.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] if the path, the keys or the `AWS_*` variables are invalid.
+    pub fn open(&self) -> Result<SharedStore, StoreError> {
+        let store = match self {
+            Self::Folder(path) => SharedStore::new(folder::FolderStore::open(path)?),
+            Self::S3 { bucket, prefix } => SharedStore::new(s3::open(bucket, prefix)?),
+        };
+        Ok(store.with_keys(read_keys()?))
+    }
+}
+
+/// An empty variable is an error too, so that a mistake in a script leaves no backup unencrypted.
+fn read_keys() -> Result<Option<BackupKeys>, StoreError> {
+    let Some(path) = env::var_os(KEY_FILE) else {
+        return Ok(None);
+    };
+    // The message omits the value, which may be the key itself.
+    let refusal = |why: &dyn fmt::Display| {
+        StoreError::Refused(format!("the file that {KEY_FILE} names is unusable: {why}"))
+    };
+
+    let mut bytes = vec![];
+    fs::File::open(path)
+        .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))
+        .map_err(|why| refusal(&why))?;
+    let keys = BackupKeys::parse(&String::from_utf8_lossy(&bytes));
+    keys.map(Some).map_err(|why| refusal(&why))
 }
 
 impl fmt::Display for BackupLocation {

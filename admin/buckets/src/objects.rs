@@ -1,14 +1,12 @@
 //! The objects below one prefix of any `ObjectStore`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
-use milonga_admin::backup::{BackupStore, Creation, StoreError, StoreFuture};
+use milonga_admin::backup::{BackupStore, Creation, OBJECT_BYTES_MAX, StoreError, StoreFuture};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
-
-/// The size of the largest object that is read. The index of 50 TB is smaller.
-const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
 pub(crate) struct PrefixedObjects {
     pub(crate) store: Box<dyn ObjectStore>,
@@ -50,6 +48,29 @@ impl BackupStore for PrefixedObjects {
                 Ok(found) => found.bytes().await.map(Some).map_err(&self.explain),
                 Err(Error::NotFound { .. }) => Ok(None),
                 Err(error) => Err((self.explain)(error)),
+            }
+        })
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+    ) -> StoreFuture<'a, Option<Bytes>> {
+        Box::pin(async move {
+            if range.is_empty() {
+                return Ok(None);
+            }
+
+            let path = self.path(name);
+            match self.store.get_range(&path, range.clone()).await {
+                Ok(found) => Ok((found.len() as u64 == range.end - range.start).then_some(found)),
+                Err(Error::NotFound { .. }) => Ok(None),
+                // A range beyond the end has no error of its own.
+                Err(error) => match self.store.head(&path).await {
+                    Ok(found) if found.size < range.end => Ok(None),
+                    Ok(_) | Err(_) => Err((self.explain)(error)),
+                },
             }
         })
     }

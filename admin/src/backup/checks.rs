@@ -5,13 +5,73 @@ use std::collections::BTreeMap;
 use milonga_client::{EntryKind, Log, Position, Span, StreamId, TrimTable};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionPolicy;
-use milonga_wire::PositionHolder;
+use milonga_wire::{Identity, PositionHolder};
 
 use super::draft::BackupDraft;
-use super::index::BackupIndex;
+use super::index::{BackupIndex, IndexHead};
 use super::outcome::{BackupError, BackupNotice};
+use super::progress::BackupProgress;
+use super::store::{SharedStore, probe, probe_briefly};
+use super::version::read_head;
 use crate::Observer;
 use crate::mirror::incomplete_objects;
+
+/// Checks that `log` could write to `store`, and that this has the backup of the `archive`, if one
+/// is named. It changes no backup, and does not contact the cluster. A store that `is_known` to be
+/// fit gets a shorter test.
+pub(crate) async fn check_place(
+    log: &Log,
+    store: &SharedStore,
+    archive: Option<Identity>,
+    is_known: bool,
+) -> Result<Option<BackupProgress>, BackupError> {
+    check_mark(store, archive).await?;
+    let head = read_head(store).await?;
+    check_owner(log, head, archive)?;
+
+    let random = &log.host().random;
+    if is_known {
+        probe_briefly(&**store, random).await?;
+    } else {
+        probe(&**store, random).await?;
+    }
+    Ok(head.and_then(BackupProgress::of))
+}
+
+/// The object that shows a place to be that of the archive. Unlike a manifest it is written only
+/// once, so no round that an unmount interrupts leaves one in the empty folder (ARCHIVE-1).
+pub(super) fn mark_name(archive: Identity) -> String {
+    format!("archive/{archive}")
+}
+
+pub(super) async fn check_mark(
+    store: &SharedStore,
+    archive: Option<Identity>,
+) -> Result<(), BackupError> {
+    match archive {
+        Some(archive) if store.get(&mark_name(archive)).await?.is_none() => {
+            Err(BackupError::NotTheArchive)
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks that the backup with this `head`, or an empty place, is for `log` (ARCHIVE-1).
+pub(super) fn check_owner(
+    log: &Log,
+    head: Option<IndexHead>,
+    archive: Option<Identity>,
+) -> Result<(), BackupError> {
+    match head {
+        Some(head) if head.cluster != log.caller().cluster => {
+            Err(BackupError::OtherCluster(head.cluster))
+        }
+        _ if archive.is_some() && head.map(|it| it.identity) != archive => {
+            Err(BackupError::NotTheArchive)
+        }
+        Some(_) | None => Ok(()),
+    }
+}
 
 /// Compares the last record of a backup, and its last junk, with the log that ends at `end`.
 pub(super) async fn check_same_log(

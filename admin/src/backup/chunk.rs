@@ -3,40 +3,18 @@
 use bytes::Bytes;
 use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Span, Term};
-use milonga_wire::limits::{BATCH_RECORDS_MAX, ENTRY_BYTES_MAX};
+use milonga_wire::limits::BATCH_RECORDS_MAX;
 use milonga_wire::{BatchSlice, EntryHead};
 use serde::{Deserialize, Serialize};
 
-use super::object::{CHUNKS, ObjectRef};
+use super::blocks::{self, ChunkFront};
+use super::keys::{BackupKeys, KeyId};
+use super::object::{self, CHUNKS, ObjectEncoder, ObjectFormat, ObjectRef, object_name};
+use super::outcome::StoreError;
+use super::part::{ChunkPart, PART_BYTES};
 
 /// The default size of a full chunk, as estimated bytes in memory (its *weight*).
 pub(super) const CHUNK_BYTES: u64 = 4 << 20;
-/// The weight of a part, and of each of its streams.
-const PART_BYTES: u64 = 48;
-
-/// An item in the head of a chunk. The bytes of all records follow the head.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ChunkPart {
-    Records(BatchSlice),
-    Junk(Span),
-    Tombstones(Span),
-}
-
-impl ChunkPart {
-    fn span(&self) -> Span {
-        match self {
-            Self::Records(slice) => slice.span(),
-            Self::Junk(span) | Self::Tombstones(span) => *span,
-        }
-    }
-
-    fn time_ms(&self) -> Option<u64> {
-        match self {
-            Self::Records(slice) => Some(slice.time_ms),
-            Self::Junk(_) | Self::Tombstones(_) => None,
-        }
-    }
-}
 
 /// The entry of a chunk in the index.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -53,6 +31,12 @@ pub(super) struct ChunkRef {
     pub(super) needs_pruning: bool,
     /// Set if it is damaged, and the log has trimmed its span. It stays until that trim expires.
     pub(super) is_irreparable: bool,
+    /// The size of its front, unless it has format 1. Its row in the index stores that.
+    #[serde(skip)]
+    pub(super) front_bytes: Option<u32>,
+    /// The key with which it is encrypted, which that row stores, too.
+    #[serde(skip)]
+    pub(super) key: Option<KeyId>,
 }
 
 impl ChunkRef {
@@ -60,33 +44,47 @@ impl ChunkRef {
         self.object.name(CHUNKS)
     }
 
-    /// The entries of the chunk; `None` unless they are valid, and cover its span. A repair may
-    /// have shortened that.
-    pub(super) fn entries(
+    /// The entries in `object`; `None` unless that is this chunk, and intact.
+    pub(super) fn decode(
         &self,
-        parts: Vec<ChunkPart>,
-        mut payloads: Bytes,
-    ) -> Option<Vec<SavedEntries>> {
-        let mut entries = Vec::with_capacity(parts.len());
+        object: &Bytes,
+        keys: Option<&BackupKeys>,
+    ) -> Result<Option<Vec<SavedEntries>>, StoreError> {
+        if !self.object.matches(object) {
+            return Ok(None);
+        }
+
+        let name = self.name();
+        let entries = match object::check_frame(object)? {
+            None => None,
+            Some(ObjectFormat::Plain) => object::decode_plain(&name, object, keys)?
+                .and_then(|(parts, payloads)| split_payloads(parts, payloads)),
+            Some(ObjectFormat::Packed) => ChunkFront::decode(&name, object, keys)?
+                .and_then(|front| blocks::unpack(&front, object)),
+        };
+        Ok(entries.and_then(|it| self.cut_to_span(it)))
+    }
+
+    /// The `entries` within its span, if they cover that. A repair may have shortened it.
+    fn cut_to_span(&self, entries: Vec<SavedEntries>) -> Option<Vec<SavedEntries>> {
         let mut end = self.span.start;
-        for part in parts {
-            let next = match part {
-                ChunkPart::Junk(span) => SavedEntries::Junk(span),
-                ChunkPart::Tombstones(span) => SavedEntries::Tombstones(span),
-                ChunkPart::Records(slice) => {
-                    slice.check(ENTRY_BYTES_MAX as u32).ok()?;
-                    let len = payloads.get(..slice.payload_bytes() as usize)?.len();
-                    SavedEntries::Records(slice, payloads.split_to(len))
-                }
-            };
+        for next in &entries {
             if next.span().start != end || next.span().is_empty() {
                 return None;
             }
             end = next.span().end;
-            entries.extend(next.within(self.span));
         }
-        (end >= self.span.end && payloads.is_empty()).then_some(entries)
+
+        let within = entries.into_iter().filter_map(|it| it.within(self.span));
+        (end >= self.span.end).then(|| within.collect())
     }
+}
+
+/// The entries of a chunk of format 1, in which the bytes of all records follow the parts.
+fn split_payloads(parts: Vec<ChunkPart>, mut payloads: Bytes) -> Option<Vec<SavedEntries>> {
+    let entries = parts.into_iter().map(|it| it.with_bytes(&mut payloads));
+    let entries = entries.collect::<Option<_>>()?;
+    payloads.is_empty().then_some(entries)
 }
 
 /// A chunk that is being filled, in the order of positions.
@@ -148,16 +146,37 @@ impl ChunkBuilder {
     }
 
     /// Encodes the chunk for the manifest `number`; `None` if it is empty.
-    pub(super) fn encode(&self, number: u64, nonce: u64) -> Option<(ChunkRef, Bytes)> {
+    pub(super) fn encode(
+        &self,
+        encoder: ObjectEncoder<'_>,
+        number: u64,
+        nonce: u64,
+    ) -> Option<(ChunkRef, Bytes)> {
         let span = Span::new(
             self.parts.first()?.span().start,
             self.parts.last()?.span().end,
         );
         let times = self.parts.iter().filter_map(ChunkPart::time_ms);
 
-        let (object, bytes) = ObjectRef::encode(CHUNKS, number, nonce, &self.parts, &self.payloads);
+        let name = object_name(CHUNKS, number, nonce);
+        let key = encoder.keys.map(BackupKeys::first_id);
+        let (bytes, front_bytes) = match encoder.format {
+            ObjectFormat::Plain => (
+                object::encode_plain(&name, &self.parts, &self.payloads),
+                None,
+            ),
+            ObjectFormat::Packed => {
+                let mut packer = encoder.packer(&name);
+                let table = blocks::pack(&self.parts, &self.payloads, &mut packer);
+                let (bytes, front_bytes) = packer.finish(&table);
+                (bytes, Some(front_bytes))
+            }
+        };
+
         let chunk = ChunkRef {
-            object,
+            object: ObjectRef::to(&bytes, number, nonce),
+            front_bytes,
+            key,
             span,
             times_ms: times.clone().min().zip(times.max()),
             weight: self.weight,

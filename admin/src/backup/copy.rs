@@ -6,7 +6,7 @@ use milonga_client::control::caretaking;
 use milonga_client::control::transfer::{SavedEntries, SourceBatch, SourceReader, SourceTrims};
 use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, TrimTable, agreed_time};
 use milonga_host::clock::millis;
-use milonga_wire::EntryHead;
+use milonga_wire::{EntryHead, Identity};
 
 use super::checks::{check_mirror, check_same_log, check_same_streams};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
@@ -32,6 +32,9 @@ pub struct BackupOptions {
     pub read_only: bool,
     /// The size of a full chunk: 4 MiB by default, and at most.
     pub chunk_bytes: u64,
+    /// Set for the cluster's archive. The store must then have the backup of this identity, which
+    /// goes on with a gap if the whole log is trimmed beyond it (ARCHIVE-1, ARCHIVE-2).
+    pub archive: Option<Identity>,
 }
 
 impl Default for BackupOptions {
@@ -42,6 +45,7 @@ impl Default for BackupOptions {
             verify: false,
             read_only: false,
             chunk_bytes: CHUNK_BYTES,
+            archive: None,
         }
     }
 }
@@ -103,6 +107,22 @@ impl<'a> RoundCopy<'a> {
         copied
     }
 
+    /// Checks that the log is that of the backup, and has all that follows it.
+    pub(super) async fn check_continues(&self) -> Result<(), BackupError> {
+        self.fetch_trims(true).await?;
+        self.check_trim(self.log.trimmed().await?)
+    }
+
+    /// Refuses a log that is `trimmed` beyond a finished backup. After a trim by mistake, that is
+    /// the only copy.
+    fn check_trim(&self, trimmed: Position) -> Result<(), BackupError> {
+        let head = self.draft.index.head;
+        if head.end > head.from && trimmed > self.draft.index.copied().end {
+            return Err(BackupError::TrimmedBeyond(Span::new(head.end, trimmed)));
+        }
+        Ok(())
+    }
+
     async fn catch_up(
         &mut self,
         mut damaged: &[ChunkRef],
@@ -121,7 +141,7 @@ impl<'a> RoundCopy<'a> {
             let trims = self.fetch_trims(compares_streams).await?;
 
             if trimmed > self.draft.index.copied().end {
-                self.start_at(trimmed).await?;
+                self.pass_trim(trimmed).await?;
                 continue;
             }
             if !self.is_lasting(trims.end).await? {
@@ -170,17 +190,28 @@ impl<'a> RoundCopy<'a> {
             || self.log.read(Position(end.0 - 1)).await?.kind != EntryKind::Unwritten)
     }
 
-    /// Begins again, since the log is trimmed beyond the chunks.
-    async fn start_at(&mut self, trimmed: Position) -> Result<(), BackupError> {
-        let head = self.draft.index.head;
-        // After a trim by mistake, it is the only copy.
-        if head.end > head.from && !self.options.drop_trimmed {
-            return Err(BackupError::TrimmedBeyond(Span::new(head.end, trimmed)));
-        }
+    /// Goes on at `trimmed`, which lies beyond the chunks: after a gap, or with a new backup.
+    async fn pass_trim(&mut self, trimmed: Position) -> Result<(), BackupError> {
+        let skips = match self.check_trim(trimmed) {
+            Err(_) if self.options.archive.is_some() => true,
+            Err(error) if !self.options.drop_trimmed => return Err(error),
+            Ok(()) | Err(_) => false,
+        };
         let streams = caretaking::streams_below(self.log, trimmed).await;
-        self.draft
-            .index
-            .start_at(trimmed, streams.map_err(BackupError::TrimmedStreams)?);
+        let streams = streams.map_err(BackupError::TrimmedStreams)?;
+
+        if skips {
+            let missed = Span::new(self.draft.index.copied().end, trimmed);
+            self.draft.index.skip(missed, streams);
+            self.draft.chunk.push(SavedEntries::Tombstones(missed));
+            self.draft.close_chunk().await?;
+            self.observer.notify(BackupNotice::Skipped(missed));
+            // The checks of the next attempt may read it.
+            return Ok(self.draft.upload().await?);
+        }
+
+        let head = self.draft.index.head;
+        self.draft.index.start_at(trimmed, streams);
         self.known = TrimTable::default();
         self.lossy_repairs.clear();
         self.may_commit &= head.taken_ms.is_none();
@@ -283,6 +314,10 @@ impl<'a> RoundCopy<'a> {
                 .map(|trim| index.unexpired_span(trim).intersect(*span));
             let first = needed.filter(|it| !it.is_empty()).map(|it| it.start).min();
             index.trims.note(std::iter::empty(), first);
+            if let Some(first) = first {
+                self.observer
+                    .notify(BackupNotice::Irreparable(Span::new(first, span.end)));
+            }
         }
     }
 

@@ -18,12 +18,15 @@ use futures_util::future::try_join_all;
 use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Position, Span};
 use milonga_host::Random;
-use milonga_wire::{ClusterId, Identity, PositionHolder};
+use milonga_wire::{ClusterId, FeatureLevel, Identity, PositionHolder};
 
 use super::chunk::{ChunkBuilder, ChunkRef};
-use super::index::BackupIndex;
+use super::index::{BackupIndex, IndexHead};
 use super::manifest::{Manifest, RowSet, is_whole};
-use super::object::{self, INDEX, MANIFESTS, ObjectRef, both_copies, manifest_name, number_in};
+use super::object::{
+    self, INDEX, MANIFESTS, ObjectEncoder, ObjectFormat, ObjectRef, both_copies, manifest_name,
+    number_in, object_name,
+};
 use super::outcome::StoreError;
 use super::store::{SharedStore, create_own};
 use super::version::{BackupVersion, TRANSFERS, list_objects, newest_number, read_chunk};
@@ -46,6 +49,8 @@ pub(super) struct BackupDraft {
     /// Chunks that the listing of the store lacked, or had with another size.
     pub(super) suspects: Vec<ChunkRef>,
     store: SharedStore,
+    /// That of new objects.
+    format: ObjectFormat,
     random: Random,
     /// `None` before the first commit.
     base: Option<BackupVersion>,
@@ -58,42 +63,64 @@ pub(super) struct BackupDraft {
 }
 
 impl BackupDraft {
-    /// Continues the backup in `store`, or begins one for `cluster`.
+    /// Continues the backup in `store`, or prepares one for `cluster`. New objects have format 1
+    /// only while a program of the cluster's `level` may have to read them, and could.
     pub(super) async fn open(
         store: &SharedStore,
         cluster: ClusterId,
+        level: FeatureLevel,
         random: &Random,
         chunk_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let listed = list_objects(&**store).await?;
-        let base = BackupVersion::read(&**store, &listed).await?;
+        let listed = list_objects(store).await?;
+        let base = BackupVersion::read(store, &listed).await?;
         let index = match &base {
-            Some(base) => base.index()?,
+            Some(base) => base.index(store)?,
             None => BackupIndex::new(cluster, Identity(random.id())),
+        };
+
+        let is_packed = level >= FeatureLevel::ARCHIVE
+            || store.keys().is_some()
+            || base
+                .as_ref()
+                .is_some_and(|it| it.format == ObjectFormat::Packed);
+        let format = if is_packed {
+            ObjectFormat::Packed
+        } else {
+            ObjectFormat::Plain
         };
 
         let suspects = index
             .chunks
             .iter()
             .filter(|it| listed.get(&it.name()) != Some(&it.object.bytes));
-        let mut draft = Self {
+        Ok(Self {
             suspects: suspects.copied().collect(),
             index,
             chunk: ChunkBuilder::default(),
             chunk_bytes,
             store: store.clone(),
+            format,
             random: random.clone(),
             base,
             queue: vec![],
             uncommitted: vec![],
             existing: listed.into_keys().collect(),
-        };
+        })
+    }
 
-        if draft.base.is_none() {
-            // From now on, chunks without any manifest are damage, and not an interrupted upload.
-            draft.commit().await?;
+    /// The head of the committed version, if there is one.
+    pub(super) fn base_head(&self) -> Option<IndexHead> {
+        self.base.as_ref().map(|it| it.manifest.head)
+    }
+
+    /// Commits an empty backup, unless the store has one. It comes before the first upload, so that
+    /// chunks without any manifest are damage, and not an interrupted upload.
+    pub(super) async fn begin(&mut self) -> Result<(), StoreError> {
+        if self.base.is_none() {
+            self.commit().await?;
         }
-        Ok(draft)
+        Ok(())
     }
 
     fn base_number(&self) -> Option<u64> {
@@ -104,9 +131,17 @@ impl BackupDraft {
         self.base_number().map_or(0, |it| it + 1)
     }
 
+    fn encoder(&self) -> ObjectEncoder<'_> {
+        ObjectEncoder {
+            format: self.format,
+            keys: self.store.keys(),
+            salt: [self.random.id(), self.random.id()],
+        }
+    }
+
     /// True unless another writer has committed.
     pub(super) async fn is_current(&self) -> Result<bool, StoreError> {
-        Ok(newest_number(&*self.store).await? == self.base_number())
+        Ok(newest_number(&self.store).await? == self.base_number())
     }
 
     /// True if more than the times differs from the committed version, or that needs a repair.
@@ -133,7 +168,7 @@ impl BackupDraft {
         &self,
         chunk: ChunkRef,
     ) -> Result<Option<Vec<SavedEntries>>, StoreError> {
-        let entries = read_chunk(&*self.store, chunk).await?;
+        let entries = read_chunk(&self.store, chunk).await?;
         if entries.is_none() && !self.is_current().await? {
             return Err(StoreError::Superseded);
         }
@@ -166,7 +201,9 @@ impl BackupDraft {
     /// Enters the chunk that was being filled in the index, and queues its upload.
     pub(super) async fn close_chunk(&mut self) -> Result<(), StoreError> {
         let builder = std::mem::take(&mut self.chunk);
-        if let Some((chunk, bytes)) = builder.encode(self.number(), self.random.next()) {
+        if let Some((chunk, bytes)) =
+            builder.encode(self.encoder(), self.number(), self.random.next())
+        {
             self.index.insert(chunk, &builder.parts);
             self.enqueue(chunk.name(), bytes);
         }
@@ -207,7 +244,7 @@ impl BackupDraft {
         self.existing.extend(self.uncommitted.drain(..));
 
         let [name, copy] = both_copies(&manifest_name(next.number));
-        let bytes = object::encode(&name, &next.manifest, &[]);
+        let bytes = self.encoder().encode(&name, &next.manifest);
         self.create(&name, &bytes).await?;
 
         let manifests = self.store.list(MANIFESTS).await?;
@@ -242,7 +279,8 @@ impl BackupDraft {
         let name = manifest_name(base.number);
         for copy in both_copies(&name) {
             if let Some(bytes) = self.store.get(&copy).await?
-                && let Some((found, _)) = object::decode::<Manifest>(&name, &bytes)?
+                && let Some((found, _)) =
+                    object::decode::<Manifest>(&name, &bytes, self.store.keys())?
                 && found.nonce == base.manifest.nonce
             {
                 return Ok(true);
@@ -275,8 +313,11 @@ impl BackupDraft {
             {
                 changes = changes.toggled(&layer);
             }
-            let (layer, bytes) =
-                ObjectRef::encode(INDEX, number, self.random.next(), &changes, &[]);
+            let nonce = self.random.next();
+            let bytes = self
+                .encoder()
+                .encode(&object_name(INDEX, number, nonce), &changes);
+            let layer = ObjectRef::to(&bytes, number, nonce);
             for name in both_copies(&layer.name(INDEX)) {
                 self.enqueue(name, bytes.clone());
             }
@@ -293,6 +334,7 @@ impl BackupDraft {
         BackupVersion {
             number,
             manifest,
+            format: self.format,
             layers,
             bad_copies: vec![],
         }

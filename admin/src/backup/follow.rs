@@ -77,6 +77,7 @@ fn is_final(error: &BackupError) -> bool {
         | BackupError::Unreadable(_) => false,
         BackupError::Store(_)
         | BackupError::OtherCluster(_)
+        | BackupError::NotTheArchive
         | BackupError::TrimmedBeyond(_)
         | BackupError::AboveEnd(_)
         | BackupError::OtherEntry(_) => true,

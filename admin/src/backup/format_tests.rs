@@ -7,12 +7,16 @@ use milonga_wire::{ClusterId, EntryHead, Identity, Session, Stamp, StreamLink};
 
 use super::chunk::ChunkBuilder;
 use super::index::BackupIndex;
+use super::keys::BackupKeys;
 use super::manifest::{Manifest, RowSet};
-use super::object::{self, INDEX, ObjectRef, manifest_name};
+use super::object::{
+    self, INDEX, ObjectEncoder, ObjectFormat, ObjectRef, manifest_name, object_name,
+};
+use super::packed_tests::keys;
 use super::tests::{KEPT, SHORT};
 
 /// A chunk with each kind of part, and its index with each kind of row.
-fn samples() -> (Bytes, BackupIndex) {
+fn samples(encoder: ObjectEncoder<'_>) -> (Bytes, BackupIndex) {
     let tail = || Backpointers::Known(vec![Position(3)]);
     let trim = |to| {
         std::iter::once((
@@ -23,6 +27,10 @@ fn samples() -> (Bytes, BackupIndex) {
             tail(),
         ))
     };
+    let link = |stream| StreamLink {
+        stream,
+        backpointers: Backpointers::Unknown,
+    };
     let head = EntryHead {
         position: Position(10),
         term: Term::GENESIS,
@@ -32,17 +40,17 @@ fn samples() -> (Bytes, BackupIndex) {
             record: 7,
         },
         time_ms: 20,
-        streams: vec![StreamLink {
-            stream: KEPT,
-            backpointers: Backpointers::Unknown,
-        }],
+        streams: match encoder.format {
+            ObjectFormat::Plain => vec![link(KEPT)],
+            ObjectFormat::Packed => vec![link(KEPT), link(SHORT)],
+        },
         len: 2,
     };
     let mut builder = ChunkBuilder::default();
     builder.push_record(head, "ab".into());
     builder.push(SavedEntries::Junk(Span::one(Position(11))));
     builder.push(SavedEntries::Tombstones(Span::one(Position(12))));
-    let (mut chunk, bytes) = builder.encode(30, 31).unwrap();
+    let (mut chunk, bytes) = builder.encode(encoder, 30, 31).unwrap();
     chunk.needs_pruning = true;
     let mut index = BackupIndex::new(ClusterId([3; 16]), Identity([4; 16]));
     index.start_at(Position(10), vec![(SHORT, tail())]);
@@ -60,28 +68,70 @@ fn samples() -> (Bytes, BackupIndex) {
     (bytes, index)
 }
 
-#[test]
-fn the_objects_of_a_backup_keep_their_bytes() {
-    let (chunk, index) = samples();
-    let rows = RowSet::of(&index);
-    let (reference, layer) = ObjectRef::encode(INDEX, 30, 32, &rows, &[]);
+/// That chunk, a layer with that index, and a manifest, each in a line of hexadecimal digits.
+fn encode_samples(format: ObjectFormat, keys: Option<&BackupKeys>) -> String {
+    let encoder = || ObjectEncoder {
+        format,
+        keys,
+        salt: [[1; 16], [2; 16]],
+    };
+    let (chunk, index) = samples(encoder());
+    let layer = encoder().encode(&object_name(INDEX, 30, 32), &RowSet::of(&index));
     let manifest = Manifest {
         nonce: 33,
         head: index.head,
-        layers: vec![reference],
+        layers: vec![ObjectRef::to(&layer, 30, 32)],
         changes: RowSet::default(),
     };
-    let name = manifest_name(30);
-    let manifest = object::encode(&name, &manifest, &[]);
+    let manifest = encoder().encode(&manifest_name(30), &manifest);
+    format!("{chunk:x}\n{layer:x}\n{manifest:x}\n")
+}
 
-    let found = format!("{chunk:x}\n{layer:x}\n{manifest:x}\n");
+/// The index and the entries in such lines, apart from the sizes and checksums of the objects.
+fn decode_samples(lines: &str, keys: Option<&BackupKeys>) -> String {
+    let parse = |line: &str| -> Bytes {
+        let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
+        (0..line.len()).step_by(2).map(byte).collect()
+    };
+    let objects: Vec<_> = lines.lines().map(parse).collect();
+
+    let manifest = object::decode(&manifest_name(30), &objects[2], keys);
+    let (manifest, _): (Manifest, _) = manifest.unwrap().unwrap();
+    let layer = object::decode(&manifest.layers[0].name(INDEX), &objects[1], keys);
+    let (rows, _): (RowSet, _) = layer.unwrap().unwrap();
+    let mut index = rows.to_index(manifest.head).unwrap();
+    assert_eq!(RowSet::of(&index), rows);
+
+    let chunk = index.chunks.remove(0);
+    let entries = chunk.decode(&objects[0], keys).unwrap().unwrap();
+    format!("{index:?} {:?} {entries:?}", (chunk.span, chunk.times_ms))
+}
+
+#[test]
+fn the_objects_of_a_backup_keep_their_bytes() {
+    let found = encode_samples(ObjectFormat::Plain, None);
+
     assert!(
         found.lines().eq(include_str!("stored.hex").lines()),
         "a backup now has:\n{found}"
     );
-    let (manifest, _): (Manifest, _) = object::decode(&name, &manifest).unwrap().unwrap();
-    let (read, _): (RowSet, _) = object::decode(&reference.name(INDEX), &layer)
-        .unwrap()
-        .unwrap();
-    assert_eq!(RowSet::of(&read.to_index(manifest.head).unwrap()), rows);
+    assert!(decode_samples(&found, None).contains(r#"b"ab""#));
+}
+
+/// Another version of Zstandard may compress them otherwise, so only their meaning is compared.
+#[test]
+fn compressed_and_encrypted_objects_keep_their_meaning() {
+    let stored = [
+        (None, include_str!("packed.hex")),
+        (Some(keys(&[1])), include_str!("encrypted.hex")),
+    ];
+    for (keys, stored) in stored {
+        let found = encode_samples(ObjectFormat::Packed, keys.as_ref());
+
+        println!("a backup now has:\n{found}");
+        assert_eq!(
+            decode_samples(stored, keys.as_ref()),
+            decode_samples(&found, keys.as_ref())
+        );
+    }
 }

@@ -7,8 +7,10 @@ use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{ClusterId, Identity, Stamp};
 use serde::{Deserialize, Serialize};
 
-use super::chunk::{ChunkPart, ChunkRef};
+use super::chunk::ChunkRef;
+use super::keys::KeyId;
 use super::outcome::OpenBackupError;
+use super::part::ChunkPart;
 use super::trims::{AgeClock, TrimHistory};
 use crate::history::{format_millis, format_seconds};
 
@@ -38,6 +40,10 @@ pub struct BackupSummary {
     pub bytes: u64,
     /// The number of damaged chunks whose records the log has trimmed.
     pub irreparable_chunks: usize,
+    /// The number of spans between `restorable_from` and `end` that cannot be restored.
+    pub gaps: usize,
+    /// The ids of the keys that its chunks need; none if it is not encrypted.
+    pub keys: Vec<String>,
 }
 
 /// Moments that can be restored. Both bounds are included.
@@ -94,6 +100,8 @@ pub(super) struct BackupIndex {
     /// Streams that the log has forgotten, each with an end of the log from after that (GC-10).
     pub(super) forgotten: BTreeMap<StreamId, Position>,
     pub(super) names: BTreeSet<String>,
+    /// Trim points of the whole log that passed an archive, and explain its tombstones below them.
+    pub(super) skipped_to: BTreeSet<Position>,
 }
 
 impl BackupIndex {
@@ -122,6 +130,7 @@ impl BackupIndex {
             earlier_streams: vec![],
             forgotten: BTreeMap::new(),
             names: BTreeSet::new(),
+            skipped_to: BTreeSet::new(),
         }
     }
 
@@ -143,6 +152,17 @@ impl BackupIndex {
             earlier_streams,
             ..Self::with_head(head)
         };
+    }
+
+    /// Opens a gap for the positions that a trim of the whole log has taken (BACKUP-4). `streams`
+    /// are the tails of those with records below its end.
+    pub(super) fn skip(&mut self, missed: Span, streams: Vec<(StreamId, Backpointers)>) {
+        self.trims.note(std::iter::empty(), Some(missed.start));
+        self.note_log_trim(missed.end);
+        self.skipped_to.insert(missed.end);
+
+        let tails = self.earlier_streams.drain(..).chain(streams);
+        self.earlier_streams = tails.collect::<BTreeMap<_, _>>().into_iter().collect();
     }
 
     /// The positions in the chunks, also those of an unfinished round.
@@ -220,6 +240,8 @@ impl BackupIndex {
         let rounds = self.trims.rounds_at(end, time_ms).iter();
         rounds
             .filter_map(|it| it.log_trimmed)
+            // Once rounds are joined, their trim takes effect only with the later one.
+            .chain(self.skipped_to.range(..=end).next_back().copied())
             .fold(self.head.from, Position::max)
     }
 
@@ -269,6 +291,7 @@ impl BackupIndex {
         }
 
         self.chunks.retain(|it| it.span.end > self.head.from);
+        self.skipped_to.retain(|to| *to > self.head.from);
         self.mark_for_pruning(Span::new(Position::FIRST, self.head.from));
         for trim in expired.points() {
             self.mark_for_pruning(self.unexpired_span(trim));
@@ -282,14 +305,16 @@ impl BackupIndex {
             self.trims.expired.point_of(trim.stream).min(trim.to),
             trim.to,
         );
-        if trim.stream == StreamId::NONE {
-            dead
-        } else if let Some(copied) = self.streams.get(&trim.stream)
-            && let Some(last) = copied.tail.first()
-        {
-            dead.intersect(Span::new(copied.first, last.next()))
-        } else {
-            Span::new(trim.to, trim.to)
+        dead.intersect(self.span_of(trim.stream))
+    }
+
+    /// The positions that may have records of `stream`.
+    pub(super) fn span_of(&self, stream: StreamId) -> Span {
+        let copied = self.streams.get(&stream);
+        match copied.and_then(|it| Some((it.first, it.tail.first()?))) {
+            Some((first, last)) => Span::new(first, last.next()),
+            None if stream == StreamId::NONE => Span::new(Position::FIRST, Position(u64::MAX)),
+            None => Span::new(Position::FIRST, Position::FIRST),
         }
     }
 
@@ -404,6 +429,10 @@ impl BackupIndex {
         ranges
     }
 
+    pub(super) fn keys(&self) -> BTreeSet<KeyId> {
+        self.chunks.iter().filter_map(|it| it.key).collect()
+    }
+
     pub(super) fn summary(&self) -> BackupSummary {
         let head = &self.head;
         BackupSummary {
@@ -417,6 +446,8 @@ impl BackupIndex {
             chunks: self.chunks.len(),
             bytes: self.chunks.iter().map(|it| it.object.bytes).sum(),
             irreparable_chunks: self.chunks.iter().filter(|it| it.is_irreparable).count(),
+            gaps: self.restorable().len().saturating_sub(1),
+            keys: self.keys().iter().map(KeyId::to_string).collect(),
         }
     }
 }

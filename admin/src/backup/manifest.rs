@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
 use super::index::{BackupIndex, CopiedStream, IndexHead};
+use super::keys::KeyId;
 use super::object::ObjectRef;
 use super::trims::{OpenRound, RoundTrims, TrimGap};
 
@@ -37,6 +38,10 @@ enum IndexRow {
     Round(RoundTrims),
     OpenRound(OpenRound),
     Gap(TrimGap),
+    /// A chunk of format 2, the size of its front, and its key.
+    PackedChunk(ChunkRef, u32, Option<KeyId>),
+    /// Only in archives, which have format 2.
+    SkippedTo(Position),
 }
 
 /// Encoded rows. As a change, it adds those that are absent, and removes those that are present.
@@ -53,11 +58,14 @@ impl RowSet {
             earlier_streams,
             forgotten,
             names,
+            skipped_to,
         } = index;
         let rows = chunks
             .iter()
-            .copied()
-            .map(IndexRow::Chunk)
+            .map(|chunk| match chunk.front_bytes {
+                None => IndexRow::Chunk(*chunk),
+                Some(bytes) => IndexRow::PackedChunk(*chunk, bytes, chunk.key),
+            })
             .chain(
                 streams
                     .iter()
@@ -74,6 +82,7 @@ impl RowSet {
                     .map(|(id, end)| IndexRow::ForgottenStream(*id, *end)),
             )
             .chain(names.iter().cloned().map(IndexRow::Name))
+            .chain(skipped_to.iter().copied().map(IndexRow::SkippedTo))
             .chain(
                 trims
                     .expired
@@ -98,9 +107,15 @@ impl RowSet {
         for row in &self.0 {
             match postcard::from_bytes(row).ok()? {
                 IndexRow::Chunk(chunk) => index.chunks.push(chunk),
+                IndexRow::PackedChunk(chunk, bytes, key) => index.chunks.push(ChunkRef {
+                    front_bytes: Some(bytes),
+                    key,
+                    ..chunk
+                }),
                 IndexRow::Stream(id, copied) => _ = index.streams.insert(id, copied),
                 IndexRow::EarlierStream(id, tail) => index.earlier_streams.push((id, tail)),
                 IndexRow::ForgottenStream(id, end) => _ = index.forgotten.insert(id, end),
+                IndexRow::SkippedTo(to) => _ = index.skipped_to.insert(to),
                 IndexRow::Name(name) => _ = index.names.insert(name),
                 IndexRow::ExpiredTrim(trim, tail) => index.trims.expired.extend([(trim, tail)]),
                 IndexRow::Round(round) => index.trims.rounds.push(round),

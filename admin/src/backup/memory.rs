@@ -1,6 +1,8 @@
 //! A store in memory whose calls fail as a test or a simulation decides.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -31,13 +33,14 @@ type FaultRule = dyn Fn() -> BoxFuture<'static, Option<StoreFault>> + Send + Syn
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     objects: Arc<Mutex<StoredObjects>>,
+    fetched_bytes: Arc<AtomicU64>,
     rule: Option<Arc<FaultRule>>,
 }
 
 impl MemoryStore {
     /// A client without faults.
     pub fn client(&self) -> SharedStore {
-        Arc::new(self.clone())
+        SharedStore::new(self.clone())
     }
 
     /// A client that awaits `rule` before each call.
@@ -45,15 +48,26 @@ impl MemoryStore {
         &self,
         rule: impl Fn() -> BoxFuture<'static, Option<StoreFault>> + Send + Sync + 'static,
     ) -> SharedStore {
-        Arc::new(Self {
-            objects: Arc::clone(&self.objects),
+        SharedStore::new(Self {
             rule: Some(Arc::new(rule)),
+            ..self.clone()
         })
     }
 
     /// The objects by name, to count or damage them.
     pub fn objects(&self) -> MutexGuard<'_, StoredObjects> {
         self.objects.lock().expect("no call panics")
+    }
+
+    /// The bytes that all reads have returned.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes.load(Ordering::Relaxed)
+    }
+
+    fn count(&self, fetched: Bytes) -> Bytes {
+        self.fetched_bytes
+            .fetch_add(fetched.len() as u64, Ordering::Relaxed);
+        fetched
     }
 
     fn call<'a, T>(
@@ -90,7 +104,19 @@ impl BackupStore for MemoryStore {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
-        self.call(move |objects, _| objects.get(name).cloned())
+        self.call(move |objects, _| Some(self.count(objects.get(name)?.clone())))
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+    ) -> StoreFuture<'a, Option<Bytes>> {
+        self.call(move |objects, _| {
+            let object = objects.get(name)?;
+            let part = object.get(range.start as usize..range.end as usize)?;
+            Some(self.count(object.slice_ref(part)))
+        })
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {

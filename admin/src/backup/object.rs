@@ -1,15 +1,24 @@
 //! The names of a backup's objects, and the frame around the content of each. Pure.
 //!
 //! ```text
-//! "MILONGAB" │ format: u32 │ name, head: postcard │ payloads │ CRC-32 of all before: u32
+//! "MILONGAB" │ 1: u32 │ name, head: postcard │ payloads │ CRC-32 of all before: u32
+//! "MILONGAB" │ 2: u32 │ name, encryption, head: postcard │ SHA-256 of all before │ blocks │ CRC-32
+//! └─────────────────────────────── the front ─────────────────────────────────┘
 //! ```
 //! Numbers are little-endian. All formats keep the first two fields and the last, so that another
 //! format differs from damage. The name shows an object that has taken the place of another.
+//!
+//! In format 2, the head and each block are compressed with Zstandard, and then encrypted if the
+//! backup has a key. The head has the SHA-256 of each block, so that a reader can fetch and check
+//! the front, and then any block alone.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::keys::{BackupKeys, Encryption, ObjectCipher, Salt};
 use super::outcome::StoreError;
 
 /// The folder of the manifests.
@@ -18,9 +27,28 @@ pub const MANIFESTS: &str = "manifests";
 pub const INDEX: &str = "index";
 /// The folder of the chunks.
 pub const CHUNKS: &str = "chunks";
+/// The size of the largest object, and of the largest layer after decompression. The index of 50 TB
+/// is smaller.
+pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
+/// The size of the largest head of a manifest or a chunk. A writer stays below a tenth.
+const HEAD_BYTES_MAX: u64 = 4 << 20;
 const MAGIC: &[u8; 8] = b"MILONGAB";
-const FORMAT: u32 = 1;
+/// The fastest of Zstandard's ordinary levels, since an archive shares its processors with writers.
+const COMPRESSION_LEVEL: i32 = 1;
+/// The number under which the head is encrypted. A block has its start as its number.
+const HEAD_NUMBER: u64 = u64::MAX;
+
+type Sha256 = [u8; 32];
+
+/// The formats of objects.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum ObjectFormat {
+    /// That of release 0.3.0.
+    Plain = 1,
+    /// Compressed, perhaps encrypted, and readable in parts.
+    Packed = 2,
+}
 
 /// A reference to a chunk, or to a layer of the index.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -33,25 +61,14 @@ pub(super) struct ObjectRef {
 }
 
 impl ObjectRef {
-    /// Encodes a new object of `folder`, for the manifest `number`.
-    pub(super) fn encode(
-        folder: &str,
-        number: u64,
-        nonce: u64,
-        head: &impl Serialize,
-        payloads: &[u8],
-    ) -> (Self, Bytes) {
-        let object = encode(&object_name(folder, number, nonce), head, payloads);
-        let checksum = *object.last_chunk().expect("an object ends with a checksum");
-        (
-            Self {
-                number,
-                nonce,
-                bytes: object.len() as u64,
-                checksum,
-            },
-            object,
-        )
+    /// The reference to `object`, which bears the [`object_name`] of `number` and `nonce`.
+    pub(super) fn to(object: &[u8], number: u64, nonce: u64) -> Self {
+        Self {
+            number,
+            nonce,
+            bytes: object.len() as u64,
+            checksum: *object.last_chunk().expect("an object ends with a checksum"),
+        }
     }
 
     pub(super) fn name(&self, folder: &str) -> String {
@@ -64,7 +81,7 @@ impl ObjectRef {
     }
 }
 
-fn object_name(folder: &str, number: u64, nonce: u64) -> String {
+pub(super) fn object_name(folder: &str, number: u64, nonce: u64) -> String {
     format!("{folder}/{number:020}-{nonce:016x}")
 }
 
@@ -93,26 +110,233 @@ pub(super) fn number_in(name: &str) -> Option<u64> {
     (own == name).then_some(number)
 }
 
-pub(super) fn encode(name: &str, head: &impl Serialize, payloads: &[u8]) -> Bytes {
-    let object = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
-    let mut object = postcard::to_extend(&(name, head), object).expect("all lengths are known");
-    object.reserve_exact(payloads.len() + size_of::<u32>());
-    object.extend_from_slice(payloads);
+/// Encodes one new object. It cannot be cloned, so that no salt serves twice.
+pub(super) struct ObjectEncoder<'a> {
+    /// [`ObjectFormat::Packed`] if there are keys.
+    pub(super) format: ObjectFormat,
+    pub(super) keys: Option<&'a BackupKeys>,
+    pub(super) salt: Salt,
+}
+
+impl ObjectEncoder<'_> {
+    /// Encodes an object that has only a head: a manifest or a layer.
+    pub(super) fn encode(self, name: &str, head: &impl Serialize) -> Bytes {
+        match self.format {
+            ObjectFormat::Plain => encode_plain(name, head, &[]),
+            ObjectFormat::Packed => self.packer(name).finish(head).0,
+        }
+    }
+
+    /// Begins an object of format 2.
+    pub(super) fn packer(self, name: &str) -> ObjectPacker<'_> {
+        let (encryption, cipher) = self.keys.map(|it| it.new_cipher(name, self.salt)).unzip();
+        ObjectPacker {
+            name,
+            encryption,
+            cipher,
+            compressor: zstd::bulk::Compressor::new(COMPRESSION_LEVEL).expect("the level is valid"),
+            blocks: vec![],
+        }
+    }
+}
+
+pub(super) fn encode_plain(name: &str, head: &impl Serialize, payloads: &[u8]) -> Bytes {
+    let object = begin(ObjectFormat::Plain, &(name, head));
+    end(object, payloads)
+}
+
+fn begin(format: ObjectFormat, content: &impl Serialize) -> Vec<u8> {
+    let object = [&MAGIC[..], &(format as u32).to_le_bytes()].concat();
+    postcard::to_extend(content, object).expect("all lengths are known")
+}
+
+fn end(mut object: Vec<u8>, rest: &[u8]) -> Bytes {
+    object.reserve_exact(rest.len() + size_of::<u32>());
+    object.extend_from_slice(rest);
     object.extend(crc32fast::hash(&object).to_le_bytes());
     object.into()
 }
 
-/// The head and the payloads of the object `name`; `None` if it is damaged.
+/// The place of a block, counted from the end of the front, and its checksum.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct BlockRef {
+    start: u32,
+    bytes: u32,
+    digest: Sha256,
+}
+
+/// An object of format 2 that is being written.
+pub(super) struct ObjectPacker<'a> {
+    name: &'a str,
+    encryption: Option<Encryption>,
+    cipher: Option<ObjectCipher>,
+    compressor: zstd::bulk::Compressor<'static>,
+    blocks: Vec<u8>,
+}
+
+impl ObjectPacker<'_> {
+    pub(super) fn add_block(&mut self, content: &[u8]) -> BlockRef {
+        let start = self.blocks.len() as u32;
+        let block = self.pack(start.into(), content);
+        self.blocks.extend_from_slice(&block);
+        BlockRef {
+            start,
+            bytes: block.len() as u32,
+            digest: sha256(&block),
+        }
+    }
+
+    /// Returns the object, and the size of its front.
+    pub(super) fn finish(mut self, head: &impl Serialize) -> (Bytes, u32) {
+        let head = postcard::to_stdvec(head).expect("all lengths are known");
+        let head = Bytes::from(self.pack(HEAD_NUMBER, &head));
+
+        let mut front = begin(ObjectFormat::Packed, &(self.name, self.encryption, head));
+        front.extend(sha256(&front));
+        let front_bytes = front.len() as u32;
+        (end(front, &self.blocks), front_bytes)
+    }
+
+    fn pack(&mut self, number: u64, content: &[u8]) -> Vec<u8> {
+        let packed = self.compressor.compress(content);
+        let mut packed = packed.expect("the buffer has room for any content");
+        if let Some(cipher) = &self.cipher {
+            cipher.encrypt(number, &mut packed);
+        }
+        packed
+    }
+}
+
+/// The checked front of an object of format 2.
+pub(super) struct ObjectFront<T> {
+    pub(super) head: T,
+    cipher: Option<ObjectCipher>,
+    bytes: u64,
+}
+
+impl<T: DeserializeOwned> ObjectFront<T> {
+    /// Reads the front with which `start` begins; `None` if it is damaged.
+    pub(super) fn decode(
+        name: &str,
+        start: &[u8],
+        keys: Option<&BackupKeys>,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some((encryption, head, bytes)) = check_front(name, start) else {
+            return Ok(None);
+        };
+
+        let cipher = BackupKeys::stored_cipher(keys, encryption, name)?;
+        let bytes_max = if name.starts_with(INDEX) {
+            OBJECT_BYTES_MAX
+        } else {
+            HEAD_BYTES_MAX
+        };
+        let head = unpack(cipher.as_ref(), HEAD_NUMBER, head, bytes_max);
+        Ok(head
+            .and_then(|it| postcard::from_bytes(&it).ok())
+            .map(|head| Self {
+                head,
+                cipher,
+                bytes,
+            }))
+    }
+
+    /// The place of `block` in the object.
+    pub(super) fn range_of(&self, block: &BlockRef) -> Range<u64> {
+        let start = self.bytes + u64::from(block.start);
+        start..start + u64::from(block.bytes)
+    }
+
+    /// The content of `block`, from the bytes of the object that begin at `offset`; `None` if it is
+    /// missing there, damaged, or larger than `bytes_max`.
+    pub(super) fn unpack_block(
+        &self,
+        block: &BlockRef,
+        (offset, fetched): (u64, &[u8]),
+        bytes_max: u64,
+    ) -> Option<Bytes> {
+        let start = self.range_of(block).start.checked_sub(offset)?;
+        let stored = fetched.get(start as usize..)?.get(..block.bytes as usize)?;
+        if sha256(stored) != block.digest {
+            return None;
+        }
+        unpack(self.cipher.as_ref(), block.start.into(), stored, bytes_max).map(Bytes::from)
+    }
+}
+
+/// The encryption and the packed head of an intact front, and its size.
+fn check_front<'a>(name: &str, start: &'a [u8]) -> Option<(Option<Encryption>, &'a [u8], u64)> {
+    let (format, content) = start.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let ((own, encryption, head), rest) =
+        postcard::take_from_bytes::<(&str, _, &[u8])>(content).ok()?;
+
+    let checked = &start[..start.len() - rest.len()];
+    let is_intact = u32::from_le_bytes(*format) == ObjectFormat::Packed as u32
+        && own == name
+        && rest.first_chunk() == Some(&sha256(checked));
+    let bytes = checked.len() + size_of::<Sha256>();
+    is_intact.then_some((encryption, head, bytes as u64))
+}
+
+fn unpack(
+    cipher: Option<&ObjectCipher>,
+    number: u64,
+    stored: &[u8],
+    bytes_max: u64,
+) -> Option<Vec<u8>> {
+    let decrypted = match cipher {
+        Some(cipher) => Some(cipher.decrypt(number, stored)?),
+        None => None,
+    };
+    let compressed = decrypted.as_deref().unwrap_or(stored);
+
+    let bytes = zstd::zstd_safe::get_frame_content_size(compressed).ok()??;
+    if bytes > bytes_max {
+        return None;
+    }
+    zstd::bulk::decompress(compressed, bytes as usize).ok()
+}
+
+fn sha256(bytes: &[u8]) -> Sha256 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    digest.as_ref().try_into().expect("it has 32 bytes")
+}
+
+/// The format of a whole object; `None` if it is damaged.
+pub(super) fn check_frame(object: &[u8]) -> Result<Option<ObjectFormat>, StoreError> {
+    Ok(match unframe(object) {
+        None => None,
+        Some((1, _)) => Some(ObjectFormat::Plain),
+        Some((2, _)) => Some(ObjectFormat::Packed),
+        Some((format, _)) => return Err(StoreError::OtherFormat(format)),
+    })
+}
+
+/// The head of the manifest or layer `name`, and its format; `None` if it is damaged.
 pub(super) fn decode<T: DeserializeOwned>(
     name: &str,
     object: &Bytes,
-) -> Result<Option<(T, Bytes)>, StoreError> {
-    let Some((format, content)) = unframe(object) else {
+    keys: Option<&BackupKeys>,
+) -> Result<Option<(T, ObjectFormat)>, StoreError> {
+    let Some(format) = check_frame(object)? else {
         return Ok(None);
     };
-    if format != FORMAT {
-        return Err(StoreError::OtherFormat(format));
-    }
+    let head = match format {
+        ObjectFormat::Plain => decode_plain(name, object, keys)?.map(|(head, _)| head),
+        ObjectFormat::Packed => ObjectFront::decode(name, object, keys)?.map(|it| it.head),
+    };
+    Ok(head.map(|head| (head, format)))
+}
+
+/// The head and the payloads of an object of format 1 whose frame is checked.
+pub(super) fn decode_plain<T: DeserializeOwned>(
+    name: &str,
+    object: &Bytes,
+    keys: Option<&BackupKeys>,
+) -> Result<Option<(T, Bytes)>, StoreError> {
+    BackupKeys::stored_cipher(keys, None, name)?;
+
+    let content = &object[MAGIC.len() + size_of::<u32>()..object.len() - size_of::<u32>()];
     Ok(match postcard::take_from_bytes::<(&str, T)>(content) {
         Ok(((own, head), payloads)) if own == name => Some((head, object.slice_ref(payloads))),
         Ok(_) | Err(_) => None,

@@ -48,11 +48,17 @@ pub async fn take(
     let cluster = stopped.units[0].cluster;
     probe(&**store, &random).await?;
 
-    let mut draft = BackupDraft::open(store, cluster, &random, CHUNK_BYTES).await?;
+    let level = stopped
+        .layout
+        .as_ref()
+        .map(|it| it.level)
+        .unwrap_or_default();
+    let mut draft = BackupDraft::open(store, cluster, level, &random, CHUNK_BYTES).await?;
     if draft.index.head.taken_ms.is_some() || !draft.index.chunks.is_empty() {
         return Err(OfflineBackupError::NotEmpty);
     }
 
+    draft.begin().await?;
     draft.index.head.cluster = cluster;
     if let Err(error) = stopped.copy_to(&mut draft, loses_data, observer).await {
         draft.discard().await;

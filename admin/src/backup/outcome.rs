@@ -7,6 +7,7 @@ use milonga_client::{Position, Span, Term, Unavailable};
 use milonga_objects::PlayError;
 use milonga_wire::ClusterId;
 
+use super::keys::KeyId;
 use crate::history::{format_millis, format_seconds};
 use crate::mirror::IncompleteObject;
 
@@ -40,6 +41,16 @@ pub enum StoreError {
         "the backup has format {0}, which this program does not read; nothing was changed; use the program that wrote it"
     )]
     OtherFormat(u32),
+    /// An object is encrypted with the key of this id, which the caller has not given.
+    #[error(
+        "the backup is encrypted with the key {0}; set MILONGA_BACKUP_KEY_FILE to a file that has that key"
+    )]
+    MissingKey(KeyId),
+    /// The caller has given a key, and an object is not encrypted.
+    #[error(
+        "the backup is not encrypted; unset MILONGA_BACKUP_KEY_FILE to use it, or take an encrypted one in another place"
+    )]
+    NotEncrypted,
     /// No copy of this manifest or index is intact.
     #[error(
         "`{0}` and its copy are missing or damaged; bring one of them back, or take a new backup in another place"
@@ -66,6 +77,11 @@ pub enum BackupError {
     /// The earlier backup is of the cluster with this id.
     #[error("the backup is of another cluster, {0}; {OTHER_LOG_FIX}")]
     OtherCluster(ClusterId),
+    /// The place lacks the backup that the layout names as the archive (ARCHIVE-1).
+    #[error(
+        "the place does not have the cluster's archive; a folder must be mounted on all machines, and all must use the same S3 server; if the archive was deleted, disable it and enable it again"
+    )]
+    NotTheArchive,
     /// The log has trimmed this span, which follows the earlier backup.
     #[error("the log was trimmed to position {to}, beyond the end {end} of the backup, which was kept; back up into an empty directory, or replace it with --drop-trimmed", to = .0.end, end = .0.start)]
     TrimmedBeyond(Span),
@@ -104,6 +120,8 @@ pub enum BackupNotice {
     Repaired(Span),
     /// These positions are damaged in the backup, and the log no longer has them.
     Irreparable(Span),
+    /// The whole log was trimmed past these positions before the archive had them.
+    Skipped(Span),
     /// A continuous backup has failed for this reason, and tries again.
     Interrupted(String),
     /// A continuous backup works again, and has all positions below this one.
@@ -122,6 +140,10 @@ impl fmt::Display for BackupNotice {
             Self::Irreparable(span) => write!(
                 f,
                 "warning: positions {span} are damaged in the backup, and trimmed from the log; the moments between them and that trim cannot be restored"
+            ),
+            Self::Skipped(span) => write!(
+                f,
+                "warning: positions {span} were trimmed before they were copied; the moments between them and that trim cannot be restored"
             ),
             Self::Interrupted(why) => {
                 write!(f, "the backup is interrupted, and keeps trying: {why}")

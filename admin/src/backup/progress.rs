@@ -1,13 +1,12 @@
-//! The moment up to which a backup has its log, for displays. It reads no chunk.
-
-use std::collections::BTreeMap;
+//! The moment up to which a backup has its log, for displays. It reads only the manifest.
 
 use milonga_client::Position;
 use milonga_wire::ClusterId;
 
+use super::index::IndexHead;
 use super::outcome::StoreError;
-use super::store::BackupStore;
-use super::version::BackupVersion;
+use super::store::SharedStore;
+use super::version::read_head;
 
 /// The last finished round of a backup.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -20,18 +19,20 @@ pub struct BackupProgress {
     pub taken_ms: u64,
 }
 
-/// Returns `None` if `store` has no finished backup.
-///
-/// # Errors
-/// [`StoreError`].
-pub async fn read_progress(store: &dyn BackupStore) -> Result<Option<BackupProgress>, StoreError> {
-    let newest = BackupVersion::read(store, &BTreeMap::new()).await?;
-    Ok(newest.and_then(|it| {
-        let head = it.manifest.head;
-        Some(BackupProgress {
+impl BackupProgress {
+    pub(super) fn of(head: IndexHead) -> Option<Self> {
+        Some(Self {
             cluster: head.cluster,
             end: head.end,
             taken_ms: head.taken_ms?,
         })
-    }))
+    }
+}
+
+/// Returns `None` if `store` has no finished backup.
+///
+/// # Errors
+/// [`StoreError`].
+pub async fn read_progress(store: &SharedStore) -> Result<Option<BackupProgress>, StoreError> {
+    Ok(read_head(store).await?.and_then(BackupProgress::of))
 }

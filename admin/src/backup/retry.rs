@@ -1,7 +1,7 @@
 //! A store whose reads wait through an outage, for a restore that takes hours.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +16,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Repeats each read of an object for five minutes while `store` is unavailable. Listings are not
 /// repeated: one comes first, so a wrong address still fails soon.
 pub fn with_read_retries(store: SharedStore, clock: Clock) -> SharedStore {
-    Arc::new(RetryingStore { store, clock })
+    let keys = store.keys().cloned();
+    SharedStore::new(RetryingStore { store, clock }).with_keys(keys)
 }
 
 struct RetryingStore {
@@ -24,16 +25,15 @@ struct RetryingStore {
     clock: Clock,
 }
 
-impl BackupStore for RetryingStore {
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Creation> {
-        self.store.create(name, bytes)
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+impl RetryingStore {
+    fn repeat<'a>(
+        &'a self,
+        read: impl Fn() -> StoreFuture<'a, Option<Bytes>> + Send + 'a,
+    ) -> StoreFuture<'a, Option<Bytes>> {
         Box::pin(async move {
             let deadline = self.clock.now().plus(OUTAGE_MAX);
             loop {
-                match self.store.get(name).await {
+                match read().await {
                     Err(StoreError::Unavailable(why)) if self.clock.now() < deadline => {
                         tracing::warn!(%why, "the backup cannot be read; trying again");
                     }
@@ -42,6 +42,24 @@ impl BackupStore for RetryingStore {
                 self.clock.sleep(RETRY_PAUSE).await;
             }
         })
+    }
+}
+
+impl BackupStore for RetryingStore {
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Creation> {
+        self.store.create(name, bytes)
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.repeat(move || self.store.get(name))
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+    ) -> StoreFuture<'a, Option<Bytes>> {
+        self.repeat(move || self.store.read_range(name, range.clone()))
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {

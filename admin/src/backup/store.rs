@@ -1,11 +1,13 @@
 //! The place of a backup, as a trait, and the test that it must pass before it is written.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::{BoxFuture, Random, join_all};
 
+use super::keys::BackupKeys;
 use super::object::{CHUNKS, INDEX, MANIFESTS};
 use super::outcome::StoreError;
 
@@ -16,8 +18,41 @@ const RIVALS: u8 = 4;
 
 /// The answer of a store.
 pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
-/// A store with several users.
-pub type SharedStore = Arc<dyn BackupStore>;
+
+/// The place of a backup, and its keys if it is encrypted. Clones share the store.
+#[derive(Clone)]
+pub struct SharedStore {
+    objects: Arc<dyn BackupStore>,
+    keys: Option<BackupKeys>,
+}
+
+impl SharedStore {
+    /// The place of a backup that is not encrypted.
+    pub fn new(objects: impl BackupStore + 'static) -> Self {
+        Self {
+            objects: Arc::new(objects),
+            keys: None,
+        }
+    }
+
+    /// The same place. With keys, new objects are encrypted, and unencrypted ones are refused.
+    pub fn with_keys(self, keys: Option<BackupKeys>) -> Self {
+        Self { keys, ..self }
+    }
+
+    /// The keys, if the backup is encrypted.
+    pub fn keys(&self) -> Option<&BackupKeys> {
+        self.keys.as_ref()
+    }
+}
+
+impl Deref for SharedStore {
+    type Target = dyn BackupStore;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.objects
+    }
+}
 
 /// The outcome of [`BackupStore::create`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -35,6 +70,10 @@ pub trait BackupStore: Send + Sync {
 
     /// Reads an object, if it exists.
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>>;
+
+    /// Reads the bytes `range` of an object; `None` if it is missing, or ends before them.
+    fn read_range<'a>(&'a self, name: &'a str, range: Range<u64>)
+    -> StoreFuture<'a, Option<Bytes>>;
 
     /// The full names and the sizes of the objects and folders right in `folder`, or in `""`.
     fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>>;
@@ -70,8 +109,19 @@ pub(super) async fn probe(store: &dyn BackupStore, random: &Random) -> Result<()
     probed.and(store.delete(&name).await)
 }
 
+/// Checks only that the store takes and deletes an object. Concurrent writes of one name take
+/// seconds in some servers, and each leaves warnings in their logs.
+pub(super) async fn probe_briefly(
+    store: &dyn BackupStore,
+    random: &Random,
+) -> Result<(), StoreError> {
+    let name = format!("{PROBES}/{:016x}", random.next());
+    store.create(&name, vec![0].into()).await?;
+    store.delete(&name).await
+}
+
 async fn probe_with(store: &dyn BackupStore, name: &str) -> Result<(), StoreError> {
-    let create = |rival| store.create(name, vec![rival].into());
+    let create = |rival| store.create(name, vec![0, rival, 0].into());
     let mut outcomes = join_all((0..RIVALS).map(create)).await;
     let first = store.get(name).await;
     outcomes.push(create(RIVALS).await);
@@ -91,6 +141,11 @@ async fn probe_with(store: &dyn BackupStore, name: &str) -> Result<(), StoreErro
     let first = first?;
     if first.is_none() || store.get(name).await? != first {
         return Err(StoreError::Unfit("it does not return what was written"));
+    }
+    if store.read_range(name, 1..2).await?
+        != first.and_then(|it| Some(it.get(1..2)?.to_vec().into()))
+    {
+        return Err(StoreError::Unfit("it does not return a part of an object"));
     }
     if !store.list(PROBES).await?.contains_key(name) {
         return Err(StoreError::Unfit("it does not list a new object"));

@@ -42,11 +42,11 @@ pub(super) struct ChunkReader {
 impl ChunkReader {
     /// A reader of all chunks, if `store` has a backup.
     pub(super) async fn open(store: &SharedStore) -> Result<Option<Self>, StoreError> {
-        let listed = list_objects(&**store).await?;
-        let Some(version) = BackupVersion::read(&**store, &listed).await? else {
+        let listed = list_objects(store).await?;
+        let Some(version) = BackupVersion::read(store, &listed).await? else {
             return Ok(None);
         };
-        let index = Arc::new(version.index()?);
+        let index = Arc::new(version.index(store)?);
         Ok(Some(Self::new(store, &index, index.copied())))
     }
 
@@ -66,7 +66,7 @@ impl ChunkReader {
             for at in ahead.skip(self.reads.len()) {
                 let (store, chunk) = (self.store.clone(), self.index.chunks[at]);
                 self.reads.push_back(Box::pin(async move {
-                    Ok((chunk, read_chunk(&*store, chunk).await?))
+                    Ok((chunk, read_chunk(&store, chunk).await?))
                 }));
             }
 
@@ -83,10 +83,10 @@ impl ChunkReader {
 
     /// Changes to the newest index, if that no longer has `chunk`.
     async fn replace_index(&mut self, chunk: ChunkRef) -> Result<bool, StoreError> {
-        let Some(version) = BackupVersion::read(&*self.store, &[].into()).await? else {
+        let Some(version) = BackupVersion::read(&self.store, &[].into()).await? else {
             return Ok(false);
         };
-        let index = version.index()?;
+        let index = version.index(&self.store)?;
         let is_replaced = index.head.identity == self.index.head.identity
             && index.chunks.iter().all(|it| it.object != chunk.object);
         if is_replaced {

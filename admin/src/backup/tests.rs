@@ -18,10 +18,10 @@ use super::*;
 use crate::Observer;
 use crate::restore::PendingRestore;
 
-pub(super) const SHORT: StreamId = StreamId([1; 16]);
-pub(super) const KEPT: StreamId = StreamId([2; 16]);
+pub(crate) const SHORT: StreamId = StreamId([1; 16]);
+pub(crate) const KEPT: StreamId = StreamId([2; 16]);
 
-pub(super) fn client(cluster: &Cluster) -> Log {
+pub(crate) fn client(cluster: &Cluster) -> Log {
     let (host, caller) = cluster.connect(Role::Admin);
     Log::new(host, caller, vec![cluster.address()], Options::default())
 }
@@ -106,7 +106,7 @@ pub(super) fn blank_servers(cluster: &Cluster) -> Genesis {
 }
 
 /// Restores onto two new chains.
-pub(super) async fn restore_onto(
+pub(crate) async fn restore_onto(
     cluster: &Cluster,
     store: &MemoryStore,
     to: u64,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use milonga_client::Span;
 use serde::Serialize;
 
+use super::chunk::ChunkRef;
 use super::index::{BackupSummary, RestorableRange};
-use super::outcome::OpenBackupError;
+use super::outcome::{OpenBackupError, StoreError};
 use super::store::SharedStore;
 use super::stored::ChunkReader;
 use super::version::{BackupVersion, list_objects};
@@ -44,6 +45,26 @@ pub struct DamagedObject {
     pub span: Span,
 }
 
+/// The chunks of a backup that cannot be read, for its writer.
+pub(crate) struct DamageReport(pub(super) Vec<ChunkRef>);
+
+impl DamageReport {
+    /// Reads all chunks, also those of an unfinished round. `progress` is as for [`verify`].
+    pub(crate) async fn find(
+        store: &SharedStore,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
+    ) -> Result<Self, StoreError> {
+        Ok(Self(match ChunkReader::open(store).await? {
+            Some(mut reader) => reader.find_damaged(progress).await?,
+            None => vec![],
+        }))
+    }
+
+    pub(crate) fn chunks(&self) -> usize {
+        self.0.len()
+    }
+}
+
 /// Verifies the backup in `store`. `progress` gets the number of checked positions, and the total.
 ///
 /// # Errors
@@ -53,11 +74,11 @@ pub async fn verify(
     depth: VerifyDepth,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<BackupReport, OpenBackupError> {
-    let listed = list_objects(&**store).await?;
-    let version = BackupVersion::read(&**store, &listed)
+    let listed = list_objects(store).await?;
+    let version = BackupVersion::read(store, &listed)
         .await?
         .ok_or(OpenBackupError::Unfinished)?;
-    let index = Arc::new(version.index()?);
+    let index = Arc::new(version.index(store)?);
     index.check_end(index.head.end, None)?;
 
     let mut spans = vec![];

@@ -9,11 +9,14 @@ use milonga_client::control::transfer::SavedEntries;
 use serde::de::DeserializeOwned;
 
 use super::chunk::ChunkRef;
-use super::index::BackupIndex;
+use super::index::{BackupIndex, IndexHead};
+use super::keys::KeyId;
 use super::manifest::{Manifest, RowSet};
-use super::object::{self, CHUNKS, INDEX, MANIFESTS, both_copies, manifest_name, number_in};
+use super::object::{
+    self, CHUNKS, INDEX, MANIFESTS, ObjectFormat, both_copies, manifest_name, number_in,
+};
 use super::outcome::StoreError;
-use super::store::BackupStore;
+use super::store::SharedStore;
 
 /// Attempts at a step with which another process interferes.
 pub(super) const ATTEMPTS: u32 = 16;
@@ -24,6 +27,8 @@ pub(super) const TRANSFERS: usize = 4;
 pub(super) struct BackupVersion {
     pub(super) number: u64,
     pub(super) manifest: Manifest,
+    /// That of the manifest. No object that it names has a later one.
+    pub(super) format: ObjectFormat,
     pub(super) layers: Vec<RowSet>,
     /// The copies of the manifest or a layer that cannot be read.
     pub(super) bad_copies: Vec<String>,
@@ -32,7 +37,7 @@ pub(super) struct BackupVersion {
 impl BackupVersion {
     /// Reads the newest version, if any was committed. `listed` is an earlier [`list_objects`].
     pub(super) async fn read(
-        store: &dyn BackupStore,
+        store: &SharedStore,
         listed: &BTreeMap<String, u64>,
     ) -> Result<Option<Self>, StoreError> {
         // An object is written only once the manifest before its own exists.
@@ -55,26 +60,21 @@ impl BackupVersion {
         Err(StoreError::Superseded)
     }
 
-    async fn read_number(store: &dyn BackupStore, number: u64) -> Result<Self, StoreError> {
+    async fn read_number(store: &SharedStore, number: u64) -> Result<Self, StoreError> {
         let mut bad_copies = vec![];
-        let manifest: Manifest =
+        let (manifest, format): (Manifest, _) =
             read_either(store, &manifest_name(number), |_| true, &mut bad_copies).await?;
 
         let mut layers = vec![];
         for layer in &manifest.layers {
-            layers.push(
-                read_either(
-                    store,
-                    &layer.name(INDEX),
-                    |it| layer.matches(it),
-                    &mut bad_copies,
-                )
-                .await?,
-            );
+            let (name, is_expected) = (layer.name(INDEX), |it: &[u8]| layer.matches(it));
+            let (rows, _) = read_either(store, &name, is_expected, &mut bad_copies).await?;
+            layers.push(rows);
         }
         Ok(Self {
             number,
             manifest,
+            format,
             layers,
             bad_copies,
         })
@@ -88,38 +88,67 @@ impl BackupVersion {
             })
     }
 
-    pub(super) fn index(&self) -> Result<BackupIndex, StoreError> {
-        self.rows()
-            .to_index(self.manifest.head)
-            .ok_or_else(|| StoreError::DamagedIndex(manifest_name(self.number)))
+    /// The index, if `store` has the keys of all its chunks. A writer that went on without one
+    /// would report a backup that cannot be restored.
+    pub(super) fn index(&self, store: &SharedStore) -> Result<BackupIndex, StoreError> {
+        let index = self.rows().to_index(self.manifest.head);
+        let index = index.ok_or_else(|| StoreError::DamagedIndex(manifest_name(self.number)))?;
+
+        let is_missing = |key: &KeyId| store.keys().is_none_or(|it| !it.has(*key));
+        match index.keys().into_iter().find(is_missing) {
+            Some(key) => Err(StoreError::MissingKey(key)),
+            None => Ok(index),
+        }
     }
+}
+
+/// The head of the newest manifest, if there is one. It reads no layer.
+pub(super) async fn read_head(store: &SharedStore) -> Result<Option<IndexHead>, StoreError> {
+    let mut failed = None;
+    for _ in 0..ATTEMPTS {
+        // A listing may miss both a new manifest and the one that this replaces.
+        let number = newest_number(store).await?;
+        let found = match number {
+            Some(number) => read_either(store, &manifest_name(number), |_| true, &mut vec![])
+                .await
+                .map(|(manifest, _): (Manifest, _)| Some(manifest.head)),
+            None => Ok(None),
+        };
+        match found {
+            Ok(None) | Err(StoreError::DamagedIndex(_)) if failed != Some(number) => {
+                failed = Some(number);
+            }
+            found => return found,
+        }
+    }
+    Err(StoreError::Superseded)
 }
 
 /// Reads both copies of `name`. The second counts first: only a writer that has won creates it.
 async fn read_either<T: DeserializeOwned>(
-    store: &dyn BackupStore,
+    store: &SharedStore,
     name: &str,
     is_expected: impl Fn(&[u8]) -> bool,
     bad_copies: &mut Vec<String>,
-) -> Result<T, StoreError> {
+) -> Result<(T, ObjectFormat), StoreError> {
     let [first, second] = both_copies(name);
     let (one, other) = (store.get(&first).await?, store.get(&second).await?);
 
     for (object, other_name) in [(&other, first), (&one, second)] {
         if let Some(object) = object
             && is_expected(object)
-            && let Some((head, _)) = object::decode(name, object)?
+            && let Some(decoded) = object::decode(name, object, store.keys())?
         {
             if one != other {
                 bad_copies.push(other_name);
             }
-            return Ok(head);
+            return Ok(decoded);
         }
     }
     Err(StoreError::DamagedIndex(name.to_owned()))
 }
 
-pub(super) async fn newest_number(store: &dyn BackupStore) -> Result<Option<u64>, StoreError> {
+pub(super) async fn newest_number(store: &SharedStore) -> Result<Option<u64>, StoreError> {
     Ok(store
         .list(MANIFESTS)
         .await?
@@ -129,7 +158,7 @@ pub(super) async fn newest_number(store: &dyn BackupStore) -> Result<Option<u64>
 }
 
 /// The last of the manifests that follow `number`, in case the store's listing has ended early.
-async fn skip_to_unlisted(store: &dyn BackupStore, mut number: u64) -> Result<u64, StoreError> {
+async fn skip_to_unlisted(store: &SharedStore, mut number: u64) -> Result<u64, StoreError> {
     for _ in 0..ATTEMPTS {
         let next = number.saturating_add(1);
         if store.get(&manifest_name(next)).await?.is_none() {
@@ -141,9 +170,7 @@ async fn skip_to_unlisted(store: &dyn BackupStore, mut number: u64) -> Result<u6
 }
 
 /// The names and sizes of all chunks and layers.
-pub(super) async fn list_objects(
-    store: &dyn BackupStore,
-) -> Result<BTreeMap<String, u64>, StoreError> {
+pub(super) async fn list_objects(store: &SharedStore) -> Result<BTreeMap<String, u64>, StoreError> {
     let mut listed = store.list(CHUNKS).await?;
     listed.extend(store.list(INDEX).await?);
     Ok(listed)
@@ -151,19 +178,11 @@ pub(super) async fn list_objects(
 
 /// The entries of `chunk`; `None` if it is missing or damaged.
 pub(super) async fn read_chunk(
-    store: &dyn BackupStore,
+    store: &SharedStore,
     chunk: ChunkRef,
 ) -> Result<Option<Vec<SavedEntries>>, StoreError> {
-    let name = chunk.name();
-    let Some(object) = store
-        .get(&name)
-        .await?
-        .filter(|it| chunk.object.matches(it))
-    else {
-        return Ok(None);
-    };
-    Ok(
-        object::decode(&name, &object)?
-            .and_then(|(parts, payloads)| chunk.entries(parts, payloads)),
-    )
+    match store.get(&chunk.name()).await? {
+        Some(object) => chunk.decode(&object, store.keys()),
+        None => Ok(None),
+    }
 }

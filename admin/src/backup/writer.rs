@@ -5,7 +5,9 @@ use std::time::Duration;
 use milonga_client::Log;
 use milonga_client::control::transfer::SourceReader;
 use milonga_host::{BoxFuture, Moment};
+use milonga_wire::Identity;
 
+use super::checks::{check_mark, check_owner, mark_name};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
 use super::compaction::{next_rewrite, rewrite};
 use super::copy::{BackupOptions, RoundCopy};
@@ -14,6 +16,7 @@ use super::index::BackupSummary;
 use super::outcome::{BackupError, BackupNotice, StoreError};
 use super::store::{SharedStore, probe};
 use super::stored::ChunkReader;
+use super::verify::DamageReport;
 use super::version::ATTEMPTS;
 use crate::Observer;
 
@@ -78,14 +81,23 @@ impl BackupWriter {
                 Some(_) | None => vec![],
             };
             Ok(Self {
-                log: log.clone(),
-                store: store.clone(),
-                options,
-                last: None,
                 damaged,
                 found_ms,
+                ..Self::new(log, store, options)
             })
         })
+    }
+
+    /// A writer for a store that has passed its test.
+    pub(crate) fn new(log: &Log, store: &SharedStore, options: BackupOptions) -> Self {
+        Self {
+            log: log.clone(),
+            store: store.clone(),
+            options,
+            last: None,
+            damaged: vec![],
+            found_ms: None,
+        }
     }
 
     /// Commits all that was acknowledged before the call, then compacts chunks for about
@@ -104,11 +116,44 @@ impl BackupWriter {
                     Err(BackupError::Store(StoreError::Superseded)) => {}
                     outcome => return outcome,
                 }
-                let host = self.log.host();
-                host.clock.sleep(host.random.jittered(CONFLICT_PAUSE)).await;
+                self.pause_after_conflict().await;
             }
             Err(StoreError::Superseded.into())
         })
+    }
+
+    /// Begins a backup, or checks that the log can continue the one in the store without a gap.
+    /// Marks it as an archive, and returns its identity. It copies nothing.
+    pub(crate) async fn begin(&mut self) -> Result<Identity, BackupError> {
+        let observer = Observer::silent();
+        for _ in 0..ATTEMPTS {
+            let checked = async {
+                let mut draft = self.open_draft().await?;
+                let copy = RoundCopy::new(&self.log, &mut draft, self.options, &observer);
+                copy.check_continues().await?;
+
+                let identity = draft.index.head.identity;
+                self.store.create(&mark_name(identity), "\n".into()).await?;
+                Ok(identity)
+            };
+            match checked.await {
+                Err(BackupError::Store(StoreError::Superseded)) => {}
+                outcome => return outcome,
+            }
+            self.pause_after_conflict().await;
+        }
+        Err(StoreError::Superseded.into())
+    }
+
+    /// Makes the next round copy the chunks of `report` again, and replace bad copies of the index.
+    pub(crate) fn repair(&mut self, report: DamageReport) {
+        self.damaged.extend(report.0);
+        self.last = None;
+    }
+
+    async fn pause_after_conflict(&self) {
+        let host = self.log.host();
+        host.clock.sleep(host.random.jittered(CONFLICT_PAUSE)).await;
     }
 
     async fn try_round(
@@ -116,6 +161,8 @@ impl BackupWriter {
         compaction_time: Duration,
         observer: &Observer<'_, BackupNotice>,
     ) -> Result<BackupSummary, BackupError> {
+        check_mark(&self.store, self.options.archive).await?;
+
         let began = self.log.host().clock.now();
         let (mut draft, opened, pause) = match self.last.take() {
             Some(last)
@@ -147,11 +194,11 @@ impl BackupWriter {
     async fn open_draft(&mut self) -> Result<BackupDraft, BackupError> {
         let cluster = self.log.caller().cluster;
         let chunk_bytes = self.options.chunk_bytes.min(CHUNK_BYTES);
-        let draft =
-            BackupDraft::open(&self.store, cluster, &self.log.host().random, chunk_bytes).await?;
-        if draft.index.head.cluster != cluster {
-            return Err(BackupError::OtherCluster(draft.index.head.cluster));
-        }
+        let level = self.log.newest_layout().await?.layout.level;
+        let random = &self.log.host().random;
+        let mut draft = BackupDraft::open(&self.store, cluster, level, random, chunk_bytes).await?;
+        check_owner(&self.log, draft.base_head(), self.options.archive)?;
+        draft.begin().await?;
 
         let chunks = &draft.index.chunks;
         let irreparable = chunks.iter().filter(|it| it.is_irreparable);

@@ -57,10 +57,7 @@ impl BackupReader {
             return view.clone();
         }
 
-        let view = match clock
-            .within(READ_TIMEOUT, read_progress(&*self.store))
-            .await
-        {
+        let view = match clock.within(READ_TIMEOUT, read_progress(&self.store)).await {
             Ok(read) => self.judge(read, clock.wall_ms()),
             Err(_) => BackupView::Unreadable {
                 reason: "its store does not answer".to_owned(),

@@ -85,7 +85,7 @@ pub(super) struct RestoreArguments {
     servers: InitialServers,
 }
 
-fn parse_interval(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_interval(text: &str) -> Result<Duration, &'static str> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(86_400);
     let interval = humantime::parse_duration(text).ok();
     interval
@@ -260,6 +260,8 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
         table(&["restorable positions", "times"], ranges),
     ];
 
+    let keys = report.summary.keys.join(", ");
+    lines.extend((!keys.is_empty()).then(|| format!("its records need these keys: {keys}")));
     lines.extend(report.bad_copies.iter().map(|name| {
         format!("{name} cannot be read; its other copy serves, and the next backup replaces it")
     }));

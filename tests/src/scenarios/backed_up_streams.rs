@@ -236,6 +236,7 @@ impl<K: Sync> BackupOperator<K> {
             keep: Some(Duration::from_secs(*pick(&self.random, &[5, 3_600]))),
             chunk_bytes: *pick(&self.random, &[2 << 10, 64 << 10, 4 << 20]),
             read_only: !log.caller().may(Role::Control),
+            archive: None,
         };
         let summary = Box::pin(backup::take(log, store, options, &Observer::silent())).await?;
         let world = &self.workload.world;

@@ -1,0 +1,408 @@
+//! Backups of format 2: compression, encryption, reads of one stream, and the change from format 1.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use milonga_client::control::transfer::SavedEntries;
+use milonga_client::{Position, Span, StreamId};
+use milonga_host::Random;
+use milonga_wire::FeatureLevel;
+
+use super::draft::BackupDraft;
+use super::fault_tests::{letters, small};
+use super::object::{ObjectEncoder, ObjectFormat, check_frame};
+use super::stored::StoredBackup;
+use super::tests::{KEPT, SHORT, SavedCluster};
+use super::*;
+use crate::Observer;
+
+const ALL: Span = Span {
+    start: Position::FIRST,
+    end: Position(u64::MAX),
+};
+
+/// For each of `bytes`, a key that repeats it.
+pub(crate) fn keys(bytes: &[u8]) -> BackupKeys {
+    let lines = bytes
+        .iter()
+        .map(|it| BASE64_STANDARD.encode([*it; 32]) + "\n");
+    BackupKeys::parse(&lines.collect::<String>()).unwrap()
+}
+
+fn noise(random: &Random, bytes: usize) -> Bytes {
+    let numbers = std::iter::repeat_with(|| random.next().to_le_bytes());
+    numbers.flatten().take(bytes).collect()
+}
+
+impl SavedCluster {
+    fn encrypted(&self, bytes: &[u8]) -> SharedStore {
+        self.store.client().with_keys(Some(keys(bytes)))
+    }
+
+    async fn take_into(&self, store: &SharedStore) -> Result<BackupSummary, BackupError> {
+        take(&self.log, store, small(false), &Observer::silent()).await
+    }
+
+    fn has_text(&self, text: &str) -> bool {
+        let has = |it: &Bytes| it.windows(text.len()).any(|it| it == text.as_bytes());
+        self.store.objects().values().any(has)
+    }
+
+    fn formats(&self, folder: &str) -> Vec<ObjectFormat> {
+        let objects = self.store.objects();
+        let own = objects.iter().filter(|(name, _)| name.starts_with(folder));
+        own.map(|(_, it)| check_frame(it).unwrap().unwrap())
+            .collect()
+    }
+
+    /// Appends a chunk to the backup as a writer of this `level` does. It copies the next records.
+    async fn add_chunk_at(&self, level: FeatureLevel) {
+        let (store, cluster) = (self.store.client(), self.log.caller().cluster);
+        let random = &self.log.host().random;
+        let mut draft = BackupDraft::open(&store, cluster, level, random, 400)
+            .await
+            .unwrap();
+        draft.begin().await.unwrap();
+        let observer = Observer::silent();
+        let copy = copy::RoundCopy::new(&self.log, &mut draft, small(false), &observer);
+        copy.run(&[], false).await.unwrap();
+        draft.commit().await.unwrap();
+    }
+}
+
+async fn content(store: &SharedStore) -> Result<String, OpenBackupError> {
+    let backup = StoredBackup::open(store, RestoreTarget::End, &|_, _| ()).await?;
+    Ok(letters(&backup).await.unwrap())
+}
+
+/// The position and the bytes of each record of `stream` within `span`.
+async fn read(
+    reader: &mut StreamReader,
+    stream: StreamId,
+    span: Span,
+) -> Result<Vec<(u64, Bytes)>, OpenBackupError> {
+    let mut records = vec![];
+    let receive = |found: Vec<SavedEntries>| {
+        for entries in found {
+            let SavedEntries::Records(slice, mut bytes) = entries else {
+                panic!("{entries:?} are no records");
+            };
+            records.extend(
+                slice
+                    .heads()
+                    .map(|it| (it.position.0, bytes.split_to(it.len as usize))),
+            );
+        }
+        true
+    };
+    reader.read(stream, span, receive).await?;
+    Ok(records)
+}
+
+fn positions(records: &[(u64, Bytes)]) -> Vec<u64> {
+    records.iter().map(|(position, _)| *position).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn similar_records_take_a_fraction_of_their_size() {
+    let saved = SavedCluster::new("").await;
+    let order = |number| {
+        Bytes::from(format!(
+            r#"{{"order":{number},"state":"shipped","note":"none"}}"#
+        ))
+    };
+    let records: Vec<_> = (0..5_000).map(order).collect();
+    saved.log.append_batch(&records, &[KEPT]).await.unwrap();
+
+    let summary = saved.back_up(false).await;
+
+    let bytes: usize = records.iter().map(Bytes::len).sum();
+    assert!(
+        summary.bytes < bytes as u64 / 5,
+        "{} of {bytes}",
+        summary.bytes
+    );
+}
+
+/// Program 0.3.0 can continue and restore the backup until the level is raised, and not after.
+#[tokio::test(start_paused = true)]
+async fn the_format_rises_with_the_level_and_never_falls() {
+    use ObjectFormat::{Packed, Plain};
+    let saved = SavedCluster::new("sk").await;
+
+    saved.add_chunk_at(FeatureLevel::FIRST).await;
+    assert!(saved.formats("").iter().all(|it| *it == Plain));
+
+    for level in [FeatureLevel::ARCHIVE, FeatureLevel::FIRST] {
+        saved.append("ks").await;
+        saved.add_chunk_at(level).await;
+    }
+
+    assert_eq!(saved.formats(CHUNKS), [Plain, Packed, Packed]);
+    assert_eq!(saved.formats(MANIFESTS), [Packed, Packed]);
+    assert_eq!(saved.content().await, "skksks");
+    let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+    assert_eq!(
+        positions(&read(&mut reader, KEPT, ALL).await.unwrap()),
+        [1, 2, 4]
+    );
+}
+
+/// Its CRC is the only check of format 1.
+#[tokio::test(start_paused = true)]
+async fn a_changed_bit_in_a_record_of_the_first_format_is_found() {
+    let saved = SavedCluster::new("sk").await;
+    saved.add_chunk_at(FeatureLevel::FIRST).await;
+    let (name, intact) = saved.store.objects().pop_first().unwrap();
+    let mut changed = intact.to_vec();
+    changed[intact.len() - 5] ^= 1;
+
+    saved.store.objects().insert(name, changed.into());
+
+    let refused = content(&saved.store.client()).await;
+    assert!(matches!(refused, Err(OpenBackupError::Incomplete { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_encrypted_backup_shows_no_record_and_no_name_of_a_stream() {
+    for is_encrypted in [false, true] {
+        let saved = SavedCluster::new("").await;
+        let stream = StreamId::of_name("payroll");
+        saved.log.name_streams(&["payroll".to_owned()]).await;
+        saved.log.append_to("top-secret", &[stream]).await.unwrap();
+        let store = saved
+            .store
+            .client()
+            .with_keys(is_encrypted.then(|| keys(&[1])));
+
+        saved.take_into(&store).await.unwrap();
+
+        assert_eq!(saved.has_text("top-secret"), !is_encrypted);
+        assert_eq!(saved.has_text("payroll"), !is_encrypted);
+        assert_eq!(content(&store).await.unwrap(), "t");
+    }
+}
+
+/// A missing key must not pass for damage, which a repair would overwrite.
+#[tokio::test(start_paused = true)]
+async fn a_backup_is_neither_read_nor_changed_with_other_keys_than_its_own() {
+    let cases = [(Some(1), None), (Some(1), Some(2)), (None, Some(1))];
+    for (own, other) in cases {
+        let saved = SavedCluster::new("sk").await;
+        let store = |key: Option<u8>| saved.store.client().with_keys(key.map(|it| keys(&[it])));
+        saved.take_into(&store(own)).await.unwrap();
+        saved.append("k").await;
+        let before = saved.store.objects().clone();
+
+        let (Err(BackupError::Store(taken)), Err(OpenBackupError::Store(opened))) = (
+            saved.take_into(&store(other)).await,
+            content(&store(other)).await,
+        ) else {
+            panic!("the key {other:?} serves for {own:?}");
+        };
+
+        for error in [taken, opened] {
+            match own {
+                Some(_) => assert!(matches!(error, StoreError::MissingKey(_)), "{error}"),
+                None => assert!(matches!(error, StoreError::NotEncrypted), "{error}"),
+            }
+        }
+        assert_eq!(*saved.store.objects(), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_first_key_encrypts_new_objects_and_the_former_one_reads_the_others() {
+    let saved = SavedCluster::new("sksk").await;
+    saved.take_into(&saved.encrypted(&[1])).await.unwrap();
+    saved.append("kkkk").await;
+
+    let summary = saved.take_into(&saved.encrypted(&[2, 1])).await.unwrap();
+
+    assert_eq!(summary.keys.len(), 2);
+    assert_eq!(
+        content(&saved.encrypted(&[1, 2])).await.unwrap(),
+        "skskkkkk"
+    );
+    // The newest chunk and the index have the second key alone.
+    for alone in [1, 2] {
+        let store = saved.encrypted(&[alone]);
+        let listed = verify(&store, VerifyDepth::Sizes, &|_, _| ()).await;
+        let taken = saved.take_into(&store).await;
+        assert!(matches!(
+            listed,
+            Err(OpenBackupError::Store(StoreError::MissingKey(_)))
+        ));
+        assert!(matches!(
+            taken,
+            Err(BackupError::Store(StoreError::MissingKey(_)))
+        ));
+    }
+}
+
+/// A forged object is small, and would be large in memory.
+#[test]
+fn only_a_layer_may_have_a_large_head() {
+    let head = Bytes::from(vec![0; 5 << 20]);
+    for (folder, is_allowed) in [(INDEX, true), (MANIFESTS, false), (CHUNKS, false)] {
+        let name = format!("{folder}/1");
+        let encoder = ObjectEncoder {
+            format: ObjectFormat::Packed,
+            keys: None,
+            salt: Default::default(),
+        };
+
+        let decoded = object::decode::<Bytes>(&name, &encoder.encode(&name, &head), None);
+
+        assert_eq!(decoded.unwrap().is_some(), is_allowed, "{folder}");
+    }
+}
+
+#[test]
+fn a_key_has_32_bytes_in_base64() {
+    let key = BASE64_STANDARD.encode([7; 32]);
+
+    assert!(BackupKeys::parse(&format!("\n {key}\r\n\n{key}")).is_ok());
+    for text in [
+        "",
+        "\n",
+        "hunter2",
+        &key[4..],
+        &format!("{key}\nAAAA"),
+        &"ab".repeat(32),
+    ] {
+        assert_eq!(BackupKeys::parse(text).unwrap_err(), InvalidKeys, "{text}");
+    }
+}
+
+/// A read of a part has no CRC of the whole object, so SHA-256 alone protects it.
+#[tokio::test(start_paused = true)]
+async fn each_changed_byte_that_the_reader_of_a_stream_fetches_is_a_named_loss() {
+    for keys in [None, Some(keys(&[1]))] {
+        let saved = SavedCluster::new("ksk").await;
+        let store = saved.store.client().with_keys(keys);
+        saved.take_into(&store).await.unwrap();
+        let (name, intact) = saved.store.objects().clone().pop_first().unwrap();
+        let mut reader = StreamReader::open(&store).await.unwrap();
+
+        for at in 0..intact.len() - size_of::<u32>() {
+            let mut changed = intact.to_vec();
+            changed[at] ^= 1;
+            for damaged in [changed.into(), intact.slice(..at)] {
+                saved.store.objects().insert(name.clone(), damaged);
+
+                let found = read(&mut reader, KEPT, ALL).await;
+
+                assert!(
+                    matches!(&found, Err(OpenBackupError::Incomplete { object, .. }) if *object == name),
+                    "byte {at}: {found:?}"
+                );
+            }
+        }
+    }
+}
+
+/// Streams of all sizes, with records that are in several of them, or in none.
+#[tokio::test(start_paused = true)]
+async fn the_reader_of_a_stream_gets_the_same_records_as_from_the_log() {
+    let (saved, random) = (SavedCluster::new("").await, Random::seeded(1));
+    let streams: Vec<_> = (1..=12).map(|it| StreamId([it; 16])).collect();
+    let mut expected = vec![];
+    for _ in 0..600 {
+        let pick = || streams[random.below(1 + random.below(12)) as usize];
+        let mut own: Vec<_> = (0..random.below(4)).map(|_| pick()).collect();
+        own.sort_unstable();
+        own.dedup();
+        let by = random.below(own.len() as u64) as usize;
+        own.rotate_left(by);
+        let record = noise(&random, 1 << random.below(16));
+        let position = saved.log.append_to(record.clone(), &own).await.unwrap();
+        expected.push((own, (position.0, record)));
+    }
+    let options = BackupOptions {
+        chunk_bytes: 1 << 20,
+        ..BackupOptions::default()
+    };
+    assert!(saved.take(options).await.unwrap().chunks > 1);
+    let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+
+    for stream in streams.into_iter().chain([StreamId::NONE]) {
+        for span in [ALL, Span::new(Position(150), Position(420))] {
+            let is_wanted = |(own, (position, _)): &&(Vec<_>, (u64, _))| {
+                (own.contains(&stream) || own.is_empty() && stream == StreamId::NONE)
+                    && span.contains(Position(*position))
+            };
+            let wanted = expected.iter().filter(is_wanted).map(|(_, it)| it.clone());
+
+            let found = read(&mut reader, stream, span).await.unwrap();
+
+            assert!(wanted.eq(found), "{stream} in {span}");
+        }
+    }
+}
+
+/// Twenty large streams share the chunks with them, and no record can be compressed.
+#[tokio::test(start_paused = true)]
+async fn a_stream_with_a_hundredth_of_the_bytes_is_read_for_little_more_than_its_size() {
+    let (saved, random) = (SavedCluster::new("").await, Random::seeded(1));
+    let (rare, rarer) = (StreamId([10; 16]), StreamId([20; 16]));
+    for number in 0..2_000_u32 {
+        let stream = match (number % 100, number % 500) {
+            (0, _) => rare,
+            (_, 1) => rarer,
+            _ => StreamId([(number % 20 * 2 + 1) as u8; 16]),
+        };
+        let record = noise(&random, 4_200);
+        saved.log.append_to(record, &[stream]).await.unwrap();
+    }
+    saved.back_up(false).await;
+
+    for (stream, count, percent_max) in [(rare, 20, 125), (rarer, 4, 200)] {
+        let before = saved.store.fetched_bytes();
+        let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+        let records = read(&mut reader, stream, ALL).await.unwrap();
+
+        let fetched = saved.store.fetched_bytes() - before;
+        assert_eq!(records.len() as u64, count);
+        assert!(fetched < count * 4_200 * percent_max / 100, "{fetched}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_small_streams_share_their_blocks() {
+    let saved = SavedCluster::new("").await;
+    for number in 0..1_000 {
+        let stream = StreamId::of_name(&format!("stream-{number}"));
+        saved.log.append_to("record", &[stream]).await.unwrap();
+    }
+
+    saved.back_up(false).await;
+
+    let index = stored::ChunkReader::open(&saved.store.client())
+        .await
+        .unwrap()
+        .unwrap()
+        .index;
+    assert_eq!(index.chunks.len(), 1);
+    assert!(index.chunks[0].front_bytes.unwrap() < 1_000);
+}
+
+/// TIER-5.
+#[tokio::test(start_paused = true)]
+async fn the_reader_of_a_stream_follows_a_writer_that_replaces_its_chunks() {
+    let saved = SavedCluster::new("skskskskk").await;
+    saved.take(small(false)).await.unwrap();
+    let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+    saved.trim(5).await;
+
+    saved.take(small(true)).await.unwrap();
+
+    assert_eq!(
+        positions(&read(&mut reader, KEPT, ALL).await.unwrap()),
+        [1, 3, 5, 7, 8]
+    );
+    assert_eq!(
+        positions(&read(&mut reader, SHORT, ALL).await.unwrap()),
+        [6]
+    );
+}
