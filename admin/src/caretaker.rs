@@ -329,7 +329,7 @@ async fn export_status(log: &Log) {
 
 /// Runs `work` again after each panic. Ending the process instead would cost the quorum of the
 /// layout servers if all caretakers met the same bug.
-async fn restart_after_panic<S>(
+pub(crate) async fn restart_after_panic<S>(
     clock: &Clock,
     mut state: S,
     work: fn(&mut S) -> BoxFuture<'_, ()>,

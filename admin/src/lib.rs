@@ -6,6 +6,7 @@
 //! | [`status`], [`probe`], [`history`] | describe a cluster, its issues and its earlier layouts |
 //! | [`repair`] | replaces damaged records from their replicas |
 //! | [`backup`], [`restore`] | copy the log into a store, and from there into a new cluster |
+//! | [`archive`] | keeps such a copy up to date, beside each caretaker |
 //! | [`stopped_cluster`] | opens and verifies the directories of servers that do not run |
 //! | [`mirror`] | keeps a second cluster up to date, and lets it take over |
 //!
@@ -14,6 +15,7 @@
 //! [`Observer`] what happens on the way. It knows no front end and no HTTP, since the simulator
 //! builds it to run the caretaker.
 
+pub mod archive;
 pub mod backup;
 pub mod caretaker;
 pub mod history;

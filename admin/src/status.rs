@@ -1,5 +1,6 @@
 //! Cluster status: the newest layout, the state of each server, and a fix for each issue.
 
+mod archive;
 mod front_ends;
 mod histories;
 mod issues;
@@ -9,15 +10,18 @@ mod space;
 use std::fmt;
 use std::time::Duration;
 
+use futures_util::future::join3;
 use milonga_client::control::caretaking::{
     self, ClusterProbe, ProbedServer, UpgradeObstacles, probe_all,
 };
 use milonga_client::{Log, Unavailable};
 use milonga_wire::{
-    Address, Chain, FeatureLevel, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
+    Address, Chain, FeatureLevel, Layout, ServerEntry, ServerKind, ServerState, Span, Spread,
+    WriteMode,
 };
 use serde::Serialize;
 
+use self::archive::find_archive_issues;
 use self::front_ends::FrontendSurvey;
 use self::histories::{find_dissent_issues, find_history_issues};
 pub use self::issues::{ClusterIssue, crowded_chains, describe_overflow, missing_copies};
@@ -28,6 +32,7 @@ use self::issues::{
 };
 pub use self::machines::{MachineRow, machine_rows};
 use self::machines::{advise_by_machines, explain_by_machines};
+use crate::archive::ArchiveReport;
 use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.
@@ -86,6 +91,8 @@ pub struct ClusterStatus {
     pub spread: Option<String>,
     /// The cluster copies another one, and takes no appends.
     pub mirror: bool,
+    /// The archive, if the cluster keeps one.
+    pub archive: Option<ArchiveReport>,
     /// The machines, if the cluster consists of such.
     pub machines: Vec<MachineRow>,
     /// The servers that vote on layouts.
@@ -238,7 +245,7 @@ impl ClusterStatus {
 
         let layout = &decided.layout;
         let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
-        let (machines, probe, removed, metrics, end, watermark, alone, histories, front_ends) = tokio::join!(
+        let (machines, probe, removed, metrics, end, watermark, alone, others) = tokio::join!(
             biased;
             machine_rows(log, layout),
             ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
@@ -247,9 +254,13 @@ impl ClusterStatus {
             quick.end(),
             quick.watermark(),
             caretaking::find_sole_copies(&quick, ANSWER_TIMEOUT),
-            find_history_issues(log, layout),
-            FrontendSurvey::of(log, layout)
+            join3(
+                find_history_issues(log, layout),
+                FrontendSurvey::of(log, layout),
+                ArchiveReport::of(log, layout)
+            )
         );
+        let (histories, front_ends, archive) = others;
 
         let mut issues = find_issues(layout, &probe);
         // Another history explains why a server is silent, or lags behind.
@@ -294,10 +305,12 @@ impl ClusterStatus {
         }
         issues.extend(front_ends.mismatches("kafka"));
         issues.extend(unfinished_replacement(layout));
+        issues.extend(archive.iter().flat_map(find_archive_issues));
 
         // The issue of a machine that is down covers its units, which return by themselves.
         let is_on_machine = |unit: &&ProbedServer| layout.machines.host_of(&unit.listed).is_some();
         let removed = removed.iter().filter(|unit| !is_on_machine(unit));
+        let bounds = |lost: &Span| [lost.start.0, lost.end.0];
 
         Ok(Self {
             machines,
@@ -314,6 +327,7 @@ impl ClusterStatus {
                 .filter(|rule| *rule != Spread::default())
                 .map(|rule| rule.to_string()),
             mirror: layout.settings.is_mirror(),
+            archive,
             layout_servers: rows(&probe.layout_servers),
             sequencer: Some(ServerRow::of(&probe.sequencer)),
             standbys: rows(&probe.standbys),
@@ -326,11 +340,7 @@ impl ClusterStatus {
                     RemovedUnit::of(layout, probed, is_set_aside)
                 })
                 .collect(),
-            lost: layout
-                .lost
-                .iter()
-                .map(|lost| [lost.start.0, lost.end.0])
-                .collect(),
+            lost: layout.lost.iter().map(bounds).collect(),
             issues,
             advice: find_advice(layout, &probe, &front_ends),
             metrics,

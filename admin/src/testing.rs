@@ -48,6 +48,7 @@ pub(crate) fn layout(
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         origin: LayoutOrigin::default(),

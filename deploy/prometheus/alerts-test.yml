@@ -132,3 +132,19 @@ tests:
             exp_annotations:
               summary: "the change feed slow is 2m 0s behind its source"
               fix: "`milonga cluster status`; if that shows no issue, look for `change feed` in the logs of the machines"
+  # A machine without an archive exports 0, and one that has just started an older lag.
+  - interval: 1m
+    input_series:
+      - {series: 'milonga_archive_lag_seconds{instance="a"}', values: "5x20 65+60x20"}
+      - {series: 'milonga_archive_lag_seconds{instance="b"}', values: "3000x41"}
+      - {series: 'milonga_archive_lag_seconds{instance="c"}', values: "0x41"}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MilongaArchiveBehind
+      - eval_time: 35m
+        alertname: MilongaArchiveBehind
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "the archive is 15m 5s behind"
+              fix: "`milonga archive status` has the reason; check the store"

@@ -140,6 +140,14 @@ groups:
         annotations:
           summary: "the backup kept by {{ $labels.instance }} has lost records that the log has trimmed"
           fix: "check its store; `milonga inspect` names the chunks, which only earlier moments need"
+      - alert: MilongaArchiveBehind
+        # A machine that has just started may know only an older state.
+        expr: min(milonga_archive_lag_seconds > 0) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the archive is {{ $value | humanizeDuration }} behind"
+          fix: "`milonga archive status` has the reason; check the store"
       - alert: MilongaRetentionBlocked
         expr: max(milonga_retention_blocked) > 0
         for: 30m

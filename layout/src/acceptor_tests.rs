@@ -49,6 +49,7 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

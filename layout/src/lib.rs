@@ -5,6 +5,7 @@
 //! layout is chosen by the proposers; the wire crate checks its form.
 
 mod acceptor;
+mod archiver_link;
 mod config;
 mod lease;
 mod probe;
@@ -16,6 +17,7 @@ mod store;
 mod stream_names;
 
 pub use acceptor::{Acceptor, AcceptorStep, DurableChange, InvalidHistory, LAYOUT_BYTES_MAX, Vote};
+pub use archiver_link::ArchiverLink;
 pub use config::{LayoutConfig, LayoutSettings};
 pub use progress::ProgressTable;
 pub use reports::{GrantsQuestion, ReceivedReport, ReportList};

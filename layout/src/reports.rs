@@ -12,6 +12,8 @@ use milonga_wire::limits::{SPANS_MAX, TEXT_BYTES_MAX};
 use milonga_wire::{Divergence, HealthReport, Refusal, ServerName, Span, StreamAccess, StreamId};
 use tokio::sync::{Notify, mpsc};
 
+use crate::archiver_link::ArchiverLink;
+
 /// A report and its sender.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReceivedReport {
@@ -43,6 +45,7 @@ pub struct ReportList {
     slow_appends: Notify,
     questions: Mutex<Option<mpsc::Sender<GrantsQuestion>>>,
     divergence: Mutex<Option<Divergence>>,
+    archiver: ArchiverLink,
 }
 
 impl ReportList {
@@ -55,6 +58,7 @@ impl ReportList {
             slow_appends: Notify::new(),
             questions: Mutex::default(),
             divergence: Mutex::default(),
+            archiver: ArchiverLink::default(),
         }
     }
 
@@ -131,6 +135,11 @@ impl ReportList {
 
     pub(crate) fn divergence(&self) -> Option<Divergence> {
         self.divergence.lock().clone()
+    }
+
+    /// The link to the archiver that runs beside the caretaker.
+    pub fn archiver(&self) -> &ArchiverLink {
+        &self.archiver
     }
 
     /// Number of reports.

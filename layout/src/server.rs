@@ -143,8 +143,10 @@ impl LayoutService {
 
         let metrics = LayoutMetrics::new(&config.name);
         metrics.set_term(&acceptor);
+        let reports = Arc::new(ReportList::new(config.reports_max));
         if let Some(newest) = acceptor.newest() {
             host.net.require_level(newest.layout.level);
+            reports.archiver().follow(&newest.layout);
         }
         let newest = acceptor.newest().map(|newest| newest.layout.term);
         tracing::info!(name = %config.name, %identity, ?newest, "layout server started");
@@ -177,7 +179,7 @@ impl LayoutService {
             stream_names: Mutex::new(found.stream_names),
             name_quotas: Mutex::default(),
             unsaved_names,
-            reports: Arc::new(ReportList::new(config.reports_max)),
+            reports,
             prober: Arc::new(SuspectProber::new(host, cluster, config)),
             metrics,
             disk,
@@ -362,6 +364,10 @@ impl LayoutService {
                 is_set_aside: self.is_set_aside(),
                 divergence: self.reports.divergence(),
             }),
+            LayoutRequest::Archiver(request) => {
+                let status = self.reports.archiver().answer(request, self.clock.now());
+                LayoutReply::Archiver(status.map(Box::new))
+            }
             LayoutRequest::Newest => self.state.lock().acceptor.newest_reply(),
             LayoutRequest::At => self.state.lock().acceptor.at(term),
             LayoutRequest::Confirm => {
@@ -527,6 +533,9 @@ impl LayoutService {
 
             state.acceptor.apply(change);
             *self.last_decided.lock() = state.acceptor.newest().cloned();
+            if let Some(newest) = state.acceptor.newest() {
+                self.reports.archiver().follow(&newest.layout);
+            }
             self.metrics.set_term(&state.acceptor);
         }
         Ok(reply)
@@ -634,6 +643,7 @@ impl LayoutService {
             LayoutRequest::Report(_)
             | LayoutRequest::Progress { .. }
             | LayoutRequest::Findings
+            | LayoutRequest::Archiver(_)
             | LayoutRequest::NameStreams { .. }
             | LayoutRequest::StreamNames { .. }
             | LayoutRequest::Grants { .. } => DiskUse::None,

@@ -73,6 +73,7 @@ fn serving() -> PositionCounter {
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -6,10 +6,12 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use milonga_admin::archive::ArchiveError;
 use milonga_admin::backup::{BackupError, OfflineBackupError, OpenBackupError, StoreError};
 use milonga_admin::mirror::PromotionError;
 use milonga_admin::restore::RestoreBackupError;
 use milonga_admin::stopped_cluster::StoppedClusterError;
+use milonga_client::control::archive::ArchiveChangeError;
 use milonga_client::control::caretaking::{ReappendError, ResetError};
 use milonga_client::control::membership::MembershipError;
 use milonga_client::control::transfer::{MirrorError, RestoreError};
@@ -383,6 +385,14 @@ convert! {
     }
     TrustError wraps Unavailable | Change {
         Conflict: LevelTooLow | Refused,
+    }
+    ArchiveChangeError wraps Unavailable | Change {
+        Conflict: LevelTooLow | Occupied,
+    }
+    ArchiveError wraps Change | Unavailable {
+        Failed: Unusable,
+        Unavailable: Stalled | Unverified,
+        NotFound: Disabled,
     }
     InitError wraps Server {
         Failed: WrongKind | Invalid | BadSpread,

@@ -8,6 +8,7 @@
 
 mod admin;
 mod advice;
+mod archive;
 mod backup;
 mod certificates;
 mod commands;

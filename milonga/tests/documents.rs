@@ -115,6 +115,11 @@ fn operations() {
 }
 
 #[test]
+fn the_archive() {
+    run("docs/archive.md", None, "milonga dev");
+}
+
+#[test]
 fn backups() {
     run("docs/backups.md", None, "milonga dev");
 }

@@ -12,11 +12,13 @@ use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
 use milonga_sequencer::{Sequencer, SequencerConfig};
 use milonga_wire::{Address, Caller, CaretakerStatus, ServerName};
+use tokio::sync::oneshot;
 
+use crate::archiver::ArchiverSupervisor;
 use crate::config::CaretakerPlan;
 use crate::described::DescribedService;
 use crate::error::NodeError;
-use crate::platform::{Platform, RunningCaretaker};
+use crate::platform::{CaretakerFactory, Platform, RunningCaretaker};
 
 /// The parts that all servers of a node are made from.
 #[derive(Clone)]
@@ -131,10 +133,10 @@ impl Assembly {
 }
 
 impl LayoutServer {
-    /// Starts the caretaker beside it, unless that runs.
+    /// Starts the caretaker and the archiver beside it, unless those run.
     pub(crate) fn start_caretaker(
         &self,
-        platform: &dyn Platform,
+        assembly: &Assembly,
         plan: CaretakerPlan,
     ) -> Result<(), NodeError> {
         let mut running = self.caretaker.lock();
@@ -142,30 +144,48 @@ impl LayoutServer {
             return Ok(());
         }
 
+        let archiver = ArchiverSupervisor {
+            server: self.name.clone(),
+            reports: self.service.reports(),
+            seeds: plan.layout.clone(),
+        };
+        let caretaker = assembly.platform.start_caretaker(self.factory(plan))?;
+
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (platform, clock) = (Arc::clone(&assembly.platform), assembly.host.clock.clone());
+        assembly.host.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stopped => {}
+                () = archiver.run(&*platform, &clock) => {}
+            }
+        });
+        *running = Some(Box::pin(async move {
+            drop(stop);
+            caretaker.await;
+        }));
+        Ok(())
+    }
+
+    fn factory(&self, plan: CaretakerPlan) -> CaretakerFactory {
         let name = self.name.clone();
         let reports = self.service.reports();
         let status = self.caretaker_status.clone();
         let server = Arc::downgrade(&self.service);
-        *running = Some(
-            platform.start_caretaker(Box::new(move |host, caller, credentials| {
-                // The layout server of a machine reports the same certificate already.
-                let credentials = credentials.filter(|_| !name.is_on(&caller.name));
-                let options = Options::default()
-                    .with_reconfigure(false)
-                    .with_return_after(plan.return_after);
-                let log = Log::new(host, caller, plan.layout, options);
-                Caretaker::new(
-                    &log,
-                    reports,
-                    CaretakerHealth {
-                        status,
-                        server,
-                        credentials,
-                    },
-                )
-            }))?,
-        );
-        Ok(())
+        Box::new(move |host, caller, credentials| {
+            // The layout server of a machine reports the same certificate already.
+            let credentials = credentials.filter(|_| !name.is_on(&caller.name));
+            let options = Options::default()
+                .with_reconfigure(false)
+                .with_return_after(plan.return_after);
+            let log = Log::new(host, caller, plan.layout, options);
+            let health = CaretakerHealth {
+                status,
+                server,
+                credentials,
+            };
+            Caretaker::new(&log, reports, health)
+        })
     }
 
     pub(crate) async fn stop_caretaker(&self) {

@@ -10,6 +10,7 @@
 //! This crate opens no socket or file, starts no thread and catches no signal. It is meant for the
 //! `milonga` program and its tests, and may change in any release.
 
+mod archiver;
 mod assembly;
 mod budget;
 mod config;
@@ -31,5 +32,8 @@ pub use front_end::{
 };
 pub use machine::token::{InvalidToken, JoinToken};
 pub use node::{Ending, Node};
-pub use platform::{CaretakerFactory, MachineFiles, MachineTrust, Platform, RunningCaretaker};
+pub use platform::{
+    ArchiverFactory, CaretakerFactory, MachineFiles, MachineTrust, Platform, RunningArchiver,
+    RunningCaretaker,
+};
 pub use readiness::{READY_TIMEOUT, check_front_end};

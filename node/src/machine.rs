@@ -37,7 +37,6 @@ use crate::budget::FrontendBudget;
 use crate::config::{CaretakerPlan, MachineConfig};
 use crate::error::NodeError;
 use crate::front_end::SupervisedFrontend;
-use crate::platform::Platform;
 use crate::readiness::check_front_end;
 
 /// Pause between two polls of the cluster until the machine is ready.
@@ -59,7 +58,6 @@ const HAND_OVER_DEADLINE: Duration = Duration::from_secs(15);
 
 pub(crate) struct Machine {
     config: MachineConfig,
-    platform: Arc<dyn Platform>,
     /// A client that changes nothing by itself.
     log: Log,
     servers: Arc<MachineServers>,
@@ -99,7 +97,6 @@ impl Machine {
                 .budget_beside_servers(config.front_ends.len()),
             port: service.port(&*assembly.platform)?,
             config,
-            platform: Arc::clone(&assembly.platform),
             log,
             servers,
             service,
@@ -316,7 +313,7 @@ impl Machine {
                 layout: vec![address.clone()],
                 return_after: self.config.return_after,
             };
-            server.start_caretaker(&*self.platform, plan)?;
+            server.start_caretaker(&self.servers.assembly, plan)?;
         } else {
             server.stop_caretaker().await;
         }

@@ -68,7 +68,7 @@ impl Node {
             Roles::Layout(config, caretaker) => {
                 let server = assembly.start_layout(&config)?;
                 if let Some(plan) = caretaker {
-                    server.start_caretaker(&*assembly.platform, plan)?;
+                    server.start_caretaker(&assembly, plan)?;
                 }
                 single(AnyServer::Layout(server), vec![])
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use milonga_admin::archive::{Archiver, StoreOpener};
 use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
 use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
@@ -20,6 +21,12 @@ pub type CaretakerFactory = Box<
 
 /// Stops a caretaker, and waits for its end. A drop stops it without waiting.
 pub type RunningCaretaker = BoxFuture<'static, ()>;
+
+/// Makes an archiver on the host, and with the certificate and the stores, of the platform.
+pub type ArchiverFactory = Box<dyn FnOnce(Host, Caller, StoreOpener) -> Archiver + Send>;
+
+/// Stops an archiver when it is dropped. Nothing waits for that: it may be stuck in a folder.
+pub type RunningArchiver = Box<dyn Send>;
 
 /// The disks and threads of a node.
 pub trait Platform: Send + Sync + 'static {
@@ -60,6 +67,13 @@ pub trait Platform: Send + Sync + 'static {
     /// If it has no usable certificate, socket or thread.
     fn start_caretaker(&self, factory: CaretakerFactory)
     -> Result<RunningCaretaker, PlatformError>;
+
+    /// Runs an archiver on a host of its own, with the caretaker's certificate. Compression and a
+    /// slow folder would hold up the caretaker.
+    ///
+    /// # Errors
+    /// As for [`Platform::start_caretaker`].
+    fn start_archiver(&self, factory: ArchiverFactory) -> Result<RunningArchiver, PlatformError>;
 }
 
 /// The directory of a machine, apart from the files of its servers.

@@ -10,8 +10,9 @@ use milonga_host::{
 };
 use milonga_logunit::{UnitConfig, UnitSettings};
 use milonga_node::{
-    CaretakerFactory, Ending, Frontend, FrontendFailure, FrontendFault, FrontendRun, Node,
-    Platform, PlatformError, ProcessLimits, Roles, RunningCaretaker, SupervisedFrontend,
+    ArchiverFactory, CaretakerFactory, Ending, Frontend, FrontendFailure, FrontendFault,
+    FrontendRun, Node, Platform, PlatformError, ProcessLimits, Roles, RunningArchiver,
+    RunningCaretaker, SupervisedFrontend,
 };
 use milonga_wire::FrontendDescription;
 use milonga_wire::{Role, ServerName};
@@ -49,6 +50,10 @@ impl Platform for OneDisk {
 
     fn start_caretaker(&self, _: CaretakerFactory) -> Result<RunningCaretaker, PlatformError> {
         Err("a log unit has no caretaker".into())
+    }
+
+    fn start_archiver(&self, _: ArchiverFactory) -> Result<RunningArchiver, PlatformError> {
+        Err("a log unit has no archiver".into())
     }
 }
 

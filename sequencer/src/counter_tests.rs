@@ -62,6 +62,7 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -14,84 +14,17 @@ import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from confluent_kafka import TopicPartition
-from harness import payload, wait_until
-from harness.cluster import Cluster, free_port, is_open, open_url, spawn
-from harness.etcd import Etcd
-from harness.kafka import FOREVER, TIMEOUT_SECONDS, Kafka, flush
+from harness import wait_until
+from harness.backups import SECRET, Load, Process, SeaweedFs, expect
+from harness.cluster import Cluster, free_port, open_url
+from harness.kafka import TIMEOUT_SECONDS
 
 PROGRAM, TOOLS = sys.argv[1], Path(sys.argv[2])
 BACKUP = "s3://backups/of/milonga"
-SECRET = "not-for-messages"
-# More than one record of the log can name, so that a restore can end in the middle of a commit.
-PARTITIONS = 70
-
-
-class Process:
-    """Runs within a `with` block, and can be started again."""
-
-    def __init__(self, log, command, port):
-        self.log, self.command, self.port = log, command, port
-
-    def __enter__(self):
-        self.start()
-        return self
-
-    def __exit__(self, _kind, error, _trace):
-        self.process.kill()
-        self.process.wait()
-        if error:
-            print(f"{self.log.name}:\n{self.log.read_text()[-1500:]}", file=sys.stderr)
-
-    def start(self):
-        with open(self.log, "a") as log:
-            self.process = spawn(self.command, stdout=log, stderr=log, cwd=self.log.parent)
-        wait_until(lambda: self.check_alive() or is_open(self.port), 120, self.log.name)
-
-    def check_alive(self):
-        assert self.process.poll() is None, f"{self.log.name} ended by itself: {self.log.read_text()[-1500:]}"
-
-    def kill(self):
-        self.check_alive()
-        self.process.kill()
-        self.process.wait()
-
-
-class SeaweedFs(Process):
-    def __init__(self, home):
-        rights = {"writer": ["Admin", "Read", "List", "Write"], "reader": ["Read", "List"]}
-        users = [
-            {"name": name, "credentials": [{"accessKey": name, "secretKey": SECRET}], "actions": actions}
-            for name, actions in rights.items()
-        ]
-        (home / "users.json").write_text(json.dumps({"identities": users}))
-        parts = ["master", "volume", "filer", "s3"]
-        ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ["", ".grpc"]}
-        command = [
-            TOOLS / "weed",
-            "server",
-            "-dir=.",
-            "-ip=127.0.0.1",
-            "-ip.bind=127.0.0.1",
-            "-s3",
-            "-s3.port.iceberg=0",
-        ]
-        command += ["-s3.config=users.json", "-master.volumeSizeLimitMB=64", "-volume.max=100", "-master.raftHashicorp"]
-        super().__init__(
-            home / "weed.log", command + [f"-{name}={port}" for name, port in ports.items()], ports["s3.port"]
-        )
-        self.url = f"http://127.0.0.1:{self.port}"
-
-    def request(self, method, path, body=b""):
-        command = ["curl", "--silent", "--fail", "--max-time", "60", "--aws-sigv4", "aws:amz:us-east-1:s3"]
-        command += ["--user", f"writer:{SECRET}", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
-        command += ["--header", "Content-Type: application/octet-stream", "--data-binary", "@-"]
-        return subprocess.check_output([*command, "--request", method, f"{self.url}/{path}"], input=body)
 
 
 class Follower(Process):
@@ -109,64 +42,6 @@ class Follower(Process):
     def catch_up(self):
         end = int(self.cluster.run("log", "end"))
         wait_until(lambda: self.metric("end_position") >= end, 180, "the backup")
-
-
-class Load:
-    """Step N writes two keys, and then commits a record in each partition together with a group's offset."""
-
-    def __init__(self, cluster):
-        self.etcd = Etcd(*cluster.serving("etcd")).wait_until_ready()
-        self.kafka = Kafka(*cluster.serving("kafka"))
-        self.consumer = self.kafka.consumer({"group.id": "billing"})
-        # The times before and after each step.
-        self.steps, self.stopping = [], threading.Event()
-
-    def run(self):
-        self.kafka.create("orders", PARTITIONS, FOREVER)
-        self.etcd.put({b"leased": b"yes"}, self.etcd.grant(3600))
-        producer = self.kafka.transactional_producer("shop", {"transaction.timeout.ms": 900_000})
-        while not self.stopping.is_set():
-            began = time.time()
-            self.begin_step(producer, len(self.steps))
-            producer.commit_transaction(TIMEOUT_SECONDS)
-            self.steps.append((began, time.time()))
-        # The cluster is lost with an open transaction.
-        self.begin_step(producer, len(self.steps))
-
-    def begin_step(self, producer, step):
-        self.etcd.put({b"step/%06d" % step: payload("key", step, 2000), b"count": b"%d" % (step + 1)})
-        producer.begin_transaction()
-        for partition in range(PARTITIONS):
-            producer.produce("orders", payload(partition, step, 500), partition=partition)
-        offsets = [TopicPartition("orders", 0, step + 1)]
-        producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata(), TIMEOUT_SECONDS)
-        flush(producer)
-
-    def check(self):
-        """Checks that keys, records and offsets are of one moment, and returns its number of whole steps."""
-        keys = [value for _, value in self.etcd.scan(b"step/")]
-        assert keys == [payload("key", step, 2000) for step in range(int(self.etcd.range(key=b"count").kvs[0].value))]
-        assert self.etcd.range(key=b"leased").kvs[0].lease
-        steps = self.consumer.committed([TopicPartition("orders", 0)], TIMEOUT_SECONDS)[0].offset
-        assert len(keys) - steps in (0, 1), f"{len(keys)} keys, but the offset {steps}"
-        # A transaction that was decided at that moment may still be getting its markers.
-        wait_until(lambda: self.has_records(steps), 30, f"the records of {steps} steps")
-        return steps
-
-    def has_records(self, steps):
-        counts = [0] * PARTITIONS
-        for record in self.kafka.read("orders", PARTITIONS):
-            partition = record.partition()
-            assert counts[partition] < steps and record.value() == payload(partition, counts[partition], 500)
-            counts[partition] += 1
-        return min(counts) == steps
-
-
-def expect(code, text, command, **variables):
-    done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=120)
-    said = done.stdout + done.stderr
-    assert done.returncode == code and text in said and SECRET not in said, (command, done.returncode, said)
-    print(said.strip())
 
 
 def check_refusals(home, cluster):
@@ -269,13 +144,7 @@ def restorable_times(steps):
 
 
 def main():
-    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
-        del os.environ[name]
-    with tempfile.TemporaryDirectory() as home, SeaweedFs(Path(home)) as store:
-        os.environ.update(AWS_ENDPOINT_URL=store.url, AWS_ACCESS_KEY_ID="writer", AWS_SECRET_ACCESS_KEY=SECRET)
-        # As in an image without root certificates.
-        os.environ.update(SSL_CERT_FILE="/dev/null", SSL_CERT_DIR=f"{home}/none")
-        store.request("PUT", "backups")
+    with tempfile.TemporaryDirectory() as home, SeaweedFs(TOOLS, Path(home)) as store:
         with Cluster(PROGRAM, machines=1, etcd=1, kafka=1) as cluster:
             check_refusals(Path(home), cluster)
             cluster.run("log", "append", "a record to damage " * 10)

@@ -71,7 +71,8 @@ def start(cluster, name, command):
 
 
 def start_copies(cluster, mirror):
-    """Starts a mirror and a continuous backup, and returns the addresses of their metrics."""
+    """Starts a mirror and a continuous backup, and returns the addresses of their metrics. Enables the archive."""
+    cluster.run("archive", "enable", cluster.home / "archive")
     addresses = []
     for name, *arguments in ("mirror", "--to", mirror.cluster_file()), ("backup", cluster.home / "backup", "--follow"):
         port = free_port()

@@ -245,7 +245,7 @@ const PURE: [&str; 3] = [
 ];
 
 /// Code that runs on simulated machines as well as on real ones.
-const SIMULATED: [&str; 12] = [
+const SIMULATED: [&str; 14] = [
     "node/src/",
     "wire/src/",
     "sequencer/src/",
@@ -253,6 +253,8 @@ const SIMULATED: [&str; 12] = [
     "layout/src/",
     "client/src/",
     "objects/src/",
+    "admin/src/archive.rs",
+    "admin/src/archive/",
     "admin/src/caretaker.rs",
     "admin/src/caretaker/",
     "admin/src/probe.rs",

@@ -238,6 +238,14 @@ fn a_backup_that_trims_overtake_restores_all_live_records_and_objects() {
     }
 }
 
+/// BACKUP-1, BACKUP-5, ARCHIVE-2; I21 to I23.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn two_archivers_that_die_at_any_step_leave_an_archive_that_restores() {
+    let events = ["archiver killed", "archive verified", "archive with a gap"];
+    hold_and_meet("archived_streams", 5, &events);
+}
+
 /// P12; I1 to I14, I21.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

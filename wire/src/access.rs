@@ -3,9 +3,9 @@
 //! Pure. The transport has verified the caller's certificate; this module says what it permits.
 
 use crate::{
-    ClusterId, FillRequest, HealthReport, Identity, Incarnation, KeyDigest, LayoutRequest,
-    MachineRequest, Refusal, Request, RequestHead, Role, SequencerRequest, ServerKind, ServerName,
-    UnitRequest, WriteKind,
+    ArchiverRequest, ClusterId, FillRequest, HealthReport, Identity, Incarnation, KeyDigest,
+    LayoutRequest, MachineRequest, Refusal, Request, RequestHead, Role, SequencerRequest,
+    ServerKind, ServerName, UnitRequest, WriteKind,
 };
 
 /// Client or server that a certificate names.
@@ -137,6 +137,7 @@ impl RequiredRole {
                 | LayoutRequest::Confirm
                 | LayoutRequest::Progress { .. }
                 | LayoutRequest::Findings
+                | LayoutRequest::Archiver(ArchiverRequest::Status)
                 | LayoutRequest::StreamNames { .. } => Self::Anyone,
                 LayoutRequest::NameStreams { .. } => Self::AtLeast(Role::Writer),
                 LayoutRequest::Report(
@@ -150,6 +151,8 @@ impl RequiredRole {
                 | LayoutRequest::ProbeSuspect { .. } => Self::AtLeast(Role::Control),
                 LayoutRequest::Lease { .. } => Self::AtLeastOrServer(Role::Control),
                 LayoutRequest::Grants { .. } => Self::Server,
+                LayoutRequest::Archiver(ArchiverRequest::CopyNow) => Self::AtLeast(Role::Trusted),
+                LayoutRequest::Archiver(ArchiverRequest::Verify(_)) => Self::AtLeast(Role::Admin),
                 LayoutRequest::Genesis { .. } => Self::AdminOrMachine,
             },
             Request::Machine(request) => match request {
@@ -472,6 +475,7 @@ mod tests {
                     | L::Confirm
                     | L::Progress { .. }
                     | L::StreamNames { .. }
+                    | L::Archiver(ArchiverRequest::Status)
                     | L::Report(HealthReport::Holes { .. }),
                 ) => [true; 3],
                 Request::Unit(U::StreamPositions { .. })

@@ -21,8 +21,9 @@ use crate::limits::{
     TEXT_BYTES_MAX, WINDOW_POSITIONS,
 };
 use crate::{
-    Address, ClusterId, ContentDigest, Ejection, FeatureLevel, Identity, Incarnation, InvalidName,
-    MachineEntry, MachineTable, Position, ServerName, Span, Spread, Stripes, Term, TrustRecord,
+    Address, ArchiveSettings, ClusterId, ContentDigest, Ejection, FeatureLevel, Identity,
+    Incarnation, InvalidName, MachineEntry, MachineTable, Position, ServerName, Span, Spread,
+    Stripes, Term, TrustRecord,
 };
 
 /// Server, as listed in a layout.
@@ -311,6 +312,8 @@ pub struct Layout {
     pub ejections: Vec<Ejection>,
     /// The certificates that the cluster accepts. Empty below [`FeatureLevel::TRUST_RECORD`].
     pub trust: Arc<TrustRecord>,
+    /// The backup that the cluster keeps by itself. None below [`FeatureLevel::ARCHIVE`].
+    pub archive: Option<ArchiveSettings>,
 }
 
 /// Reason why a layout is not valid.
@@ -494,6 +497,9 @@ impl Layout {
         }
         if self.ejections.len() > EJECTIONS_MAX {
             return Err(wrong(format!("more than {EJECTIONS_MAX} ejections")));
+        }
+        if (self.archive.iter()).any(|it| it.url.len() > crate::limits::TEXT_BYTES_MAX) {
+            return Err(wrong("the URL of the archive is too long".to_owned()));
         }
         let trust = self.trust.validate();
         trust.map_err(|invalid| wrong(invalid.to_string()))?;
@@ -762,6 +768,7 @@ pub(crate) mod tests {
             incomplete_below: vec![],
             ejections: vec![],
             trust: Arc::default(),
+            archive: None,
             machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

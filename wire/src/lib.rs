@@ -10,6 +10,7 @@
 //!   every frame starts with [`FORMAT_VERSION`].
 
 mod access;
+mod archive;
 mod codec;
 mod description;
 mod digest;
@@ -35,6 +36,10 @@ mod versioned;
 mod voucher;
 
 pub use access::{Caller, RequiredRole, admit};
+pub use archive::{
+    ArchiveProgress, ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState,
+    ArchiverStatus,
+};
 pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame};
 pub use description::{
     CaretakerStatus, ServerDescription, ServerKind, ServerState, SpaceClass, TokenRequests,

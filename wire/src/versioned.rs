@@ -11,10 +11,10 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
-    CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest, Ejection,
-    FeatureLevel, Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position, Segment,
-    ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, SpaceClass, Span, Spread,
-    Term, TokenRequests, TrustRecord,
+    ArchiveSettings, CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest,
+    Ejection, FeatureLevel, Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position,
+    Segment, ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, SpaceClass, Span,
+    Spread, Term, TokenRequests, TrustRecord,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -95,6 +95,7 @@ enum VersionedLayout {
         incomplete_below: Vec<(Identity, Position)>,
         ejections: Vec<Ejection>,
         trust: Arc<TrustRecord>,
+        archive: Option<ArchiveSettings>,
     },
 }
 
@@ -126,6 +127,8 @@ struct LayoutV1 {
     ejections: Vec<Ejection>,
     #[serde(skip)]
     trust: Arc<TrustRecord>,
+    #[serde(skip)]
+    archive: Option<ArchiveSettings>,
 }
 
 impl From<Layout> for VersionedLayout {
@@ -138,6 +141,7 @@ impl From<Layout> for VersionedLayout {
                 incomplete_below: layout.incomplete_below.clone(),
                 ejections: layout.ejections.clone(),
                 trust: Arc::clone(&layout.trust),
+                archive: layout.archive.clone(),
                 layout,
             },
         }
@@ -155,12 +159,14 @@ impl From<VersionedLayout> for Layout {
                 incomplete_below,
                 ejections,
                 trust,
+                archive,
             } => Self {
                 level,
                 previous,
                 incomplete_below,
                 ejections,
                 trust,
+                archive,
                 ..layout
             },
         }

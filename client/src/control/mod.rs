@@ -15,6 +15,7 @@
 //! - `request/` turns the requests of admins into changes.
 //! - `copy/` moves records: healing, repair, restores and mirrors.
 //! - `machines/` places the servers of a cluster that consists of machines.
+//! - `archive.rs` changes the settings of the archive, and asks its archivers.
 //! - `trust.rs` changes the record of the certificates that the cluster accepts.
 //! - `forget.rs` drops the trim points of deleted streams, once no copy can bring a record back.
 //!
@@ -22,6 +23,7 @@
 //!
 //! Sources: CORFU (NSDI '12), "Mapping in CORFU"; Lamport, *Paxos Made Simple*.
 
+pub mod archive;
 mod change;
 mod copy;
 mod forget;

@@ -37,6 +37,13 @@ outside:
 # "--console=0.0.0.0:9750" adds the console, which `kubectl port-forward` reaches.
 flags: []
 
+# For `milonga archive enable s3://BUCKET/PREFIX`: see docs/archive.md.
+archive:
+  # A Secret whose entries become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and so on.
+  secretName: ""
+  # A Secret whose entry `key` has the key for `--encrypt`.
+  keySecretName: ""
+
 # The Secret from deploy/helm/secret.sh. Empty for RELEASE-certs.
 secretName: ""
 

@@ -115,6 +115,7 @@ fn decided(term: Term) -> DecidedLayout {
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -18,7 +18,10 @@ const MILONGA: &CommandGroups = &[
         ],
     ),
     ("Serve other clients", &["etcd", "kafka", "http", "user"]),
-    ("Run a cluster", &["start", "node", "cluster", "certs"]),
+    (
+        "Run a cluster",
+        &["start", "node", "cluster", "archive", "certs"],
+    ),
     (
         "Run single servers",
         &["layout", "sequencer", "logunit", "retain"],

@@ -1,5 +1,6 @@
 //! The command line: its commands, global flags and logging. One file per group of commands.
 
+mod archive;
 mod arguments;
 mod backup;
 mod bench;
@@ -200,6 +201,14 @@ enum Command {
   milonga cluster layouts -o json"
     )]
     Cluster(cluster::ClusterCommand),
+    /// Keeps a backup in S3 or a shared folder up to date.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga archive enable s3://backups/milonga
+  milonga archive status"
+    )]
+    Archive(archive::ArchiveCommand),
     /// Appends to and reads the log.
     #[command(
         subcommand,
@@ -371,6 +380,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Logunit(server) => server.run(ServerRole::LogUnit),
         Command::Certs(certs) => certs.run(&context),
         Command::Cluster(cluster) => block_on(&context, cluster.run(&context)),
+        Command::Archive(archive) => block_on(&context, Box::pin(archive.run(&context))),
         Command::User(user) => block_on(&context, user.run(&context)),
         Command::Log(log) => block_on(&context, log.run(&context)),
         Command::Stream(stream) => block_on(&context, stream.run(&context)),

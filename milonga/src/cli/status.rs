@@ -139,6 +139,10 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
         line(&format!("declared lost: {}", lost.join(", ")))?;
     }
 
+    if let Some(archive) = &status.archive {
+        line(&super::archive::summary(archive))?;
+    }
+
     for front_end in front_ends {
         let protocol = &front_end.protocol;
         let address = &front_end.address;

@@ -14,6 +14,7 @@ use milonga_objects::{Objects, RetentionPolicy};
 use milonga_store::topics::namespace_admin;
 use milonga_wire::{Position, StreamId};
 
+use super::archive::save_before_deletion;
 use super::arguments::{StreamArgument, parse_position};
 use super::context::CommandContext;
 use super::log::{deleted_records, parse_age};
@@ -103,6 +104,7 @@ impl StreamCommand {
             Self::Retention(arguments) => arguments.run(context, &policy, &streams).await,
             Self::Trim { stream, position } => {
                 let found = existing(&streams, &stream)?;
+                Box::pin(save_before_deletion(context)).await?;
                 let trimmed = policy.trim_stream(found.stream, Position(position)).await;
                 let trimmed = trimmed.map_err(|error| with_advice(error, &found))?;
                 let shown = printed! { name: &found.name, stream: found.stream, trimmed };
@@ -123,6 +125,8 @@ async fn delete(
 ) -> Outcome {
     let found = find(streams, asked)?;
     let bytes = found.map_or(0, |it| it.bytes);
+    Box::pin(save_before_deletion(context)).await?;
+
     if let Some(name) = topic_path(found, asked)?
         && Box::pin(namespace_admin::delete_topic(policy.objects(), &name)).await?
     {

@@ -1,14 +1,19 @@
 //! The real disks and threads of a node, and its audit log.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use milonga_admin::backup::{SharedStore, StoreError};
+use milonga_buckets::BackupLocation;
 use milonga_frontend_server::login::Auditor;
 use milonga_host::fs::FsDisk;
 use milonga_host::{
     Clock, CredentialFiles, Credentials, Disk, DiskThreads, InlineJobs, Service, Tasks,
 };
-use milonga_node::{CaretakerFactory, Platform, PlatformError, ProcessLimits, RunningCaretaker};
+use milonga_node::{
+    ArchiverFactory, CaretakerFactory, Platform, PlatformError, ProcessLimits, RunningArchiver,
+    RunningCaretaker,
+};
 use milonga_wire::ServerName;
 
 use super::audit::AuditedService;
@@ -16,7 +21,7 @@ use super::client_audit::ClientAudit;
 use super::client_thread::ClientThread;
 use super::endpoint::Endpoint;
 use super::limits::read_limits;
-use crate::failure::Failure;
+use crate::failure::{Failure, Outcome};
 
 /// The files and threads that the settings of a node give it.
 #[derive(Default)]
@@ -110,17 +115,61 @@ impl Platform for ProcessPlatform {
         &self,
         factory: CaretakerFactory,
     ) -> Result<RunningCaretaker, PlatformError> {
-        let files = self.resources.caretaker.clone();
-        let files = files.ok_or("the caretaker has no certificate")?;
-        let trust = self.credentials.trust();
-
+        let open = self.caretaker_endpoint()?;
         let thread = ClientThread::start("caretaker", move || {
-            let endpoint = Endpoint::open(&files, None)?;
-            endpoint.credentials.share_trust(trust);
-            endpoint.reload_certificates(files);
+            let endpoint = open()?;
             let caretaker = factory(endpoint.host, endpoint.caller, Some(endpoint.credentials))?;
             Ok((endpoint.transport, caretaker.run()))
         })?;
         Ok(Box::pin(thread.stop()))
+    }
+
+    fn start_archiver(&self, factory: ArchiverFactory) -> Result<RunningArchiver, PlatformError> {
+        let open = self.caretaker_endpoint()?;
+        let own = match &self.resources.directories {
+            ServerDirectories::None => None,
+            ServerDirectories::One(path) | ServerDirectories::Below(path) => {
+                path.canonicalize().ok()
+            }
+        };
+        let open_store = Arc::new(move |url: &str| open_archive(url, own.as_deref()));
+
+        let thread = ClientThread::start("archiver", move || {
+            let endpoint = open()?;
+            let archiver = factory(endpoint.host, endpoint.caller, open_store);
+            Ok((endpoint.transport, archiver.run()))
+        })?;
+        Ok(Box::new(thread))
+    }
+}
+
+/// Opens the place of the archive, unless that lies in the server's `own` directory.
+fn open_archive(url: &str, own: Option<&Path>) -> Result<SharedStore, StoreError> {
+    let location = BackupLocation::from_absolute_url(url)?;
+    if let BackupLocation::Folder(path) = &location
+        && let Some(existing) = path.ancestors().find_map(|it| it.canonicalize().ok())
+        && own.is_some_and(|own| existing.starts_with(own))
+    {
+        let why = "the folder lies in the server's own directory, and would be lost with it; use another disk";
+        return Err(StoreError::Refused(why.to_owned()));
+    }
+    location.open()
+}
+
+impl ProcessPlatform {
+    /// Opens a client with the caretaker's certificate, on the thread that calls the result.
+    fn caretaker_endpoint(
+        &self,
+    ) -> Result<impl FnOnce() -> Outcome<Endpoint> + Send + use<>, PlatformError> {
+        let files = self.resources.caretaker.clone();
+        let files = files.ok_or("the caretaker has no certificate")?;
+        let trust = self.credentials.trust();
+
+        Ok(move || {
+            let endpoint = Endpoint::open(&files, None)?;
+            endpoint.credentials.share_trust(trust);
+            endpoint.reload_certificates(files);
+            Ok(endpoint)
+        })
     }
 }

@@ -6,6 +6,7 @@
 //! disk                writes and syncs of one log unit              the process ends
 //! disk-reads          its reads that are large or not cached        the process ends
 //! caretaker           checks, healing, snapshots, retention         its work begins again
+//! archiver            copies to the archive, while there is one     its work begins again
 //! etcd, kafka, …      one front end; `threads` gives it more        the front end starts again
 //! audit               the audit log of servers, or of a front end   as for those
 //! metrics             folds samples into buckets

@@ -26,7 +26,7 @@ use crate::local_calls::LocalServers;
 const LOW_SPACE_RATIO: u64 = 8;
 
 pub(super) struct MachineServers {
-    assembly: Assembly,
+    pub(super) assembly: Assembly,
     /// The settings of all units, but for the name.
     unit_config: UnitConfig,
     pub(super) layout_server: LayoutServer,

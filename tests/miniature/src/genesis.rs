@@ -106,6 +106,7 @@ impl Cluster {
             incomplete_below: vec![],
             ejections: vec![],
             trust: Arc::default(),
+            archive: None,
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),

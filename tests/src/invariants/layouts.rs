@@ -138,6 +138,7 @@ mod tests {
             incomplete_below: vec![],
             ejections: vec![],
             trust: std::sync::Arc::default(),
+            archive: None,
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -17,9 +17,11 @@ use milonga_admin::restore::PendingRestore;
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamTrim, Unavailable,
 };
+use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::Role;
 
+use super::archivers;
 use super::audit::audit;
 use super::churn::add_churn;
 use super::cluster::{Cluster, Shape, log};
@@ -37,6 +39,15 @@ const QUIET: Duration = Duration::from_secs(130);
 
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
+    play_either(world, profile, false)
+}
+
+/// Runs it with two archivers in place of the commands.
+pub fn play_with_archivers(world: World, profile: Profile) -> BoxFuture<'static, ()> {
+    play_either(world, profile, true)
+}
+
+fn play_either(world: World, profile: Profile, wants_archive: bool) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let profile = Profile {
             lying: false,
@@ -44,19 +55,25 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         // With packets, all certificates are of one cluster.
         if world.level() == Level::Calls
-            && let Err(why) = run(&world, &profile).await
+            && let Err(why) = run(&world, &profile, wants_archive).await
         {
             world.violation(why);
         }
     })
 }
 
-async fn run(world: &World, profile: &Profile) -> Result<(), String> {
+async fn run(world: &World, profile: &Profile, wants_archive: bool) -> Result<(), String> {
     let random = world.random("scenario");
     let source = Cluster::start(world, profile, &Shape::draw(&random)).await?;
     let mut workload = Workload::new(world, &source.layout, random.below(4) == 0);
     workload.trims_streams = true;
     add_churn(&workload, &source);
+    let mut backups = BackupOperator::new(&workload, || ());
+    let is_archived = wants_archive && {
+        let (_, admin) = backups.connect(Role::Admin, QUIET);
+        archivers::enable(&admin, &backups.random).await?
+    };
+
     world.start_faults(profile.network.clone());
     let targets = Targets {
         servers: source.servers.clone(),
@@ -65,9 +82,12 @@ async fn run(world: &World, profile: &Profile) -> Result<(), String> {
         spared: vec![],
     };
     let nemesis = Nemesis::start(world, profile, &targets);
-    let mut backups = BackupOperator::new(&workload, || ());
-    // The checkers would not know the records of a pin.
-    backups.repeat_for(profile.busy, &[Role::Trusted]).await;
+    if is_archived {
+        backups.archive_for(profile.busy).await;
+    } else {
+        // The checkers would not know the records of a pin.
+        backups.repeat_for(profile.busy, &[Role::Trusted]).await;
+    }
     workload.stop.store(true, Ordering::Relaxed);
     nemesis.stop().await;
     world.clock().sleep(QUIET).await;
@@ -186,6 +206,40 @@ impl<K: Sync> BackupOperator<K> {
                 world.violation(format!("BACKUP-1: {why}"));
             }
         }
+    }
+
+    /// Has two archivers keep the backup until `time` has passed. Each death must leave it whole.
+    async fn archive_for(&mut self, time: Duration) {
+        let world = &self.workload.world;
+        let until = world.clock().now().plus(time);
+        let deadline = Options::default().deadline;
+
+        let finished = Mutex::new(None);
+        let repeat = async || {
+            while world.clock().now() < until {
+                let client = self.connect(Role::Control, deadline);
+                archivers::run_and_kill(world, client, self.faulty_store(), &self.random).await;
+
+                let store = self.store.client();
+                let before = finished.lock().as_ref().map(|it: &BackupSummary| it.end);
+                match backup::verify(&store, VerifyDepth::Contents, &|_, _| ()).await {
+                    Ok(found) if found.damaged.is_empty() && Some(found.summary.end) >= before => {
+                        world.count("archive verified");
+                        if found.restorable.len() > 1 {
+                            world.count("archive with a gap");
+                        }
+                        *finished.lock() = Some(found.summary);
+                    }
+                    Err(OpenBackupError::Unfinished) if before.is_none() => {}
+                    other => world.violation(format!("BACKUP-1: after {before:?}: {other:?}")),
+                }
+            }
+        };
+        tokio::join!(biased; repeat(), repeat());
+
+        // Nothing is known of the start of the last round. This scenario needs no knowledge.
+        let last = finished.lock().take();
+        self.runs.extend(last.map(|it| (it, (self.knowledge)())));
     }
 
     fn faulty_store(&self) -> SharedStore {

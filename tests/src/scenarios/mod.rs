@@ -2,6 +2,7 @@
 
 pub mod admin_changes;
 pub mod append_read_seal_crash;
+mod archivers;
 pub mod audit;
 pub mod backed_up_streams;
 pub mod bank;
@@ -50,7 +51,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 34] = [
+pub const ALL: [(&str, Scenario); 35] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -81,6 +82,7 @@ pub const ALL: [(&str, Scenario); 34] = [
     ("passed_writes", passed_writes::play),
     ("from_backup", from_backup::play),
     ("backed_up_streams", backed_up_streams::play),
+    ("archived_streams", backed_up_streams::play_with_archivers),
     ("backed_up_objects", trimmed_objects::play_with_backups),
     ("large_updates", trimmed_objects::play_with_large_updates),
     ("moved_segments", moved_segments::play),

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use milonga_host::sync::Mutex;
 use milonga_host::{Credentials, Disk, DiskThreads, Host, Random, Service, Tasks};
 use milonga_node::{
-    CaretakerFactory, Node, Platform, PlatformError, ProcessLimits, Roles, RunningCaretaker,
+    ArchiverFactory, CaretakerFactory, Node, Platform, PlatformError, ProcessLimits, Roles,
+    RunningArchiver, RunningCaretaker,
 };
 use milonga_wire::{Caller, ServerName};
 
@@ -124,6 +125,11 @@ impl Platform for SimulatedPlatform {
 
     fn credentials(&self) -> Option<Credentials> {
         None
+    }
+
+    /// Scenarios run their archivers as clients, which they can kill apart from the servers.
+    fn start_archiver(&self, _: ArchiverFactory) -> Result<RunningArchiver, PlatformError> {
+        Err("a simulated server reaches no store".into())
     }
 
     fn start_caretaker(

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::truncate;
 use crate::{
-    Address, DecidedLayout, Identity, Incarnation, Layout, Position, Rank, Role, ServerEntry,
-    ServerKind, ServerName, Span, StreamAccess, StreamId, Term,
+    Address, ArchiverRequest, ArchiverStatus, DecidedLayout, Identity, Incarnation, Layout,
+    Position, Rank, Role, ServerEntry, ServerKind, ServerName, Span, StreamAccess, StreamId, Term,
 };
 
 /// Progress of a log unit's store. A directory that comes back with less is an older state of the
@@ -167,6 +167,8 @@ pub enum LayoutRequest {
     },
     /// Asks for the server's [`Findings`].
     Findings,
+    /// Passes a request to the archiver beside the server.
+    Archiver(ArchiverRequest),
 }
 
 impl LayoutRequest {
@@ -203,6 +205,9 @@ impl LayoutRequest {
             Self::Lease { .. } => "lease the end",
             Self::SetAside { .. } => "set a history aside",
             Self::Findings => "ask for findings",
+            Self::Archiver(ArchiverRequest::Status) => "ask for the archive's status",
+            Self::Archiver(ArchiverRequest::CopyNow) => "update the archive",
+            Self::Archiver(ArchiverRequest::Verify(_)) => "verify the archive",
         }
     }
 }
@@ -302,6 +307,8 @@ pub enum LayoutReply {
     Grants(Vec<bool>),
     /// Reply to [`LayoutRequest::Findings`].
     Findings(Findings),
+    /// Reply to [`LayoutRequest::Archiver`]: none if no archiver works beside the server.
+    Archiver(Option<Box<ArchiverStatus>>),
 }
 
 impl LayoutReply {

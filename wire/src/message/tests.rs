@@ -299,6 +299,7 @@ fn to_a_layout_server() -> Vec<LayoutRequest> {
             after: String::new(),
         },
         LayoutRequest::Lease { ms: 1 },
+        LayoutRequest::Archiver(crate::ArchiverRequest::Status),
         LayoutRequest::Grants {
             user: "c".parse().unwrap(),
             access: crate::StreamAccess::Read,

@@ -92,6 +92,7 @@ fn of_term(term: u64) -> DecidedLayout {
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

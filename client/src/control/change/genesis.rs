@@ -304,6 +304,7 @@ fn first_layout(
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {

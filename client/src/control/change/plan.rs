@@ -39,9 +39,10 @@ use std::sync::Arc;
 
 use milonga_wire::limits::{EJECTIONS_MAX, REMOVED_MAX};
 use milonga_wire::{
-    Address, Chain, ClusterMode, ClusterSettings, Ejection, FeatureLevel, Identity, Incarnation,
-    Layout, LayoutOrigin, MachineState, MachineTable, Position, SealReply, Segment, ServerEntry,
-    ServerKind, ServerName, Span, Spread, Stripes, TermCause, TrustRecord, WriteMode,
+    Address, ArchiveSettings, Chain, ClusterMode, ClusterSettings, Ejection, FeatureLevel,
+    Identity, Incarnation, Layout, LayoutOrigin, MachineState, MachineTable, Position, SealReply,
+    Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes, TermCause, TrustRecord,
+    WriteMode,
 };
 
 use crate::chain::spans;
@@ -132,6 +133,8 @@ pub struct LayoutEdit {
     pub machines: Option<MachineTable>,
     /// The trust record. Set it only for the term after the one that it was made from.
     pub trust: Option<Arc<TrustRecord>>,
+    /// The archive, or its end. Set it only for the term after the one that it was made from.
+    pub archive: Option<Option<ArchiveSettings>>,
     /// The next entry of its site among the ejections.
     pub ejection: Option<Ejection>,
     /// Seconds for which a silent machine keeps its place.
@@ -351,6 +354,7 @@ pub(crate) fn next(
         lost,
         machines: next_machines(old, change, &named),
         settings: next_settings(old, change),
+        archive: change.archive.as_ref().unwrap_or(&old.archive).clone(),
         origin,
         ..old.clone()
     };

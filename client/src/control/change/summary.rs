@@ -19,6 +19,12 @@ pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
     words.extend(servers(old, new));
     words.extend(settings(old, new));
     words.extend(trust(&old.trust, &new.trust));
+    if old.archive != new.archive {
+        words.push(match &new.archive {
+            Some(archive) => format!("the archive is at {}", archive.url),
+            None => "no archive".to_owned(),
+        });
+    }
     if words.is_empty() {
         words.push("same servers".to_owned());
     }

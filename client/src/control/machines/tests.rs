@@ -51,6 +51,7 @@ impl Fleet {
             incomplete_below: vec![],
             ejections: vec![],
             trust: std::sync::Arc::default(),
+            archive: None,
             removed: vec![],
             machines: MachineTable::default(),
             settings: ClusterSettings::new(1),

@@ -45,6 +45,12 @@ volumes:
   - name: config
     configMap:
       name: {{ .Release.Name }}
+  {{- with (.Values.archive).keySecretName }}
+  - name: archive
+    secret:
+      secretName: {{ quote . }}
+      defaultMode: 0440
+  {{- end }}
 {{- end }}
 
 {{- define "milonga.container" -}}

@@ -59,6 +59,13 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             # For commands under `kubectl exec`.
             - {name: MILONGA_CLUSTER, value: /config/milonga.toml}
+            {{- if (.Values.archive).keySecretName }}
+            - {name: MILONGA_BACKUP_KEY_FILE, value: /archive/key}
+            {{- end }}
+          {{- with (.Values.archive).secretName }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: peers, containerPort: 7000, protocol: UDP}
             - {name: etcd, containerPort: 2379}
@@ -91,6 +98,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: certs, mountPath: /certs, readOnly: true}
             - {name: config, mountPath: /config, readOnly: true}
+            {{- if (.Values.archive).keySecretName }}
+            - {name: archive, mountPath: /archive, readOnly: true}
+            {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -56,13 +56,22 @@ function clusterFacts(status, backup) {
     "Log units serving": link("cluster", {}, status.term == null ? "–" : serving),
     Stored: link("streams", {}, sizes.length ? bytes(sizes.reduce((sum, size) => sum + size)) : "–"),
     "Least free space": free.length ? bytes(Math.min(...free)) : "–",
-    Backup: backup ? backupAge(backup, status) : "–",
+    Archive: status.archive ? archiveAge(status) : null,
+    Backup: status.archive && backup?.state === "unknown" ? null : backup ? backupAge(backup, status) : "–",
     Mirror: status.mirror ? "read-only" : null,
   });
 }
 
+function archiveAge({ archive: { end, lag_ms: lag, bytes: size, archivers }, end: logEnd }) {
+  const works = archivers.some(({ state }) => state === "active");
+  if (end == null) return badge(works ? "first copy" : "not begun", "warn");
+  const age = logEnd != null && end >= logEnd ? "complete" : `${millis(Math.max(lag, 1000))} old`;
+  const text = size == null ? age : `${age}, ${bytes(size)}`;
+  return works ? text : badge(text, "warn");
+}
+
 function backupAge({ state, end, age_ms: age }, status) {
-  if (state === "unknown") return element("span.hint", prose("pass `--backup`, or `--console-option backup=…`"));
+  if (state === "unknown") return element("span.hint", prose("run `milonga archive enable`, or name a backup with `--backup` or `--console-option backup=…`"));
   if (state !== "finished") return badge(state === "unreadable" ? state : "none", "warn");
   // The backup of an idle log is complete at any age.
   return status.end != null && end >= status.end ? "complete" : `${millis(Math.max(age, 1000))} old`;

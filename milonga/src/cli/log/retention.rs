@@ -18,6 +18,7 @@ use milonga_store::Store;
 use milonga_store::topics::namespace_admin;
 use milonga_wire::Position;
 
+use crate::cli::archive::save_before_deletion;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
@@ -155,6 +156,8 @@ async fn trim_after_snapshots(objects: &Objects, to: Position) -> Outcome<TrimRe
 }
 
 pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots: bool) -> Outcome {
+    Box::pin(save_before_deletion(context)).await?;
+
     if with_snapshots {
         let kept = trim_after_snapshots(&open_on_full_disks(context)?, to).await?;
         let hint = format!(
@@ -171,6 +174,8 @@ pub(super) async fn trim_by_force(
     to: Position,
     with_snapshots: bool,
 ) -> Outcome {
+    Box::pin(save_before_deletion(context)).await?;
+
     let objects = open_on_full_disks(context)?;
     let policy = RetentionPolicy::of(&objects);
     if with_snapshots {

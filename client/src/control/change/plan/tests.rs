@@ -39,6 +39,7 @@ fn old() -> Layout {
         incomplete_below: vec![],
         ejections: vec![],
         trust: std::sync::Arc::default(),
+        archive: None,
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(2),

@@ -1,0 +1,66 @@
+//! Issues of the archive. Pure.
+
+use std::time::Duration;
+
+use milonga_wire::ArchiverState;
+
+use super::issues::{ClusterIssue, issue};
+use crate::archive::ArchiveReport;
+
+/// The lag, beyond its interval, from which an archive is behind.
+const LAG_MS_MAX: u64 = 300_000;
+
+pub(super) fn find_archive_issues(report: &ArchiveReport) -> Vec<ClusterIssue> {
+    let mut issues = vec![];
+    for (names, why) in report.failures() {
+        let text = format!("cannot keep the archive at {}: {why}", report.url);
+        let fix = "check the store, and the environment and mounts of the server; it tries again by itself";
+        issues.push(issue("archive-failing", names, text, fix));
+    }
+    issues.extend(find_lag(report));
+
+    if report.irreparable_chunks > 0 {
+        issues.push(issue(
+            "archive-damaged",
+            "the archive",
+            "has lost records that the log has trimmed, so some earlier moments cannot be restored",
+            format!(
+                "check its store; `milonga inspect {}` names the chunks",
+                report.url
+            ),
+        ));
+    }
+    issues
+}
+
+fn find_lag(report: &ArchiveReport) -> Option<ClusterIssue> {
+    let Some(lag_ms) = report.lag_ms else {
+        let fix = "wait a moment; each runs beside a layout server that has a caretaker, so see their logs";
+        return Some(issue(
+            "archive-behind",
+            "the archive",
+            "has no archiver",
+            fix,
+        ));
+    };
+    if lag_ms <= report.interval_ms.saturating_add(LAG_MS_MAX) {
+        return None;
+    }
+
+    let lag = humantime::format_duration(Duration::from_secs(lag_ms / 1_000));
+    let text = match report.end {
+        Some(_) => format!("is {lag} behind the log"),
+        None => format!("has not finished its first copy in {lag}, and cannot be restored yet"),
+    };
+    let active = report.in_state(ArchiverState::Active).next();
+    let fix = match active.zip(report.copying) {
+        Some((archiver, (done, all))) => {
+            format!(
+                "wait for {}, which has copied {done} of {all} positions",
+                archiver.name
+            )
+        }
+        None => "see `milonga archive status`".to_owned(),
+    };
+    Some(issue("archive-behind", "the archive", text, fix))
+}

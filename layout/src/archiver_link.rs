@@ -1,0 +1,62 @@
+//! The link between a layout server and the archiver beside it, which runs on another thread.
+
+use std::time::Duration;
+
+use milonga_host::Moment;
+use milonga_host::sync::{Mutex, watch};
+use milonga_wire::{ArchiveSettings, ArchiverRequest, ArchiverStatus, Layout};
+use tokio::sync::Notify;
+
+/// The age from which a status counts as absent. An archiver renews its own each second, so its
+/// thread has ended by then, or is stuck in a folder that does not answer.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// Passes the settings and requests to the archiver, and its status to clients.
+#[derive(Debug, Default)]
+pub struct ArchiverLink {
+    settings: watch::Sender<Option<ArchiveSettings>>,
+    status: Mutex<Option<(Moment, ArchiverStatus)>>,
+    copy_asked: Notify,
+    verification_asked: watch::Sender<Option<u64>>,
+}
+
+impl ArchiverLink {
+    /// The archive of the newest layout that the server has learnt.
+    pub fn settings(&self) -> watch::Receiver<Option<ArchiveSettings>> {
+        self.settings.subscribe()
+    }
+
+    pub(crate) fn follow(&self, newest: &Layout) {
+        if *self.settings.borrow() != newest.archive {
+            self.settings.send_replace(newest.archive.clone());
+        }
+    }
+
+    /// Makes `status`, which is of `now`, the answer to all requests.
+    pub fn publish(&self, status: Option<ArchiverStatus>, now: Moment) {
+        *self.status.lock() = status.map(|it| (now, it));
+    }
+
+    /// Waits for an [`ArchiverRequest::CopyNow`]. One that came since the last wait counts.
+    pub async fn until_copy_asked(&self) {
+        self.copy_asked.notified().await;
+    }
+
+    /// The number in the last [`ArchiverRequest::Verify`].
+    pub fn verifications(&self) -> watch::Receiver<Option<u64>> {
+        self.verification_asked.subscribe()
+    }
+
+    pub(crate) fn answer(&self, request: ArchiverRequest, now: Moment) -> Option<ArchiverStatus> {
+        match request {
+            ArchiverRequest::Status => {}
+            ArchiverRequest::CopyNow => self.copy_asked.notify_one(),
+            ArchiverRequest::Verify(id) => _ = self.verification_asked.send_replace(Some(id)),
+        }
+
+        let (published, mut status) = self.status.lock().clone()?;
+        let age = now.since(published);
+        status.progress.lag_ms += age.as_millis() as u64;
+        (age < STATUS_AGE_MAX).then_some(status)
+    }
+}

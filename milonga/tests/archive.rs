@@ -1,0 +1,188 @@
+//! The archive in a folder, on real processes.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use runner::Process;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::releases::unpack_machine;
+use crate::support::fleet::Fleet;
+use crate::support::load::Wait;
+use crate::support::{Cluster, Ran, SMALL, golden, milonga, run};
+
+const KEY_FILE: &str = "MILONGA_BACKUP_KEY_FILE";
+
+/// The number of the machine that copies, once the archive has all records.
+fn catch_up(fleet: &Fleet, from: usize) -> usize {
+    let status = fleet.run(from, &["archive", "status", "--wait", "-o", "json"]);
+    let status = status.done().json();
+    let mut archivers = status["archivers"].as_array().unwrap().iter();
+    let active = archivers.find(|it| it["state"] == "active").unwrap();
+    let number = active["name"].as_str().unwrap().strip_prefix("node-");
+    number.unwrap().parse().unwrap()
+}
+
+fn start_with_key(fleet: &mut Fleet, number: usize, key_file: &str, flags: &[&str]) {
+    let mut command = fleet.command(number, number);
+    command.args(flags).env(KEY_FILE, key_file);
+    let log = fleet.dir(number).with_extension("log");
+    let process = Process::spawn(&mut command, &log).unwrap();
+    fleet.processes().insert(number, process);
+    fleet.await_ready(number);
+}
+
+fn has_text(folder: &Path, text: &str) -> bool {
+    fs::read_dir(folder).unwrap().any(|entry| {
+        let path = entry.unwrap().path();
+        match fs::read(&path) {
+            Ok(bytes) => bytes.windows(text.len()).any(|it| it == text.as_bytes()),
+            Err(_) => has_text(&path, text),
+        }
+    })
+}
+
+#[test]
+fn the_archive_outlasts_the_machine_that_copies_and_then_the_cluster() {
+    let mut fleet = Fleet::of(3);
+    fleet.check(1);
+    let place = fleet.path("archive");
+    fleet
+        .run(1, &["archive", "status"])
+        .refused(5, &["archive enable"]);
+
+    let own = fleet.run(1, &["archive", "enable", &fleet.path("2/archive")]);
+    own.refused(1, &["at node-2", "own directory"]);
+    fleet.run(1, &["archive", "enable", &place]).done();
+    let first = catch_up(&fleet, 1);
+    fleet.stop(first, Signal::KILL);
+    let other = first % 3 + 1;
+    fleet.run(other, &["kv", "put", "colour", "red"]).done();
+
+    assert_ne!(catch_up(&fleet, other), first);
+    let status = fleet.run(other, &["cluster", "status"]).done();
+    assert!(
+        status.out.contains(&format!("archive {place}")),
+        "{status:?}"
+    );
+    fleet.processes().clear();
+    fleet.start(4, &["--restore", &place]);
+    assert_eq!(fleet.run(4, &["kv", "get", "colour"]).done().out, "red\n");
+
+    // The copy must never write to the archive of its original.
+    fleet.run(4, &["archive", "status"]).refused(5, &[]);
+    let taken = fleet.run(4, &["archive", "enable", &place]);
+    taken.refused(1, &["at node-1", "of another cluster"]);
+    fleet.run(4, &["archive", "status"]).refused(5, &[]);
+}
+
+#[test]
+fn an_encrypted_archive_is_read_only_with_its_key() {
+    let mut fleet = Fleet::new();
+    let (place, key_file) = (fleet.path("archive"), fleet.path("key"));
+    fs::write(&key_file, format!("{}=\n", "A".repeat(43))).unwrap();
+    start_with_key(&mut fleet, 1, &key_file, &["--new-cluster"]);
+    fleet.run(1, &["kv", "put", "pin", "top-secret"]).done();
+    let inspect = |key_file: &str| -> Ran {
+        let mut command = milonga();
+        command.args(["inspect", &place]).env(KEY_FILE, key_file);
+        command.output().unwrap().into()
+    };
+
+    let enable = ["archive", "enable", &place, "--encrypt"];
+    fleet.run(1, &enable[..3]).refused(1, &["--encrypt"]);
+    fleet.run(1, &enable).done();
+    fleet.run(1, &["archive", "disable"]).done();
+
+    assert!(!has_text(place.as_ref(), "top-secret"));
+    run(&["inspect", &place]).refused(1, &["encrypted with the key 66687aadf862bd77", KEY_FILE]);
+    inspect("").refused(1, &[KEY_FILE, "unusable"]);
+    inspect(&fleet.path("1/milonga.toml")).refused(1, &["openssl rand"]);
+    inspect(&key_file).done();
+    start_with_key(&mut fleet, 2, &key_file, &["--restore", &place]);
+    assert_eq!(
+        fleet.run(2, &["kv", "get", "pin"]).done().out,
+        "top-secret\n"
+    );
+}
+
+#[test]
+fn separate_servers_keep_an_archive_and_repair_it() {
+    let cluster = Cluster::separate(&SMALL);
+    let place = cluster.file("archive");
+    cluster.run(&["log", "append", "first"]).done();
+    cluster.run(&["archive", "enable", &place]).done();
+    cluster.run(&["archive", "status", "--wait"]).done();
+    let verify = || -> Value {
+        let verified = cluster.run(&["archive", "verify", "-o", "json"]);
+        verified.done().json()["damaged_chunks"].clone()
+    };
+
+    assert_eq!(verify(), 0);
+    fs::remove_dir_all(Path::new(&place).join("chunks")).unwrap();
+    run(&["inspect", &place]).refused(10, &["damaged chunk"]);
+    assert_ne!(verify(), 0);
+
+    run(&["inspect", &place]).done();
+}
+
+/// Until the upgrade, release 0.3.0 can take the machine and its backup back.
+#[tokio::test]
+async fn the_backup_of_the_first_release_becomes_the_archive_after_the_upgrade() {
+    let mut fleet = Fleet::new();
+    unpack_machine(&fleet, &golden::folder().join("0.3.0"));
+    fleet.start(1, &[]);
+    let place = fleet.path("golden/backup");
+    let formats = || -> BTreeSet<u8> {
+        let files = fs::read_dir(Path::new(&place).join("manifests")).unwrap();
+        files
+            .map(|it| fs::read(it.unwrap().path()).unwrap()[8])
+            .collect()
+    };
+
+    fleet.run(1, &["log", "append", "before"]).done();
+    fleet.run(1, &["cluster", "backup", &place]).done();
+    let early = fleet.run(1, &["archive", "enable", &place]);
+    early.refused(4, &["milonga cluster upgrade"]);
+    assert_eq!(formats(), [1].into());
+
+    let upgrade = || fleet.run(1, &["cluster", "upgrade"]).code == 0;
+    Wait::until("the release's front ends are forgotten", upgrade).await;
+    fleet.run(1, &["archive", "enable", &place]).done();
+    fleet.run(1, &["log", "append", "after"]).done();
+    fleet.run(1, &["archive", "disable"]).done();
+
+    assert_eq!(formats(), [2].into());
+    fleet.start(2, &["--restore", &place]);
+    let read = fleet.run(2, &["log", "read", "0.."]).done().out;
+    assert!(read.contains("before") && read.contains("after"), "{read}");
+}
+
+/// No round is due, so only the commands can have made the archive copy the records.
+#[test]
+fn records_that_a_command_deletes_reach_the_archive_first() {
+    let fleet = Fleet::of(1);
+    let place = fleet.path("archive");
+    fleet
+        .run(1, &["archive", "enable", &place, "--interval", "1h"])
+        .done();
+    catch_up(&fleet, 1);
+    let append = || {
+        fleet
+            .run(1, &["log", "append", "--stream", "s", "doomed"])
+            .done()
+    };
+    let end = || fleet.run(1, &["log", "end"]).done().out.trim().to_owned();
+
+    append();
+    fleet.run(1, &["stream", "trim", "s", &end()]).done();
+    append();
+    fleet.run(1, &["stream", "delete", "s"]).done();
+    append();
+    fleet.run(1, &["log", "trim", &end(), "--snapshots"]).done();
+
+    let status = fleet.run(1, &["archive", "status", "--wait", "-o", "json"]);
+    assert_eq!(status.done().json()["gaps"], 0);
+}
