@@ -151,12 +151,13 @@ fn a_machine_that_was_frozen_gets_its_place_back_without_waiting() {
     assert_eq!(fleet.stop(3, Signal::TERM), Some(0));
 }
 
-#[test]
-fn a_fourth_machine_takes_a_share_and_gives_it_back() {
+#[tokio::test]
+async fn a_fourth_machine_takes_a_share_and_gives_it_back() {
     let mut fleet = Fleet::of(3);
     let needed = fleet.run(1, &["node", "drain", "node-1"]);
     fleet.join(4, 1);
-    let shares = fleet.list(1, "share_percent");
+    // It is ready without a share if another machine was too slow to answer meanwhile.
+    Wait::until("equal shares", || fleet.list(1, "share_percent") == [75; 4]).await;
 
     let plan = fleet
         .run(2, &["node", "remove", "node-1", "--plan", "-o", "json"])
@@ -168,7 +169,6 @@ fn a_fourth_machine_takes_a_share_and_gives_it_back() {
     fleet.run(2, &["node", "remove", "node-1"]).done();
 
     needed.refused(4, &["cannot leave", "3 other machines"]);
-    assert_eq!(shares, [75; 4]);
     assert_eq!(plan["copies"].as_array().unwrap().len(), 3);
     assert_eq!(planned, ["up"; 4]);
     assert_eq!(drained, ["drained", "up", "up", "up"]);
