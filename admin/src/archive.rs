@@ -10,8 +10,8 @@
 //!
 //! - ARCHIVE-1 Once the layout names the archive's identity, no archiver begins or continues
 //!   another backup in its place. An unmounted folder is thus an error, and not an empty archive.
-//! - ARCHIVE-2 No outage of the store holds a trim back, and no trim ends the archive. It notes
-//!   the moments that it can no longer restore, and goes on.
+//! - ARCHIVE-2 No trim ends the archive: it notes the moments that it can no longer restore, and
+//!   goes on. Only a copy that trims have overtaken holds them back, until it ends or fails.
 
 mod archiver;
 mod commands;

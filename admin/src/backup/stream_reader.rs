@@ -43,6 +43,8 @@ impl StreamReader {
 
     /// Passes the records of `stream` within `span` to `receive`, in order and a chunk at a time,
     /// until that returns false. They include trimmed ones that the backup has not yet pruned.
+    /// Positions outside [`StreamReader::span`] are left out without an error, so a caller that
+    /// needs later ones opens a new reader first.
     ///
     /// # Errors
     /// [`OpenBackupError::Incomplete`] names a chunk that is missing or damaged. All records below
