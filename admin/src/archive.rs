@@ -3,6 +3,8 @@
 //! ```text
 //! admin ── enable ──▶ layout ──▶ an archiver beside each caretaker ──▶ tests the store
 //!                                └ one of them (`election.rs`)     ──▶ copies the log in rounds
+//!                                                                    ──▶ offloads (`offloads.rs`)
+//! reader ── a tombstone? ──▶ any archiver (`reads.rs`) ──▶ the store
 //! ```
 //! The archivers choose among themselves by asking each other, and write nothing to the log for
 //! that. So the role also moves while the disks are full, and an idle log stays idle. Two that
@@ -16,13 +18,16 @@
 mod archiver;
 mod commands;
 mod election;
+mod offloads;
+mod reads;
 mod report;
 mod timeouts;
 
-pub use self::archiver::{Archiver, StoreOpener};
+pub use self::archiver::Archiver;
 pub use self::commands::{
     ArchiveError, ArchiveOptions, VerifiedArchive, catch_up, disable, enable, verify,
 };
+pub use self::reads::StoreOpener;
 pub use self::report::{ArchiveReport, ArchiverRow};
 
 #[cfg(test)]

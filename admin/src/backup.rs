@@ -8,7 +8,7 @@
 //! ```
 //! Manifests and layers have a second copy, since the log cannot replace them. `writer.rs` runs
 //! rounds: `copy.rs` adds the new entries to a draft, `compaction.rs` rewrites older chunks, and
-//! `draft.rs` commits. `stored.rs`, `stream_reader.rs` and `verify.rs` only read. `object.rs`
+//! `draft.rs` commits. `stored.rs`, `record_reader.rs` and `verify.rs` only read. `object.rs`
 //! compresses, encrypts and checks each object.
 //!
 //! - BACKUP-1 Once a backup has finished, it can be restored at any time: a manifest is created
@@ -34,10 +34,12 @@ mod outcome;
 mod part;
 mod pin;
 mod progress;
+mod range_cache;
+mod record_reader;
 mod retry;
+mod selection;
 mod store;
 pub(crate) mod stored;
-mod stream_reader;
 mod trims;
 mod verify;
 mod version;
@@ -55,10 +57,10 @@ pub use self::outcome::{
     OpenBackupError, StoreError,
 };
 pub use self::progress::{BackupProgress, read_progress};
+pub(crate) use self::record_reader::{ReadError, ReadStep, RecordReader, streams_of};
 pub use self::retry::with_read_retries;
 pub use self::store::{BackupStore, Creation, SharedStore, StoreFuture};
 pub use self::stored::RestoreTarget;
-pub use self::stream_reader::StreamReader;
 pub(crate) use self::verify::DamageReport;
 pub use self::verify::{BackupReport, DamagedObject, VerifyDepth, verify};
 pub use self::writer::{BackupWriter, take};

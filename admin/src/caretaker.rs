@@ -225,6 +225,7 @@ async fn resolve_holes(log: &Log, spans: Vec<Span>) -> Result<(), milonga_client
     };
     // As one range, so that its holes share one wait for their writers.
     let mut rest = Span::new(first.start, last.end.min(first.start.plus(RESOLVED_MAX)));
+    let log = log.with_archive_reads(false);
     while let Some(last) = log.read_some(rest).await?.last() {
         rest.start = last.position.next();
     }

@@ -62,12 +62,18 @@ pub(crate) type Supervisor = fn(Log, ClusterTrouble) -> BoxFuture<'static, ()>;
 
 /// A client of one cluster. Clones share all state; dropping the last one ends its background work.
 #[derive(Clone)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is set by a method of its own"
+)]
 pub struct Log {
     pub(crate) shared: Arc<LogState>,
     pub(crate) options: Arc<Options>,
     pub(crate) calls: Arc<Calls>,
     /// Set by [`Log::with_outdated_reads`].
     pub(crate) reads_outdated: bool,
+    /// Set by [`Log::with_archive_reads`].
+    pub(crate) reads_archive: bool,
     /// Set by [`Log::without_appends`].
     pub(crate) refuses_appends: bool,
     /// Set by [`Log::append_passable`].
@@ -148,6 +154,7 @@ impl Log {
             options: Arc::new(options),
             calls: Arc::new(calls),
             reads_outdated: false,
+            reads_archive: true,
             refuses_appends: false,
             has_passable_appends: false,
             _user: Some(user),
@@ -175,13 +182,14 @@ impl Log {
     }
 
     /// Runs `work` in the background. It is cancelled at its next wait after the last handle to
-    /// this client was dropped.
+    /// this client was dropped. Such work concerns the units, so it does not read the archive.
     pub(crate) fn background<F: Future<Output = ()> + Send + 'static>(
         &self,
         work: impl FnOnce(Self) -> F,
     ) {
         let log = Self {
             _user: None,
+            reads_archive: false,
             ..self.clone()
         };
         let unused = self.shared.unused.clone();

@@ -3,6 +3,8 @@
 //! Below a chain's watermark any of its units may answer, so reads spread over the replicas. Above
 //! it only the tail does, or all units together in a chain of parallel writes (C4).
 
+pub(crate) mod archive;
+mod content;
 pub(crate) mod end;
 pub(crate) mod entry;
 pub(crate) mod follow;
@@ -29,6 +31,8 @@ use crate::chain::{ChainClient, UnitContent};
 use crate::cluster::metrics::observe;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::{ClusterTrouble, Log};
+use crate::read::archive::replace_tombstones;
+use crate::read::content::{add_entries, entries_of};
 use crate::read::entry::{Entry, EntryKind};
 use crate::read::hand_over::check_current_in;
 use crate::read::lost::read_lost;
@@ -172,6 +176,7 @@ pub(crate) fn read_first<'a>(
                 Err(trouble) => log.on_error(&mut backoff, layout.term, trouble).await?,
             }
 
+            replace_tombstones(log, None, &mut some).await?;
             let before = rest.len();
             remove_found(&mut rest, &some);
             if rest.len() == before {
@@ -224,7 +229,11 @@ pub(crate) fn read_round<'a>(
             let decided = log.layout().await?;
             let layout = &decided.layout;
             match try_read_round(log, layout, span, &mut waiting).await {
-                Ok(Some(round)) => return Ok(round),
+                Ok(Some(ReadRound::Entries(mut entries))) => {
+                    replace_tombstones(log, None, &mut entries).await?;
+                    return Ok(ReadRound::Entries(entries));
+                }
+                Ok(Some(ended)) => return Ok(ended),
                 Ok(None) if std::mem::take(&mut waiting.slept) && !backoff.is_over() => {}
                 Ok(None) => {
                     backoff
@@ -245,7 +254,8 @@ pub(crate) fn read_round<'a>(
                     span: unknown,
                 }) if layout.lost_around(span.start).is_some() => {
                     let asked = unknown.intersect(window_of(span));
-                    if let Some(entries) = read_lost(log, layout, asked).await {
+                    if let Some(mut entries) = read_lost(log, layout, asked).await {
+                        replace_tombstones(log, None, &mut entries).await?;
                         return Ok(ReadRound::Entries(entries));
                     }
                     let unknown = Interruption::Unknown {
@@ -641,48 +651,6 @@ fn front_of(positions: &[Position], entries: Vec<Entry>) -> Vec<Entry> {
             entries.next_if(|entry| entry.position == *position)
         })
         .collect()
-}
-
-/// Adds the entries of one final answer, one for each position.
-fn add_entries(entries: &mut Vec<Entry>, found: UnitContent) {
-    let (span, kind) = match found {
-        UnitContent::Data(head, payload) => {
-            let kind = EntryKind::Data {
-                term: head.term,
-                stamp: head.stamp,
-                time_ms: head.time_ms,
-                streams: head.streams,
-                payload: payload.into_bytes(),
-            };
-            entries.push(Entry {
-                position: head.position,
-                kind,
-            });
-            return;
-        }
-        UnitContent::Withheld(head) => (
-            Span::one(head.position),
-            EntryKind::Withheld {
-                term: head.term,
-                stamp: head.stamp,
-                time_ms: head.time_ms,
-                streams: head.streams,
-            },
-        ),
-        UnitContent::Junk(span, term) => (span, EntryKind::Junk { term }),
-        UnitContent::Trimmed(span) => (span, EntryKind::Trimmed),
-        UnitContent::Collected(span) => (span, EntryKind::Collected),
-        UnitContent::Unwritten(_) | UnitContent::Unknown(_) | UnitContent::Damaged(_) => return,
-    };
-    entries.extend(entries_of(span, &kind));
-}
-
-/// The same content for each position of `span`.
-fn entries_of(span: Span, kind: &EntryKind) -> impl Iterator<Item = Entry> {
-    span.positions().map(|position| Entry {
-        position,
-        kind: kind.clone(),
-    })
 }
 
 #[cfg(test)]

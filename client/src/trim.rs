@@ -216,7 +216,7 @@ async fn resolve_below(log: &Log, layout: &Layout, to: Position) -> Result<Posit
         }
 
         let span = Span::new(watermark, to);
-        let entries = log.read_some(span).await?;
+        let entries = log.with_archive_reads(false).read_some(span).await?;
         // Positions that are declared lost read as junk before any is written.
         if let Some(lost) = layout.lost_around(watermark)
             && log.caller().may(Role::Control)

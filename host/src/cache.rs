@@ -60,6 +60,18 @@ impl<K: Eq + Hash> ByteCache<K> {
         self.evict();
     }
 
+    /// Removes the values whose keys are not `kept`. It looks at each key.
+    pub fn retain(&mut self, kept: impl Fn(&K) -> bool)
+    where
+        K: Clone,
+    {
+        let keys = self.values.iter().map(|(key, _)| key);
+        let removed: Vec<K> = keys.filter(|key| !kept(key)).cloned().collect();
+        for key in removed {
+            self.bytes -= self.values.pop(&key).as_ref().map_or(0, cost);
+        }
+    }
+
     fn evict(&mut self) {
         while self.bytes > self.bytes_max
             && let Some((_, value)) = self.values.pop_lru()

@@ -1,4 +1,4 @@
-//! The guard of a log unit or a sequencer: keeps clients that are not trusted to their streams.
+//! The guard of a log unit, a sequencer or an archiver: keeps untrusted clients to their streams.
 //!
 //! ```text
 //! client ── request ─▶ guard ─▶ server ─▶ guard ── the reply, without others' records ─▶ client
@@ -7,7 +7,7 @@
 //! `milonga-wire` says which streams a message needs. A certificate decides for readers and
 //! writers. For users, a caretaker does, since only clients can replay the object with the grants.
 //!
-//! - AUTH-40 A unit sends a record only to a client that may read all its streams.
+//! - AUTH-40 A server sends a record only to a client that may read all its streams.
 //! - AUTH-41 A user's permission counts for three seconds from the moment it was asked for. A
 //!   refusal rests on a question that was asked after the request had arrived.
 
@@ -279,6 +279,7 @@ fn is_read(request: &NetworkRequest) -> bool {
     matches!(
         request.head.request,
         Request::Unit(UnitRequest::Read { .. })
+            | Request::Layout(LayoutRequest::ReadArchive { .. })
     )
 }
 

@@ -2,14 +2,27 @@
 
 use std::time::Duration;
 
-use milonga_host::Moment;
 use milonga_host::sync::{Mutex, watch};
-use milonga_wire::{ArchiveSettings, ArchiverRequest, ArchiverStatus, Layout};
-use tokio::sync::Notify;
+use milonga_host::{Moment, Responder};
+use milonga_wire::{
+    ArchiveQuery, ArchiveSettings, ArchiverRequest, ArchiverStatus, Identity, Layout, Refusal,
+};
+use tokio::sync::{Notify, mpsc};
 
 /// The age from which a status counts as absent. An archiver renews its own each second, so its
 /// thread has ended by then, or is stuck in a folder that does not answer.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A client's question about offloaded records.
+#[derive(Debug)]
+pub struct ArchiveQuestion {
+    /// The archive that the client's layout names.
+    pub archive: Identity,
+    /// The question.
+    pub query: ArchiveQuery,
+    /// Takes the answer.
+    pub respond: Responder,
+}
 
 /// Passes the settings and requests to the archiver, and its status to clients.
 #[derive(Debug, Default)]
@@ -18,6 +31,7 @@ pub struct ArchiverLink {
     status: Mutex<Option<(Moment, ArchiverStatus)>>,
     copy_asked: Notify,
     verification_asked: watch::Sender<Option<u64>>,
+    questions: Mutex<Option<mpsc::Sender<ArchiveQuestion>>>,
 }
 
 impl ArchiverLink {
@@ -45,6 +59,27 @@ impl ArchiverLink {
     /// The number in the last [`ArchiverRequest::Verify`].
     pub fn verifications(&self) -> watch::Receiver<Option<u64>> {
         self.verification_asked.subscribe()
+    }
+
+    /// Makes the caller the receiver of questions, of which `count_max` may wait.
+    pub fn receive_questions(&self, count_max: usize) -> mpsc::Receiver<ArchiveQuestion> {
+        let (send, receive) = mpsc::channel(count_max);
+        *self.questions.lock() = Some(send);
+        receive
+    }
+
+    /// Passes a question to the archiver. Without one, refuses it, so that another is asked.
+    pub(crate) fn ask(&self, question: ArchiveQuestion) {
+        let questions = self.questions.lock();
+        match questions.as_ref().map(mpsc::Sender::try_reserve) {
+            Some(Ok(room)) => room.send(question),
+            Some(Err(mpsc::error::TrySendError::Full(()))) => {
+                (question.respond).send(Err(Refusal::busy("reads of the archive")));
+            }
+            Some(Err(_)) | None => {
+                (question.respond).send(Err(Refusal::declined("no archiver runs beside it")));
+            }
+        }
     }
 
     pub(crate) fn answer(&self, request: ArchiverRequest, now: Moment) -> Option<ArchiverStatus> {

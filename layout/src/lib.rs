@@ -17,7 +17,7 @@ mod store;
 mod stream_names;
 
 pub use acceptor::{Acceptor, AcceptorStep, DurableChange, InvalidHistory, LAYOUT_BYTES_MAX, Vote};
-pub use archiver_link::ArchiverLink;
+pub use archiver_link::{ArchiveQuestion, ArchiverLink};
 pub use config::{LayoutConfig, LayoutSettings};
 pub use progress::ProgressTable;
 pub use reports::{GrantsQuestion, ReceivedReport, ReportList};

@@ -15,13 +15,13 @@ use metrics::{Counter, Gauge, Histogram};
 use milonga_host::disk::CommitError;
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{
-    Clock, Disk, Host, Moment, Network, Responder, ServerMetrics, Service, WeakTasks, net,
-    run_blocking,
+    Clock, Disk, GuardedServer, Host, Moment, Network, Peer, Responder, ServerMetrics, Service,
+    StreamGuard, WeakTasks, net, run_blocking,
 };
 use milonga_wire::{
-    Address, Caller, ClusterId, DecidedLayout, FeatureLevel, Findings, HealthReport, Identity,
-    Incarnation, LayoutReply, LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription,
-    ServerKind, ServerName, ServerState, StreamAccess, StreamId, Term, admit,
+    Address, ArchiveQuery, Caller, ClusterId, DecidedLayout, FeatureLevel, Findings, HealthReport,
+    Identity, Incarnation, LayoutReply, LayoutRequest, Rank, Refusal, Reply, Request,
+    ServerDescription, ServerKind, ServerName, ServerState, StreamAccess, StreamId, Term, admit,
 };
 
 use tokio::sync::{Notify, mpsc};
@@ -33,7 +33,7 @@ use crate::probe_rounds::Suspect;
 use crate::progress::ProgressTable;
 use crate::store::{LayoutStore, OpenError, save_progress, save_stream_names};
 use crate::stream_names::{NameQuotas, StreamNames};
-use crate::{GrantsQuestion, LayoutConfig, ReportList};
+use crate::{ArchiveQuestion, GrantsQuestion, LayoutConfig, ReportList};
 
 /// Shortest interval between two writes of the log units' progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -66,6 +66,8 @@ pub struct LayoutService {
     server: Weak<Self>,
     state: Mutex<VotingState>,
     reports: Arc<ReportList>,
+    /// Only reads of the archive pass it.
+    guard: Arc<StreamGuard>,
     prober: Arc<SuspectProber>,
     metrics: LayoutMetrics,
     progress: Mutex<ProgressTable>,
@@ -118,6 +120,8 @@ enum PendingAnswer {
     AfterSave(Vec<String>),
     /// The caretaker tells the grants of this user.
     ByCaretaker(ServerName, StreamAccess, Vec<StreamId>),
+    /// The archiver answers this question about the archive of that identity.
+    ByArchiver(Identity, ArchiveQuery),
     /// Handle the request again after this time.
     After(Duration, LayoutRequest),
 }
@@ -180,6 +184,7 @@ impl LayoutService {
             name_quotas: Mutex::default(),
             unsaved_names,
             reports,
+            guard: StreamGuard::new(host),
             prober: Arc::new(SuspectProber::new(host, cluster, config)),
             metrics,
             disk,
@@ -367,6 +372,9 @@ impl LayoutService {
             LayoutRequest::Archiver(request) => {
                 let status = self.reports.archiver().answer(request, self.clock.now());
                 LayoutReply::Archiver(status.map(Box::new))
+            }
+            LayoutRequest::ReadArchive { archive, query } => {
+                return Ok(PendingAnswer::ByArchiver(archive, query));
             }
             LayoutRequest::Newest => self.state.lock().acceptor.newest_reply(),
             LayoutRequest::At => self.state.lock().acceptor.at(term),
@@ -644,6 +652,7 @@ impl LayoutService {
             | LayoutRequest::Progress { .. }
             | LayoutRequest::Findings
             | LayoutRequest::Archiver(_)
+            | LayoutRequest::ReadArchive { .. }
             | LayoutRequest::NameStreams { .. }
             | LayoutRequest::StreamNames { .. }
             | LayoutRequest::Grants { .. } => DiskUse::None,
@@ -689,6 +698,13 @@ impl LayoutService {
                         respond,
                     });
                 }
+                Ok(PendingAnswer::ByArchiver(archive, query)) => {
+                    return self.reports.archiver().ask(ArchiveQuestion {
+                        archive,
+                        query,
+                        respond,
+                    });
+                }
                 Ok(PendingAnswer::AfterSave(names)) => {
                     return self.name_streams(caller, names, respond);
                 }
@@ -718,11 +734,37 @@ impl LayoutService {
 
 impl Service for LayoutService {
     fn serve(&self, caller: &Caller, request: net::NetworkRequest, respond: Responder) {
+        let Some(this) = self.server.upgrade() else {
+            return;
+        };
+        match request.head.request {
+            Request::Layout(LayoutRequest::ReadArchive { .. }) => {
+                self.guard.serve(this, caller, request, respond);
+            }
+            _ => this.serve_permitted(caller, request, respond),
+        }
+    }
+}
+
+impl GuardedServer for LayoutService {
+    fn serve_permitted(
+        self: Arc<Self>,
+        caller: &Caller,
+        request: net::NetworkRequest,
+        respond: Responder,
+    ) {
         let head = request.head;
         match admit(caller, &head, self.cluster, self.identity, None) {
             Ok(()) => self.dispatch(caller, head.term, head.request, respond),
             Err(refusal) => respond.send(Err(refusal)),
         }
+    }
+
+    fn layout_servers(&self) -> Vec<Peer> {
+        let newest = self.last_decided();
+        let servers = newest.iter().flat_map(|it| &it.layout.layout_servers);
+        let peers = servers.map(|it| Peer::listed(it, ServerKind::Layout));
+        peers.collect()
     }
 }
 

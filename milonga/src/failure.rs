@@ -25,7 +25,7 @@ use milonga_host::CallError;
 use milonga_node::NodeError;
 use milonga_objects::lock::LockError;
 use milonga_objects::map::LeaseError;
-use milonga_objects::retention::{RetentionError, StreamTrimError};
+use milonga_objects::retention::{LocalRetentionError, RetentionError, StreamTrimError};
 use milonga_objects::users::UsersError;
 use milonga_objects::{
     AtError, DecideError, OpenError, PlayError, RollBackError, SnapshotError, UpdateError,
@@ -206,7 +206,7 @@ impl From<Unavailable> for Failure {
         let code = match &error {
             Unavailable::Deadline(..) => FailureKind::Unavailable,
             Unavailable::Refused(_, refusal) => code_of(refusal),
-            Unavailable::HandedOver(_) | Unavailable::Inconsistent(_) => {
+            Unavailable::HandedOver(_) | Unavailable::Inconsistent(_) | Unavailable::Archive(_) => {
                 return Self::unavailable(error);
             }
             Unavailable::Diverged { .. } => FailureKind::Damage,
@@ -389,7 +389,11 @@ convert! {
     ArchiveChangeError wraps Unavailable | Change {
         Conflict: LevelTooLow | Occupied,
     }
-    ArchiveError wraps Change | Unavailable {
+    LocalRetentionError wraps Play | Decide {
+        Conflict: NoArchive,
+    }
+    ArchiveError wraps Change | Unavailable | Retention {
+        Conflict: HasOnlyCopy,
         Failed: Unusable,
         Unavailable: Stalled | Unverified,
         NotFound: Disabled,

@@ -78,6 +78,42 @@ fn the_archive_outlasts_the_machine_that_copies_and_then_the_cluster() {
     fleet.run(4, &["archive", "status"]).refused(5, &[]);
 }
 
+#[tokio::test]
+async fn a_tiered_stream_is_read_from_the_archive_after_the_death_of_its_archiver() {
+    let mut fleet = Fleet::of(3);
+    let (place, away) = (fleet.path("archive"), fleet.path("away"));
+    let limit = ["stream", "retention", "audit", "--local-age", "1ms"];
+    for record in ["first", "second"] {
+        fleet
+            .run(1, &["log", "append", "--stream", "audit", record])
+            .done();
+    }
+    fleet.run(1, &limit).refused(4, &["milonga archive enable"]);
+
+    fleet
+        .run(1, &["archive", "enable", &place, "--interval", "500ms"])
+        .done();
+    fleet.run(1, &limit).done();
+    let show = || {
+        fleet
+            .run(1, &["stream", "show", "audit", "-o", "json"])
+            .done()
+    };
+    Wait::until("the offload", || show().json()["offloaded_records"] == 2).await;
+    let first = catch_up(&fleet, 1);
+    fleet.stop(first, Signal::KILL);
+    let other = first % 3 + 1;
+    let read = || fleet.run(other, &["log", "read", "0..", "--stream", "audit", "--raw"]);
+
+    fs::rename(&place, &away).unwrap();
+    read().refused(3, &["milonga archive status"]);
+    fs::remove_dir_all(&place).ok();
+    fs::rename(&away, &place).unwrap();
+    assert_eq!(read().done().out, "first\nsecond\n");
+    let disabled = fleet.run(other, &["archive", "disable"]);
+    disabled.refused(4, &["only the archive has 11 bytes"]);
+}
+
 #[test]
 fn an_encrypted_archive_is_read_only_with_its_key() {
     let mut fleet = Fleet::new();

@@ -120,6 +120,11 @@ fn the_archive() {
 }
 
 #[test]
+fn old_records_in_object_storage() {
+    run("docs/tiering.md", None, "milonga dev");
+}
+
+#[test]
 fn backups() {
     run("docs/backups.md", None, "milonga dev");
 }

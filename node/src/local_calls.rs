@@ -1,8 +1,8 @@
 //! Calls within the process of a machine, without QUIC.
 //!
-//! Its sequencer and log units call its layout server so, and its front ends call its sequencer and
-//! log units. The server gets the request on the caller's thread, and checks it like any other.
-//! That saves two datagrams, their encryption, and two wake-ups of a thread.
+//! Its sequencer and log units call its layout server so, and its front ends call its sequencer,
+//! log units and archiver. The server gets the request on the caller's thread, and checks it like
+//! any other. That saves two datagrams, their encryption, and two wake-ups of a thread.
 //!
 //! Descriptions and metrics still take the network, and so do the probes of layout servers and
 //! caretakers. So a machine's health is judged by the way that others must take.
@@ -14,7 +14,9 @@ use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{
     BoxFuture, CallError, Clock, Host, Moment, Network, Peer, Responder, Service, WeakTasks,
 };
-use milonga_wire::{Address, Caller, FeatureLevel, MachineServer, Request, ServerName};
+use milonga_wire::{
+    Address, Caller, FeatureLevel, LayoutRequest, MachineServer, Request, ServerName,
+};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -29,6 +31,8 @@ pub(crate) struct LocalServers {
     caller: Caller,
     address: Address,
     find: Arc<ServerLookup>,
+    /// Set if the layout server is called directly only for the records of its archiver.
+    is_for_front_ends: bool,
     /// The runtime and the tasks of the servers.
     runtime: Handle,
     tasks: WeakTasks,
@@ -55,8 +59,17 @@ impl LocalServers {
             caller: caller.clone(),
             address: address.clone(),
             find: Arc::new(find),
+            is_for_front_ends: false,
             runtime: Handle::current(),
             tasks: host.tasks.downgrade(),
+        }
+    }
+
+    /// The same servers, for callers that learn of layouts over the network, like any client.
+    pub(crate) fn for_front_ends(self) -> Self {
+        Self {
+            is_for_front_ends: true,
+            ..self
         }
     }
 
@@ -69,6 +82,16 @@ impl LocalServers {
             room: Arc::new(Semaphore::new(UNANSWERED_BYTES_MAX)),
         });
         Host { net, ..host }
+    }
+
+    fn takes(&self, request: &Request) -> bool {
+        match request {
+            Request::Layout(LayoutRequest::ReadArchive { .. })
+            | Request::Sequencer(_)
+            | Request::Unit(_) => true,
+            Request::Layout(_) => !self.is_for_front_ends,
+            _ => false,
+        }
     }
 
     fn server_at(&self, peer: &Peer) -> Option<Arc<dyn Service>> {
@@ -141,7 +164,7 @@ impl Network for LocalCalls {
         request: NetworkRequest,
         within: Duration,
     ) -> BoxFuture<'a, Result<NetworkResponse, CallError>> {
-        if let Request::Layout(_) | Request::Sequencer(_) | Request::Unit(_) = request.head.request
+        if self.servers.takes(&request.head.request)
             && let Some(server) = self.servers.server_at(peer)
         {
             return Box::pin(self.call_directly(server, peer, request, within));

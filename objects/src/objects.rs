@@ -200,6 +200,8 @@ impl Objects {
         directory_generation: fn(&ReplayState) -> Arc<()>,
         type_state: Box<dyn Any + Send + Sync>,
     ) -> Self {
+        // TIER-8.
+        let log = &log.with_archive_reads(false);
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
         let replay_state = Arc::new(Mutex::new(ReplayState::new(Some(log.session()))));
         replay_state.lock().directory = Some((directory.clone(), created));
@@ -243,7 +245,8 @@ impl Objects {
         &self.shared.metrics
     }
 
-    /// The log client in use.
+    /// The log client in use. It does not [read the archive](Log::with_archive_reads), so that no
+    /// replay depends on that.
     pub fn log(&self) -> &Log {
         &self.shared.log
     }

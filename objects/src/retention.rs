@@ -11,6 +11,9 @@
 //! A cursor keeps a stream, or all streams, from its position on. So does a pin, which expires. The
 //! start of the whole log is trimmed only as far as no stream needs it.
 //!
+//! A stream with a *local retention* also has an offload point, below which only the archive has
+//! its records (`offload.rs`). Trims take no notice of where a record is.
+//!
 //! - R1 Only a forced trim deletes records that an object, a cursor or a pin needs. Exception: a
 //!   trim of the whole log may miss a cursor or a pin that is set while it runs.
 //! - R2 A reader whose snapshot is trimmed while it loads it finds a part missing, looks again, and
@@ -37,6 +40,7 @@ mod holds;
 mod lease_search;
 mod leases;
 mod needs;
+mod offload;
 mod pin;
 mod shared_sync;
 mod size;
@@ -46,6 +50,7 @@ mod state;
 mod streams;
 mod survey;
 mod task;
+mod tiers;
 mod trim_points;
 mod trimmer;
 
@@ -60,11 +65,13 @@ pub use force::ForcedTrim;
 pub use holds::{RangeOwner, RequiredRange};
 pub use leases::LeaseWatch;
 pub use needs::{RetentionError, TrimResult};
+pub use offload::{ArchivedRecords, DueOffload, LocalRetentionError};
 pub(crate) use pin::ReadPin;
 pub use snapshot_lock::SNAPSHOT_LOCK;
 pub use state::{Pin, Retention, RetentionState, RetentionUpdate, SnapshotInterval, TimedEnd};
 pub use streams::{BlockingCursor, NO_STREAM_NAME, StreamSummary, StreamTrimError};
 pub use task::RetentionTask;
+pub use tiers::{ArchiveUse, Offload, OffloadedRecords};
 
 use crate::error::DecideError;
 use crate::{Object, Objects, View};

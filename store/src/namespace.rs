@@ -5,6 +5,7 @@
 mod groups;
 mod offsets;
 mod reader;
+mod tiering;
 mod topics;
 mod writer;
 

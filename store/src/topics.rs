@@ -42,6 +42,7 @@ pub mod shown_settings;
 pub mod snapshot_plan;
 #[cfg(test)]
 pub(crate) mod stored_tests;
+pub mod tiering;
 pub mod time_marks;
 pub mod traffic;
 pub mod transaction_table;

@@ -14,7 +14,7 @@
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
 # Writable feeds need Java 17 and Maven, the examples also Go 1.26.
-# Backups and the archive need micromamba and curl, Prometheus Debian.
+# Backups and the archive need micromamba and curl, tiering also root and e2fsprogs, Prometheus Debian.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped; with MILONGA_REQUIRE_TOOLS set, that is a failure.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -396,6 +396,7 @@ limit_seconds=1200 try_client console_scale "$python $here/console_scale.py $MIL
 try_client schema_records "$python $here/schema_records.py $MILONGA" schema_records_packages
 limit_seconds=900 try_client backups "$python $here/backups.py $MILONGA $WORK/conda/s3/bin" backups_packages
 limit_seconds=900 try_client archive "$python $here/archive.py $MILONGA $WORK/conda/s3/bin" backups_packages
+limit_seconds=1500 try_client tiering "$python $here/tiering.py $MILONGA $WORK/conda/s3/bin" backups_packages
 transact_lines=${TRANSACT_LINES:-${CARGO_TARGET_DIR:-$here/../../target}/debug/examples/transact_lines}
 limit_seconds=900 try_client bank "$python $here/bank.py $MILONGA $transact_lines $history_seconds" bank_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages

@@ -8,3 +8,4 @@ pub mod mutations;
 pub mod object_history;
 pub mod scenarios;
 pub mod sim;
+pub mod test_archive;

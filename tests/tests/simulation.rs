@@ -246,6 +246,14 @@ fn two_archivers_that_die_at_any_step_leave_an_archive_that_restores() {
     hold_and_meet("archived_streams", 5, &events);
 }
 
+/// TIER-1 to TIER-5, TIER-7; I30.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn offloaded_records_survive_failing_machines_and_a_failing_store() {
+    let events = ["offloaded records read", "archive not readable"];
+    hold_and_meet("tiered_streams", 4, &events);
+}
+
 /// P12; I1 to I14, I21.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

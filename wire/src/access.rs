@@ -139,6 +139,7 @@ impl RequiredRole {
                 | LayoutRequest::Findings
                 | LayoutRequest::Archiver(ArchiverRequest::Status)
                 | LayoutRequest::StreamNames { .. } => Self::Anyone,
+                LayoutRequest::ReadArchive { .. } => Self::AtLeast(Role::Reader),
                 LayoutRequest::NameStreams { .. } => Self::AtLeast(Role::Writer),
                 LayoutRequest::Report(
                     report @ (HealthReport::Restarting { .. } | HealthReport::Progress(_)),
@@ -479,6 +480,7 @@ mod tests {
                     | L::Report(HealthReport::Holes { .. }),
                 ) => [true; 3],
                 Request::Unit(U::StreamPositions { .. })
+                | Request::Layout(L::ReadArchive { .. })
                 | Request::Sequencer(S::End { .. } | S::Tail { .. } | S::Moves(_)) => {
                     [false, true, true]
                 }

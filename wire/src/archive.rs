@@ -1,7 +1,8 @@
 //! The archive, as the layout names it and as its archivers describe their work.
 //!
 //! The archive is a backup that the cluster keeps up to date by itself. An *archiver* runs beside
-//! each caretaker. One of them copies, and the others stand by.
+//! each caretaker. One of them copies, and the others stand by. All of them serve reads of
+//! *offloaded* records: those that the units have dropped, and that only the archive still has.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,16 @@ pub struct ArchiveSettings {
     pub enabled_after: Term,
     /// That of the backup in the place, once an archiver has found or begun one for this log.
     pub identity: Option<Identity>,
+    /// Set before the first record is offloaded, and never cleared. A reader that meets a tombstone
+    /// in an earlier term thus knows that its record is deleted (TIER-7).
+    pub is_tiered: bool,
+}
+
+impl ArchiveSettings {
+    /// The identity of the archive, if it may have records that the units have dropped.
+    pub fn tier(&self) -> Option<Identity> {
+        self.identity.filter(|_| self.is_tiered)
+    }
 }
 
 /// A request to the archiver beside a layout server. Each is answered at once with its status.
@@ -49,6 +60,11 @@ pub struct ArchiverStatus {
     pub failure: Option<String>,
     /// The newest state of the archive that it knows of, from the store or from another archiver.
     pub progress: ArchiveProgress,
+    /// The reason why its last offload has failed, if it is active.
+    pub offload_failure: Option<String>,
+    /// The last chunk with offloaded records that it has found missing or damaged, until a read of
+    /// that chunk succeeds, or its records are deleted.
+    pub unreadable: Option<String>,
     /// The last verification that it was asked for.
     pub verification: Option<ArchiveVerification>,
 }

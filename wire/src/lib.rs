@@ -60,6 +60,7 @@ pub use listener::{
     ListenerProfile, ListenerSecurity,
 };
 pub use machine::{MachineEntry, MachineState, MachineTable, UsedToken};
+pub use message::archive::{ArchiveAnswer, ArchiveQuery, RecordsQuery};
 pub use message::layout::{
     Divergence, Findings, HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress,
     UnitProgress,

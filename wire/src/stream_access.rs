@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use crate::{
-    Caller, EntryHead, LayoutRequest, Payload, ReadAnswer, Refusal, Reply, Request, Role,
-    SequencerRequest, StreamAccess, StreamId, SubscriptionChange, UnitReply, UnitRequest,
+    ArchiveAnswer, ArchiveQuery, Caller, EntryHead, LayoutReply, LayoutRequest, Payload,
+    ReadAnswer, Refusal, Reply, Request, Role, SequencerRequest, StreamAccess, StreamId,
+    SubscriptionChange, UnitReply, UnitRequest,
 };
 
 /// The name of the stream with the users, their grants and the hashes of their passwords.
@@ -142,6 +143,10 @@ impl Request {
                 added.collect()
             }
             Self::Unit(UnitRequest::StreamPositions { stream, .. }) => BTreeSet::from([*stream]),
+            Self::Layout(LayoutRequest::ReadArchive {
+                query: ArchiveQuery::Records(query),
+                ..
+            }) => query.stream.into_iter().collect(),
             _ => BTreeSet::new(),
         };
         (StreamAccess::Read, read)
@@ -152,7 +157,8 @@ impl Reply {
     /// The streams whose records the reply holds.
     pub fn shown_streams(&self) -> BTreeSet<StreamId> {
         match self {
-            Self::Unit(UnitReply::Read(answers)) => {
+            Self::Unit(UnitReply::Read(answers))
+            | Self::Layout(LayoutReply::Archived(ArchiveAnswer::Records { answers, .. })) => {
                 let heads = answers.iter().filter_map(|answer| match answer {
                     ReadAnswer::Data(head) => Some(head),
                     _ => None,
@@ -165,7 +171,9 @@ impl Reply {
 
     /// Removes the bytes of each record with a stream that the client may not read.
     pub fn withhold(&mut self, payload: &mut Payload, may_read: &dyn Fn(StreamId) -> bool) {
-        let Self::Unit(UnitReply::Read(answers)) = self else {
+        let (Self::Unit(UnitReply::Read(answers))
+        | Self::Layout(LayoutReply::Archived(ArchiveAnswer::Records { answers, .. }))) = self
+        else {
             return;
         };
         let is_denied = |head: &EntryHead| !deciding_streams(head).all(may_read);

@@ -11,21 +11,22 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use milonga_client::Log;
-use milonga_client::control::archive::{ArchiveChangeError, ask_archivers, change_archive};
+use milonga_client::control::archive::{ArchiveChangeError, ask_archivers};
 use milonga_host::clock::millis;
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{BoxFuture, Clock, Moment};
 use milonga_layout::{ArchiverLink, ReportList};
 use milonga_wire::{
     ArchiveProgress, ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState,
-    ArchiverStatus, Identity, Layout, Position, ServerName, Span, truncate,
+    ArchiverStatus, Layout, Position, ServerName, Span, truncate,
 };
 use tokio::sync::mpsc;
 
 use super::election::choose_active;
+use super::offloads::{OffloadError, offload_due, replace_settings};
+use super::reads::{ArchiveReads, StoreOpener};
 use super::timeouts::with_timeouts;
 use crate::Observer;
 use crate::backup::{
@@ -43,8 +44,8 @@ const TEST_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a failure. Another archiver takes over within it.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
-/// Opens the place with this URL, with the credentials and keys of the process.
-pub type StoreOpener = Arc<dyn Fn(&str) -> Result<SharedStore, StoreError> + Send + Sync>;
+/// Chunks to copy again, with the number of the admin's verification, if that has found them.
+type FoundDamage = (Option<u64>, DamageReport);
 
 /// The reason why an archiver has failed. It tries again after each.
 #[derive(Debug, thiserror::Error)]
@@ -99,13 +100,21 @@ impl Archiver {
             describe_metrics();
             let clock = &self.log.host().clock;
             restart_after_panic(clock, &self, |archiver| {
-                Box::pin(archiver.follow_layouts().map(|never| match never {}))
+                Box::pin(async move {
+                    let reads = ArchiveReads::new(&archiver.log, Arc::clone(&archiver.open));
+                    tokio::select! {
+                        biased;
+                        never = reads.serve(archiver.link()) => match never {},
+                        never = reads.watch_loss() => match never {},
+                        never = archiver.follow_layouts(&reads) => match never {},
+                    }
+                })
             })
             .await;
         })
     }
 
-    async fn follow_layouts(&self) -> Infallible {
+    async fn follow_layouts(&self, reads: &ArchiveReads) -> Infallible {
         let mut progress = None;
         loop {
             let Some(settings) = self.read_settings().await else {
@@ -116,7 +125,7 @@ impl Archiver {
             // Other options, or a noted identity, leave the archive what it is.
             let is_same = |(term, _): &(_, _)| *term == settings.enabled_after;
             let known = progress.filter(is_same).map(|(_, it)| it);
-            let duty = ArchiverDuty::new(self, settings, known.unwrap_or_default());
+            let duty = ArchiverDuty::new(self, reads, settings, known.unwrap_or_default());
             tokio::select! {
                 biased;
                 never = duty.publish() => match never {},
@@ -155,6 +164,7 @@ impl Archiver {
 /// The work of an archiver under one version of the settings.
 struct ArchiverDuty<'a> {
     archiver: &'a Archiver,
+    reads: &'a ArchiveReads,
     settings: ArchiveSettings,
     clock: &'a Clock,
     state: watch::Sender<ArchiverState>,
@@ -164,6 +174,8 @@ struct ArchiverDuty<'a> {
 struct DutyNews {
     /// The last failure, and its time.
     failure: Option<(Moment, String)>,
+    /// The reason why the last offload has failed. The copies go on.
+    offload_failure: Option<String>,
     /// Its lag is that of `measured`.
     progress: ArchiveProgress,
     measured: Moment,
@@ -171,15 +183,22 @@ struct DutyNews {
 }
 
 impl<'a> ArchiverDuty<'a> {
-    fn new(archiver: &'a Archiver, settings: ArchiveSettings, known: ArchiveProgress) -> Self {
+    fn new(
+        archiver: &'a Archiver,
+        reads: &'a ArchiveReads,
+        settings: ArchiveSettings,
+        known: ArchiveProgress,
+    ) -> Self {
         let clock = &archiver.log.host().clock;
         Self {
             archiver,
+            reads,
             settings,
             clock,
             state: watch::Sender::new(ArchiverState::Starting),
             news: Mutex::new(DutyNews {
                 failure: None,
+                offload_failure: None,
                 progress: ArchiveProgress {
                     copying: None,
                     ..known
@@ -206,6 +225,8 @@ impl<'a> ArchiverDuty<'a> {
                 .as_ref()
                 .filter(is_current)
                 .map(|it| it.1.clone()),
+            offload_failure: news.offload_failure.clone(),
+            unreadable: self.reads.unreadable(),
             progress: ArchiveProgress {
                 lag_ms,
                 ..news.progress
@@ -234,6 +255,7 @@ impl<'a> ArchiverDuty<'a> {
         self.update(|news| {
             if state != ArchiverState::Active {
                 news.progress.copying = None;
+                news.offload_failure = None;
                 // The command asks the next active archiver.
                 news.verification
                     .take_if(|it| matches!(it, ArchiveVerification::Running { .. }));
@@ -397,36 +419,61 @@ impl<'a> ArchiverDuty<'a> {
                 BackupError::TrimmedBeyond(span) => ArchiverError::TrimmedBeyond(span),
                 error => error.into(),
             });
-            self.note_identity(identity?).await?;
-            // The next duty copies.
+            let begun = ArchiveSettings {
+                identity: Some(identity?),
+                ..self.settings.clone()
+            };
+            // ARCHIVE-1. The next duty copies.
+            let why = "the archive has begun";
+            replace_settings(&self.archiver.log, &self.settings, begun, why).await?;
             return std::future::pending().await;
         }
 
         let (found, reports) = mpsc::channel(1);
+        let copied = watch::Sender::new(Position::FIRST);
+        let offloads = self.run_offloads(copied.subscribe(), found.clone());
         tokio::select! {
             biased;
-            failed = self.run_rounds(&mut writer, reports) => Ok(failed?),
+            failed = self.run_rounds(&mut writer, reports, &copied) => Ok(failed?),
+            never = offloads => match never {},
             never = self.run_verifications(store, found) => match never {},
         }
     }
 
-    /// ARCHIVE-1.
-    async fn note_identity(&self, identity: Identity) -> Result<(), ArchiveChangeError> {
-        let edit = |layout: &Layout| {
-            let mut next = layout.archive.clone();
-            if let Some(settings) = next.as_mut().filter(|it| **it == self.settings) {
-                settings.identity = Some(identity);
+    /// Offloads after each copy, beside the next one. `copied` has the end of the last.
+    async fn run_offloads(
+        &self,
+        mut copied: watch::Receiver<Position>,
+        found: mpsc::Sender<FoundDamage>,
+    ) -> Infallible {
+        loop {
+            // The rounds end only together with this.
+            let _ = copied.changed().await;
+            let end = *copied.borrow_and_update();
+
+            let offloaded = offload_due(&self.archiver.log, self.reads, &self.settings, end);
+            let error = Box::pin(offloaded).await.err();
+            let why = error.as_ref().map(|it| truncate(it.to_string()));
+            self.update(|news| {
+                if let Some(why) = why.as_ref().filter(|_| why != news.offload_failure) {
+                    tracing::warn!(why, "old records stay on the log units for now");
+                }
+                news.offload_failure = why;
+            });
+
+            if let Some(OffloadError::Damaged(_, report)) = error
+                && report.chunks() > 0
+            {
+                let _ = found.send((None, report)).await;
             }
-            Ok(next)
-        };
-        change_archive(&self.archiver.log, "the archive has begun", &edit).await?;
-        Ok(())
+        }
     }
 
     async fn run_rounds(
         &self,
         writer: &mut BackupWriter,
-        mut reports: mpsc::Receiver<(u64, DamageReport)>,
+        mut reports: mpsc::Receiver<FoundDamage>,
+        copied: &watch::Sender<Position>,
     ) -> Result<Infallible, BackupError> {
         let interval = Duration::from_millis(self.settings.interval_ms);
         // An attempt that another writer defeats repeats its notices.
@@ -445,6 +492,7 @@ impl<'a> ArchiverDuty<'a> {
         loop {
             let began = self.clock.now();
             let summary = writer.run_round(interval / 3, &observer).await?;
+            copied.send_replace(Position(summary.end));
             let lost_chunks = std::mem::take(&mut *lost.lock()).len() as u64;
             let finished =
                 verified
@@ -471,7 +519,7 @@ impl<'a> ArchiverDuty<'a> {
             tokio::select! {
                 biased;
                 Some((id, report)) = reports.recv() => {
-                    verified = Some((id, report.chunks() as u64));
+                    verified = id.map(|id| (id, report.chunks() as u64));
                     writer.repair(report);
                 }
                 () = self.archiver.link().until_copy_asked() => {}
@@ -484,7 +532,7 @@ impl<'a> ArchiverDuty<'a> {
     async fn run_verifications(
         &self,
         store: &SharedStore,
-        found: mpsc::Sender<(u64, DamageReport)>,
+        found: mpsc::Sender<FoundDamage>,
     ) -> Infallible {
         let mut asked = self.archiver.link().verifications();
         let mut last = None;
@@ -503,7 +551,7 @@ impl<'a> ArchiverDuty<'a> {
             progress(0, 0);
             match DamageReport::find(store, &progress).await {
                 // The rounds end only together with this.
-                Ok(report) => _ = found.send((id, report)).await,
+                Ok(report) => _ = found.send((Some(id), report)).await,
                 Err(error) => self.update(|news| {
                     let why = truncate(error.to_string());
                     news.verification = Some(ArchiveVerification::Failed { id, why });
@@ -542,6 +590,14 @@ fn describe_metrics() {
     describe_gauge!(
         "milonga_archive_irreparable_chunks",
         "Damaged chunks of the archive whose records the log has trimmed."
+    );
+    describe_counter!(
+        "milonga_archive_read_bytes_total",
+        "Bytes of offloaded records that were sent to readers."
+    );
+    describe_counter!(
+        "milonga_archive_read_failures_total",
+        "Reads of offloaded records that the store has failed."
     );
     describe_counter!(
         "milonga_archive_failures_total",

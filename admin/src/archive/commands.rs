@@ -6,6 +6,10 @@ use milonga_client::control::archive::{ArchiveChangeError, ask_archivers, change
 use milonga_client::{Log, Unavailable};
 use milonga_host::Moment;
 use milonga_host::clock::millis;
+use milonga_objects::Objects;
+use milonga_objects::retention::{
+    ArchiveUse, OffloadedRecords, RetentionError, RetentionPolicy, RetentionUpdate,
+};
 use milonga_wire::{
     ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState, ArchiverStatus, Layout,
 };
@@ -41,6 +45,19 @@ pub enum ArchiveError {
     /// The store has failed, for this reason, before all chunks were read.
     #[error("the archive was not verified: {0}")]
     Unverified(String),
+    /// So many streams have so many bytes of records that only the archive has. Nothing changed.
+    #[error(
+        "only the archive has {bytes} bytes of {streams} streams, which `milonga stream list` shows; delete those records first, or leave it enabled"
+    )]
+    HasOnlyCopy {
+        /// The number of streams and partitions with offloaded records.
+        streams: usize,
+        /// The bytes of those records.
+        bytes: u64,
+    },
+    /// It is not known whether the archive has offloaded records. Repeat the command.
+    #[error(transparent)]
+    Retention(#[from] RetentionError),
     /// No archiver has made progress for a while, for these reasons. The archive stays enabled.
     #[error("the archive makes no progress: {0}")]
     Stalled(String),
@@ -81,6 +98,7 @@ impl ArchiveOptions {
             interval_ms: millis(INTERVAL),
             enabled_after: layout.term,
             identity: None,
+            is_tiered: false,
         });
         if present.url != self.url || present.is_encrypted != self.is_encrypted {
             return Err(ArchiveChangeError::Occupied(present));
@@ -117,7 +135,7 @@ pub async fn enable(log: &Log, options: &ArchiveOptions) -> Result<ArchiveReport
 
     let undo = |layout: &Layout| {
         let present = layout.archive.clone();
-        Ok(present.filter(|it| it.enabled_after != failed.enabled_after))
+        Ok(present.filter(|it| it.enabled_after != failed.enabled_after || it.is_tiered))
     };
     change_archive(log, "the archive's place is unusable", &undo).await?;
     Err(ArchiveError::Unusable(explain(&report)))
@@ -229,7 +247,8 @@ pub async fn verify(
     }
 }
 
-/// Ends the archive, and deletes nothing in its place. Returns its last state, if it had one.
+/// Ends the archive, and deletes nothing in its place. Returns its last state, if it had one. It
+/// refuses while the archive has the only copy of any record (TIER-4).
 ///
 /// # Errors
 /// [`ArchiveError`].
@@ -237,8 +256,41 @@ pub async fn disable(log: &Log) -> Result<Option<ArchiveReport>, ArchiveError> {
     let newest = log.newest_layout().await?;
     let last = ArchiveReport::of(log, &newest.layout).await;
 
-    change_archive(log, "the archive is disabled", &|_| Ok(None)).await?;
-    Ok(last)
+    let mut closed = None;
+    loop {
+        // An archiver may make it tiered at any moment.
+        let is_open =
+            |it: &ArchiveSettings| ArchiveUse::of(it).is_some_and(|it| Some(it) != closed);
+        let edit = |layout: &Layout| Ok(layout.archive.clone().filter(is_open));
+        let decided = change_archive(log, "the archive is disabled", &edit).await?;
+        let Some(archive) = decided.layout.archive.as_ref().and_then(ArchiveUse::of) else {
+            return Ok(last);
+        };
+        close(log, archive).await?;
+        closed = Some(archive);
+    }
+}
+
+async fn close(log: &Log, archive: ArchiveUse) -> Result<(), ArchiveError> {
+    let policy = RetentionPolicy::of(&Objects::new(log));
+    loop {
+        let state = policy.read(|state| {
+            let offloaded = state.offloaded(archive.identity());
+            let bytes = offloaded.values().map(OffloadedRecords::bytes).sum();
+            (state.is_closed(archive), offloaded.len(), bytes)
+        });
+        match state.await.map_err(RetentionError::from)? {
+            (true, ..) => return Ok(()),
+            (false, 0, _) => {
+                let closing = RetentionUpdate::CloseArchive(archive);
+                policy
+                    .update(&closing)
+                    .await
+                    .map_err(RetentionError::from)?;
+            }
+            (false, streams, bytes) => return Err(ArchiveError::HasOnlyCopy { streams, bytes }),
+        }
+    }
 }
 
 async fn ask(

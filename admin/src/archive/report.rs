@@ -30,6 +30,10 @@ pub struct ArchiveReport {
     pub gaps: u64,
     /// The time for which records stay after the log has trimmed them.
     pub keep_ms: Option<u64>,
+    /// The reason why old records cannot leave the log units, if they cannot.
+    pub offload_failure: Option<String>,
+    /// A chunk with the only copy of records, which a read has found missing or damaged.
+    pub unreadable: Option<String>,
     /// One for each layout server.
     pub archivers: Vec<ArchiverRow>,
 }
@@ -76,6 +80,11 @@ impl ArchiveReport {
             irreparable_chunks: progress.map_or(0, |it| it.irreparable_chunks),
             gaps: progress.map_or(0, |it| it.gaps),
             keep_ms: settings.keep_ms.or(progress.and_then(|it| it.keep_ms)),
+            offload_failure: all
+                .iter()
+                .flatten()
+                .find_map(|it| it.offload_failure.clone()),
+            unreadable: all.iter().flatten().find_map(|it| it.unreadable.clone()),
             archivers: layout.layout_servers.iter().zip(all).map(row).collect(),
         })
     }

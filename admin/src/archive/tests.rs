@@ -20,6 +20,8 @@ use crate::backup::{
 };
 use crate::status::ClusterStatus;
 
+mod tiering;
+
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The store as one machine sees it.
@@ -62,7 +64,10 @@ fn options(url: &str) -> ArchiveOptions {
 
 impl ArchivedCluster {
     fn new() -> Self {
-        let (cluster, store) = (Cluster::new(1, 1, 1, 3), MemoryStore::default());
+        let (cluster, store) = (
+            Cluster::with_writes(1, 1, 1, 3, true),
+            MemoryStore::default(),
+        );
         let mount = Mount {
             store: store.clone(),
             keys: None,

@@ -12,6 +12,8 @@
 //! Source: the blocks and the index of a sorted string table, in Bigtable (OSDI '06), "Building
 //! Blocks".
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Position, Span, StreamId};
@@ -38,11 +40,14 @@ pub(super) struct BlockEntry {
     pub(super) place: BlockRef,
 }
 
-impl BlockEntry {
-    /// False if it has nothing of `stream` within `span`.
-    pub(super) fn may_have(&self, stream: StreamId, span: Span) -> bool {
-        !span.is_empty() && self.start < (stream, span.end) && (stream, span.start) < self.end
+/// The numbers of the blocks that may have something of `stream` within `span`.
+pub(super) fn blocks_of(front: &ChunkFront, stream: StreamId, span: Span) -> Range<usize> {
+    if span.is_empty() {
+        return 0..0;
     }
+    let blocks = &front.head;
+    blocks.partition_point(|it| it.end <= (stream, span.start))
+        ..blocks.partition_point(|it| it.start < (stream, span.end))
 }
 
 /// An item in the head of a block. The bytes of all records follow the head.

@@ -6,7 +6,7 @@ use milonga_client::control::caretaking;
 use milonga_client::control::transfer::{SavedEntries, SourceBatch, SourceReader, SourceTrims};
 use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, TrimTable, agreed_time};
 use milonga_host::clock::millis;
-use milonga_wire::{EntryHead, Identity};
+use milonga_wire::{ArchiveSettings, EntryHead, Identity};
 
 use super::checks::{check_mirror, check_same_log, check_same_streams};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
@@ -269,7 +269,10 @@ impl<'a> RoundCopy<'a> {
             return Ok(());
         }
 
-        let lost = Span::new(span.start, trimmed.clamp(span.start, span.end));
+        let mut lost = Span::new(span.start, trimmed.clamp(span.start, span.end));
+        if self.has_only_copy(span).await? {
+            lost = span;
+        }
         if !lost.is_empty() {
             let entry = &mut self.draft.index.chunks[at];
             entry.span.end = lost.end;
@@ -284,6 +287,25 @@ impl<'a> RoundCopy<'a> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// True if this is the log's archive, and may have the only copy of a live record in `span`.
+    /// Such a chunk stays: its other blocks can still be read, and an admin may bring it back.
+    async fn has_only_copy(&self, span: Span) -> Result<bool, BackupError> {
+        let newest = self.log.newest_layout().await?;
+        let tier = newest
+            .layout
+            .archive
+            .as_ref()
+            .and_then(ArchiveSettings::tier);
+        if tier != Some(self.draft.index.head.identity) {
+            return Ok(false);
+        }
+
+        let offloaded = self.log.offloaded_streams().await?;
+        let own = |(stream, it): (StreamId, Span)| it.intersect(self.draft.index.span_of(stream));
+        let mut spans = offloaded.into_iter().map(own);
+        Ok(spans.any(|it| !it.intersect(span).is_empty()))
     }
 
     /// Replaces `span`, which had `records` at most.

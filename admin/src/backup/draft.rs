@@ -10,6 +10,8 @@
 //!   free only because later versions have deleted it, deletes nothing, and begins again.
 //! - BACKUP-6 An object enters the backup only with the manifest whose number it bears. So one that
 //!   this or a later manifest lacks is unused forever, and no clock decides about its deletion.
+//! - TIER-2 A chunk that replaces others is downloaded before its commit, since those may be the
+//!   only copy of their records.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +60,8 @@ pub(super) struct BackupDraft {
     queue: Vec<(String, Bytes)>,
     /// The objects of this draft that no manifest can name yet.
     uncommitted: Vec<String>,
+    /// The chunks since the last commit that replace others of the finished backup.
+    replacements: Vec<ChunkRef>,
     /// All other chunks and layers that are known to exist.
     existing: BTreeSet<String>,
 }
@@ -105,6 +109,7 @@ impl BackupDraft {
             base,
             queue: vec![],
             uncommitted: vec![],
+            replacements: vec![],
             existing: listed.into_keys().collect(),
         })
     }
@@ -204,6 +209,9 @@ impl BackupDraft {
         if let Some((chunk, bytes)) =
             builder.encode(self.encoder(), self.number(), self.random.next())
         {
+            if chunk.span.start < self.index.head.end {
+                self.replacements.push(chunk);
+            }
             self.index.insert(chunk, &builder.parts);
             self.enqueue(chunk.name(), bytes);
         }
@@ -241,6 +249,7 @@ impl BackupDraft {
         assert!(is_whole(&self.index), "BACKUP-1: the chunks have a gap");
         let next = self.next_version();
         self.upload().await?;
+        self.read_replacements().await?;
         self.existing.extend(self.uncommitted.drain(..));
 
         let [name, copy] = both_copies(&manifest_name(next.number));
@@ -268,6 +277,22 @@ impl BackupDraft {
         let unused = self.take_unused(&next);
         self.base = Some(next);
         self.delete_all(&unused).await
+    }
+
+    /// TIER-2.
+    async fn read_replacements(&mut self) -> Result<(), StoreError> {
+        let mut chunks = std::mem::take(&mut self.replacements);
+        chunks.retain(|it| self.index.has_chunk(*it));
+
+        for chunks in chunks.chunks(TRANSFERS) {
+            let read = try_join_all(chunks.iter().map(|it| self.read(*it))).await?;
+            if let Some(at) = read.iter().position(Option::is_none) {
+                let name = chunks[at].name();
+                let why = format!("the store has acknowledged `{name}`, and does not return it");
+                return Err(StoreError::Unavailable(why));
+            }
+        }
+        Ok(())
     }
 
     /// True if the manifest before this draft is not deleted, and so no later one is. A listing

@@ -182,6 +182,12 @@ impl BackupIndex {
         first..self.chunks.partition_point(|it| it.span.start < span.end)
     }
 
+    /// True if it lists the object of `chunk`.
+    pub(super) fn has_chunk(&self, chunk: ChunkRef) -> bool {
+        let overlapping = &self.chunks[self.overlapping(chunk.span)];
+        overlapping.iter().any(|it| it.object == chunk.object)
+    }
+
     /// Adds `chunk`, in place of those that it overlaps.
     pub(super) fn insert(&mut self, chunk: ChunkRef, parts: &[ChunkPart]) {
         parts.iter().for_each(|part| self.note_part(part));

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! "MILONGAB" │ 1: u32 │ name, head: postcard │ payloads │ CRC-32 of all before: u32
-//! "MILONGAB" │ 2: u32 │ name, encryption, head: postcard │ SHA-256 of all before │ blocks │ CRC-32
-//! └─────────────────────────────── the front ─────────────────────────────────┘
+//! "MILONGAB" │ 2: u32 │ name, encryption, head: postcard │ BLAKE3 of all before │ blocks │ CRC-32
+//! └─────────────────────────────── the front ────────────────────────────────┘
 //! ```
 //! Numbers are little-endian. All formats keep the first two fields and the last, so that another
 //! format differs from damage. The name shows an object that has taken the place of another.
 //!
 //! In format 2, the head and each block are compressed with Zstandard, and then encrypted if the
-//! backup has a key. The head has the SHA-256 of each block, so that a reader can fetch and check
-//! the front, and then any block alone.
+//! backup has a key. The head has the BLAKE3 hash of each block, so that a reader can fetch and
+//! check the front, and then any block alone.
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// The number under which the head is encrypted. A block has its start as its number.
 const HEAD_NUMBER: u64 = u64::MAX;
 
-type Sha256 = [u8; 32];
+type Digest = [u8; 32];
 
 /// The formats of objects.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -162,7 +162,7 @@ fn end(mut object: Vec<u8>, rest: &[u8]) -> Bytes {
 pub(super) struct BlockRef {
     start: u32,
     bytes: u32,
-    digest: Sha256,
+    digest: Digest,
 }
 
 /// An object of format 2 that is being written.
@@ -182,7 +182,7 @@ impl ObjectPacker<'_> {
         BlockRef {
             start,
             bytes: block.len() as u32,
-            digest: sha256(&block),
+            digest: digest(&block),
         }
     }
 
@@ -192,7 +192,7 @@ impl ObjectPacker<'_> {
         let head = Bytes::from(self.pack(HEAD_NUMBER, &head));
 
         let mut front = begin(ObjectFormat::Packed, &(self.name, self.encryption, head));
-        front.extend(sha256(&front));
+        front.extend(digest(&front));
         let front_bytes = front.len() as u32;
         (end(front, &self.blocks), front_bytes)
     }
@@ -257,7 +257,7 @@ impl<T: DeserializeOwned> ObjectFront<T> {
     ) -> Option<Bytes> {
         let start = self.range_of(block).start.checked_sub(offset)?;
         let stored = fetched.get(start as usize..)?.get(..block.bytes as usize)?;
-        if sha256(stored) != block.digest {
+        if digest(stored) != block.digest {
             return None;
         }
         unpack(self.cipher.as_ref(), block.start.into(), stored, bytes_max).map(Bytes::from)
@@ -273,8 +273,8 @@ fn check_front<'a>(name: &str, start: &'a [u8]) -> Option<(Option<Encryption>, &
     let checked = &start[..start.len() - rest.len()];
     let is_intact = u32::from_le_bytes(*format) == ObjectFormat::Packed as u32
         && own == name
-        && rest.first_chunk() == Some(&sha256(checked));
-    let bytes = checked.len() + size_of::<Sha256>();
+        && rest.first_chunk() == Some(&digest(checked));
+    let bytes = checked.len() + size_of::<Digest>();
     is_intact.then_some((encryption, head, bytes as u64))
 }
 
@@ -297,9 +297,8 @@ fn unpack(
     zstd::bulk::decompress(compressed, bytes as usize).ok()
 }
 
-fn sha256(bytes: &[u8]) -> Sha256 {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    digest.as_ref().try_into().expect("it has 32 bytes")
+fn digest(bytes: &[u8]) -> Digest {
+    blake3::hash(bytes).into()
 }
 
 /// The format of a whole object; `None` if it is damaged.

@@ -43,6 +43,16 @@ pub async fn take(
     loses_data: bool,
     observer: &Observer<'_, OfflineBackupNotice>,
 ) -> Result<BackupSummary, OfflineBackupError> {
+    // Also by an outdated layout, which `choose_units` drops.
+    let archive = stopped.layout.as_ref().and_then(|it| it.archive.as_ref());
+    if let Some(archive) = archive.filter(|it| it.is_tiered) {
+        let missing = MissingRecords::Offloaded(archive.url.clone());
+        if !loses_data {
+            return Err(OfflineBackupError::Missing(missing));
+        }
+        observer.notify(OfflineBackupNotice::GivenUp(missing));
+    }
+
     stopped.choose_units(observer)?;
     let random = Random::real();
     let cluster = stopped.units[0].cluster;

@@ -189,6 +189,8 @@ pub enum MissingRecords {
     OfUnit(String),
     /// The records from the end of the directories up to this position. They replace trimmed ones.
     UpTo(Position),
+    /// The records that the units have dropped, and that only the archive at this URL has.
+    Offloaded(String),
     /// Any records at these positions.
     At(Vec<Span>),
 }
@@ -205,6 +207,10 @@ impl fmt::Display for MissingRecords {
             Self::UpTo(end) => write!(
                 f,
                 "the records up to position {end}, whose snapshots replace trimmed records"
+            ),
+            Self::Offloaded(url) => write!(
+                f,
+                "the records that only the archive has (restore {url} for those)"
             ),
             Self::At(spans) => {
                 let count: u64 = spans.iter().map(|span| span.len()).sum();
@@ -246,7 +252,7 @@ impl fmt::Display for OfflineBackupNotice {
         match self {
             Self::NoLayout => write!(
                 f,
-                "warning: no directory has the units' last layout; if a whole chain is left out, its newest records are missing unnoticed"
+                "warning: no directory has the units' last layout; if a whole chain is left out, its newest records are missing unnoticed, as are any that only an archive has"
             ),
             Self::UnlistedUnit(unit, term) => write!(
                 f,

@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Position, Span, StreamId};
 use milonga_host::Random;
 use milonga_wire::FeatureLevel;
@@ -75,28 +74,47 @@ async fn content(store: &SharedStore) -> Result<String, OpenBackupError> {
     Ok(letters(&backup).await.unwrap())
 }
 
-/// The position and the bytes of each record of `stream` within `span`.
+/// A reader, with the end of the backup at its start.
+struct OpenReader(RecordReader, Position);
+
+impl SavedCluster {
+    async fn reader_of(&self, store: &SharedStore) -> OpenReader {
+        let head = version::read_head(store).await.unwrap().unwrap();
+        let reader = RecordReader::new(store, head.identity, self.log.host());
+        OpenReader(reader, head.end)
+    }
+
+    async fn reader(&self) -> OpenReader {
+        self.reader_of(&self.store.client()).await
+    }
+}
+
+/// The position and the bytes of each record of `stream` within `span`, or a lost chunk.
 async fn read(
-    reader: &mut StreamReader,
+    OpenReader(reader, end): &OpenReader,
     stream: StreamId,
     span: Span,
-) -> Result<Vec<(u64, Bytes)>, OpenBackupError> {
-    let mut records = vec![];
-    let receive = |found: Vec<SavedEntries>| {
-        for entries in found {
-            let SavedEntries::Records(slice, mut bytes) = entries else {
-                panic!("{entries:?} are no records");
-            };
-            records.extend(
-                slice
-                    .heads()
-                    .map(|it| (it.position.0, bytes.split_to(it.len as usize))),
-            );
+) -> Result<Vec<(u64, Bytes)>, String> {
+    let mut found = Ok(vec![]);
+    let receive = |step| {
+        match (step, &mut found) {
+            (ReadStep::Records(slices, _), Ok(records)) => {
+                for (slice, mut bytes) in slices {
+                    let heads = slice.heads();
+                    records
+                        .extend(heads.map(|it| (it.position.0, bytes.split_to(it.len as usize))));
+                }
+            }
+            (ReadStep::Lost(name, _), _) => found = Err(name),
+            _ => {}
         }
         true
     };
-    reader.read(stream, span, receive).await?;
-    Ok(records)
+
+    let spans = [Span::new(span.start, span.end.min(*end))];
+    let read = reader.read(Some(stream), &spans, (1 << 20, *end), receive);
+    read.await.unwrap();
+    found
 }
 
 fn positions(records: &[(u64, Bytes)]) -> Vec<u64> {
@@ -141,9 +159,9 @@ async fn the_format_rises_with_the_level_and_never_falls() {
     assert_eq!(saved.formats(CHUNKS), [Plain, Packed, Packed]);
     assert_eq!(saved.formats(MANIFESTS), [Packed, Packed]);
     assert_eq!(saved.content().await, "skksks");
-    let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+    let reader = saved.reader().await;
     assert_eq!(
-        positions(&read(&mut reader, KEPT, ALL).await.unwrap()),
+        positions(&read(&reader, KEPT, ALL).await.unwrap()),
         [1, 2, 4]
     );
 }
@@ -275,7 +293,7 @@ fn a_key_has_32_bytes_in_base64() {
     }
 }
 
-/// A read of a part has no CRC of the whole object, so SHA-256 alone protects it.
+/// A read of a part has no CRC of the whole object, so BLAKE3 alone protects it.
 #[tokio::test(start_paused = true)]
 async fn each_changed_byte_that_the_reader_of_a_stream_fetches_is_a_named_loss() {
     for keys in [None, Some(keys(&[1]))] {
@@ -283,7 +301,6 @@ async fn each_changed_byte_that_the_reader_of_a_stream_fetches_is_a_named_loss()
         let store = saved.store.client().with_keys(keys);
         saved.take_into(&store).await.unwrap();
         let (name, intact) = saved.store.objects().clone().pop_first().unwrap();
-        let mut reader = StreamReader::open(&store).await.unwrap();
 
         for at in 0..intact.len() - size_of::<u32>() {
             let mut changed = intact.to_vec();
@@ -291,12 +308,9 @@ async fn each_changed_byte_that_the_reader_of_a_stream_fetches_is_a_named_loss()
             for damaged in [changed.into(), intact.slice(..at)] {
                 saved.store.objects().insert(name.clone(), damaged);
 
-                let found = read(&mut reader, KEPT, ALL).await;
+                let found = read(&saved.reader_of(&store).await, KEPT, ALL).await;
 
-                assert!(
-                    matches!(&found, Err(OpenBackupError::Incomplete { object, .. }) if *object == name),
-                    "byte {at}: {found:?}"
-                );
+                assert_eq!(found.as_ref(), Err(&name), "byte {at}");
             }
         }
     }
@@ -324,7 +338,7 @@ async fn the_reader_of_a_stream_gets_the_same_records_as_from_the_log() {
         ..BackupOptions::default()
     };
     assert!(saved.take(options).await.unwrap().chunks > 1);
-    let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+    let reader = saved.reader().await;
 
     for stream in streams.into_iter().chain([StreamId::NONE]) {
         for span in [ALL, Span::new(Position(150), Position(420))] {
@@ -334,7 +348,7 @@ async fn the_reader_of_a_stream_gets_the_same_records_as_from_the_log() {
             };
             let wanted = expected.iter().filter(is_wanted).map(|(_, it)| it.clone());
 
-            let found = read(&mut reader, stream, span).await.unwrap();
+            let found = read(&reader, stream, span).await.unwrap();
 
             assert!(wanted.eq(found), "{stream} in {span}");
         }
@@ -359,8 +373,8 @@ async fn a_stream_with_a_hundredth_of_the_bytes_is_read_for_little_more_than_its
 
     for (stream, count, percent_max) in [(rare, 20, 125), (rarer, 4, 200)] {
         let before = saved.store.fetched_bytes();
-        let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
-        let records = read(&mut reader, stream, ALL).await.unwrap();
+        let reader = saved.reader().await;
+        let records = read(&reader, stream, ALL).await.unwrap();
 
         let fetched = saved.store.fetched_bytes() - before;
         assert_eq!(records.len() as u64, count);
@@ -392,17 +406,58 @@ async fn a_thousand_small_streams_share_their_blocks() {
 async fn the_reader_of_a_stream_follows_a_writer_that_replaces_its_chunks() {
     let saved = SavedCluster::new("skskskskk").await;
     saved.take(small(false)).await.unwrap();
-    let mut reader = StreamReader::open(&saved.store.client()).await.unwrap();
+    let reader = saved.reader().await;
+    read(&reader, KEPT, Span::one(Position(0))).await.unwrap();
     saved.trim(5).await;
 
     saved.take(small(true)).await.unwrap();
 
     assert_eq!(
-        positions(&read(&mut reader, KEPT, ALL).await.unwrap()),
+        positions(&read(&reader, KEPT, ALL).await.unwrap()),
         [1, 3, 5, 7, 8]
     );
-    assert_eq!(
-        positions(&read(&mut reader, SHORT, ALL).await.unwrap()),
-        [6]
+    assert_eq!(positions(&read(&reader, SHORT, ALL).await.unwrap()), [6]);
+}
+
+/// TIER-5.
+#[tokio::test(start_paused = true)]
+async fn the_reader_of_a_stream_finds_records_that_came_after_its_index() {
+    let saved = SavedCluster::new("sk").await;
+    saved.back_up(false).await;
+    let mut reader = saved.reader().await;
+    read(&reader, KEPT, ALL).await.unwrap();
+    saved.append("sk").await;
+    saved.back_up(false).await;
+
+    reader.1 = Position(4);
+    assert_eq!(positions(&read(&reader, KEPT, ALL).await.unwrap()), [1, 3]);
+
+    let beyond = [Span::one(Position(4))];
+    let refused = reader.0.read(None, &beyond, (1, reader.1), |_| true).await;
+    assert!(matches!(refused, Err(ReadError::Short(Position(4)))));
+}
+
+/// TIER-2.
+#[tokio::test(start_paused = true)]
+async fn no_chunk_is_given_up_for_one_that_the_store_does_not_return() {
+    let saved = SavedCluster::new("skskskskk").await;
+    saved.take(small(false)).await.unwrap();
+    saved.trim(5).await;
+    let (store, old) = (saved.store.clone(), saved.store.objects().clone());
+    let losing = saved.store.faulty_client(move || {
+        let is_kept = |name: &String| !name.starts_with(CHUNKS) || old.contains_key(name);
+        store.objects().retain(|name, _| is_kept(name));
+        Box::pin(async { None })
+    });
+
+    let taken = take(&saved.log, &losing, small(true), &Observer::silent()).await;
+
+    assert!(
+        taken
+            .unwrap_err()
+            .to_string()
+            .contains("does not return it")
     );
+    let kept = read(&saved.reader().await, KEPT, ALL).await.unwrap();
+    assert_eq!(positions(&kept), [1, 3, 5, 7, 8]);
 }

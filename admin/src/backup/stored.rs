@@ -87,8 +87,8 @@ impl ChunkReader {
             return Ok(false);
         };
         let index = version.index(&self.store)?;
-        let is_replaced = index.head.identity == self.index.head.identity
-            && index.chunks.iter().all(|it| it.object != chunk.object);
+        let is_replaced =
+            index.head.identity == self.index.head.identity && !index.has_chunk(chunk);
         if is_replaced {
             *self = Self::new(&self.store, &Arc::new(index), self.rest);
         }

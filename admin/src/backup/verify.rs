@@ -46,6 +46,7 @@ pub struct DamagedObject {
 }
 
 /// The chunks of a backup that cannot be read, for its writer.
+#[derive(Debug, Default)]
 pub(crate) struct DamageReport(pub(super) Vec<ChunkRef>);
 
 impl DamageReport {

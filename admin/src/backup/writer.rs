@@ -91,7 +91,8 @@ impl BackupWriter {
     /// A writer for a store that has passed its test.
     pub(crate) fn new(log: &Log, store: &SharedStore, options: BackupOptions) -> Self {
         Self {
-            log: log.clone(),
+            // TIER-3.
+            log: log.with_archive_reads(true),
             store: store.clone(),
             options,
             last: None,

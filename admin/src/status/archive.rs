@@ -19,11 +19,21 @@ pub(super) fn find_archive_issues(report: &ArchiveReport) -> Vec<ClusterIssue> {
     }
     issues.extend(find_lag(report));
 
-    if report.irreparable_chunks > 0 {
+    if let Some(why) = &report.offload_failure {
+        let text = format!("takes no old records off the log units, whose disks will fill: {why}");
+        let fix = "check the store; it tries again after each copy";
+        issues.push(issue("archive-failing", "the archive", text, fix));
+    }
+
+    if let Some(chunk) = &report.unreadable {
+        let text = format!("has lost the only copy of records that readers ask for: {chunk}");
+        let fix = "put that object back from a second copy, or delete those records";
+        issues.push(issue("archive-damaged", "the archive", text, fix));
+    } else if report.irreparable_chunks > 0 {
         issues.push(issue(
             "archive-damaged",
             "the archive",
-            "has lost records that the log has trimmed, so some earlier moments cannot be restored",
+            "has lost records that the log no longer has, so some moments cannot be restored",
             format!(
                 "check its store; `milonga inspect {}` names the chunks",
                 report.url

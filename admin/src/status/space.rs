@@ -148,12 +148,17 @@ fn stored_bytes(stream: &StreamSummary) -> u64 {
 }
 
 /// The streams that a user thinks of as one thing, largest first: a topic with its partitions, and
-/// a namespace without its topics and transactional ids.
+/// a namespace without its topics and transactional ids. Offloaded records do not count.
 fn deletable(streams: &[StreamSummary]) -> Vec<StreamSummary> {
     let wholes = streams
         .iter()
         .filter(|it| !it.is_part() || it.kind.as_deref() == Some(TRANSACTIONS_KIND));
-    let mut all: BTreeMap<_, _> = wholes.clone().map(|it| (it.stream, it.clone())).collect();
+    let wholes = wholes.map(|it| StreamSummary {
+        records: it.records - it.offloaded_records,
+        bytes: it.local_bytes(),
+        ..it.clone()
+    });
+    let mut all: BTreeMap<_, _> = wholes.clone().map(|it| (it.stream, it)).collect();
     for whole in wholes {
         if let Some(parent) = whole.parent.and_then(|it| all.get_mut(&it)) {
             parent.bytes = parent.bytes.saturating_sub(whole.bytes);
@@ -316,9 +321,12 @@ mod tests {
             removed: false,
             records: mebibytes,
             bytes: mebibytes << 20,
+            offloaded_records: 0,
+            offloaded_bytes: 0,
             snapshot_bytes: 0,
             trimmed: Position::FIRST,
             retention: None,
+            local_retention: None,
             held_by: vec![],
         }
     }

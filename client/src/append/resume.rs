@@ -119,7 +119,7 @@ async fn resolve_within(
 
         let span = Span::new(position, placed.span().end.min(held_below));
         let mut backoff = log.backoff();
-        match read_round(log, span, &mut backoff).await? {
+        match read_round(&log.with_archive_reads(false), span, &mut backoff).await? {
             crate::read::ReadRound::Entries(entries) => {
                 if entries
                     .first()

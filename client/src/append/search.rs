@@ -82,6 +82,7 @@ pub(crate) async fn find_batch(
 
     let mut rest = Span::new(above, end.max(above));
     let mut has_tombstone = false;
+    let log = log.with_archive_reads(false);
     while !rest.is_empty() {
         let entries = log.read_some(rest).await?;
         for entry in &entries {

@@ -92,6 +92,12 @@ impl RoundTrips {
         Arc::make_mut(&mut known.times).insert(unit.identity, FAILED);
         self.are_uneven.store(true, Ordering::Relaxed);
     }
+
+    /// True if [`RoundTrips::avoid`] was lately called for `server`.
+    pub(crate) fn is_avoided(&self, server: &ServerEntry, now: Moment) -> bool {
+        let known = self.known.lock();
+        (known.failed.get(&server.identity)).is_some_and(|at| now.since(*at) < AVOIDED)
+    }
 }
 
 /// The longest round trip time of a near unit.

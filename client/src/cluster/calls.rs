@@ -7,10 +7,10 @@ use std::time::Duration;
 use milonga_host::net::probe_timeout;
 use milonga_host::{CallError, Host, Peer};
 use milonga_wire::{
-    Address, ClusterId, FeatureLevel, Layout, LayoutReply, LayoutRequest, MachineReply,
-    MachineRequest, Payload, Refusal, Reply, Request, RequestHead, RequestTarget, SequencerReply,
-    SequencerRequest, ServerDescription, ServerEntry, ServerKind, ServerName, SpaceClass, Span,
-    Term, TraceId, UnitReply, UnitRequest,
+    Address, ArchiveAnswer, ArchiveQuery, ClusterId, FeatureLevel, Identity, Layout, LayoutReply,
+    LayoutRequest, MachineReply, MachineRequest, Payload, Refusal, Reply, Request, RequestHead,
+    RequestTarget, SequencerReply, SequencerRequest, ServerDescription, ServerEntry, ServerKind,
+    ServerName, SpaceClass, Span, Term, TraceId, UnitReply, UnitRequest,
 };
 use tracing::Instrument;
 
@@ -260,6 +260,22 @@ impl Calls {
         self.layout_peer(&peer, to, term, request).await
     }
 
+    /// Asks the archiver beside a layout server. The answer may carry records.
+    pub(crate) async fn archive(
+        &self,
+        server: &ServerEntry,
+        term: Term,
+        (archive, query): (Identity, ArchiveQuery),
+    ) -> Result<(ArchiveAnswer, Payload), ServerFailure> {
+        let peer = Peer::listed(server, ServerKind::Layout);
+        let to = Some(RequestTarget::listed(server));
+        let request = Request::Layout(LayoutRequest::ReadArchive { archive, query });
+        match self.ask(&peer, to, term, request, Payload::new()).await? {
+            (Reply::Layout(LayoutReply::Archived(answer)), payload) => Ok((answer, payload)),
+            _ => Err(unexpected(&peer)),
+        }
+    }
+
     /// Asks the layout server at `address`, whatever its identity.
     pub(crate) async fn layout_at(
         &self,
@@ -383,7 +399,10 @@ impl Calls {
         let what = request.verb();
         let within = match &request {
             Request::Layout(request) if request.writes() => self.within * WRITE_TIMEOUT_TIMES,
-            Request::Machine(MachineRequest::OpenUnit { .. }) => self.within * WRITE_TIMEOUT_TIMES,
+            Request::Machine(MachineRequest::OpenUnit { .. })
+            | Request::Layout(LayoutRequest::ReadArchive { .. }) => {
+                self.within * WRITE_TIMEOUT_TIMES
+            }
             _ => self.within,
         };
         let request = match self.trace {

@@ -43,12 +43,18 @@ pub enum Unavailable {
         "this mirror is inconsistent until it has copied up to position {0}; wait for `milonga cluster mirror`, or use its source"
     )]
     Inconsistent(Position),
+    /// The units have dropped the records, and no archiver can read them from the archive now, for
+    /// this reason. A retry may help.
+    #[error(
+        "the records are in the archive, which cannot be read now: {0}; see `milonga archive status`"
+    )]
+    Archive(String),
 }
 
 impl Unavailable {
     /// Checks whether the same operation may succeed later.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Deadline(..))
+        matches!(self, Self::Deadline(..) | Self::Archive(_))
     }
 }
 

@@ -54,7 +54,7 @@ pub enum EntryKind {
     /// At or above the end of the log, or a hole, if reads do not resolve them.
     Unwritten,
     /// Missing or damaged on the units that answered. A control client recovers it if any unit
-    /// still holds it.
+    /// still holds it. For an offloaded record: its chunk in the archive is missing or damaged.
     Unknown,
 }
 

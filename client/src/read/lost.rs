@@ -10,7 +10,7 @@ use milonga_host::join_all;
 use milonga_wire::{Layout, Position, Span};
 
 use crate::log::Log;
-use crate::read::entries_of;
+use crate::read::content::entries_of;
 use crate::read::entry::{Entry, EntryKind};
 
 /// Reads `span`, which a unit does not know, as far from its start as the outcome is final.

@@ -11,6 +11,7 @@
 mod bulk;
 mod listed;
 mod merge;
+mod offloaded;
 mod passed;
 mod pick;
 mod reader;
@@ -44,7 +45,7 @@ impl Log {
     ///
     /// An entry marks each place where records may be missing: trimmed (one entry per range, at its
     /// start), lost, or unwritten if this client does not resolve holes. Junk and records of other
-    /// streams are left out.
+    /// streams are left out. Offloaded records come from the archive, as of term 0.
     ///
     /// # Errors
     /// [`Unavailable`].

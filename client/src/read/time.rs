@@ -58,23 +58,35 @@ impl Log {
     pub fn position_at(&self, time_ms: u64) -> BoxFuture<'_, Result<Position, Unavailable>> {
         Box::pin(async move {
             let end = self.end().await?.position;
-            let mut from = self.trimmed().await?;
-            let mut to = end;
-            let mut found = end;
-            while from < to {
-                let middle = from.plus(to.since(from) / 2);
-                let mut unreadable = None;
-                match find_first_time(self, Span::new(middle, to), &mut unreadable).await? {
-                    Some((position, time)) if time < time_ms => from = position.next(),
-                    Some((position, _)) => {
-                        (to, found) = (middle, unreadable.unwrap_or(position));
-                    }
-                    None => (to, found) = (middle, unreadable.unwrap_or(found)),
-                }
+            let all = Span::new(self.trimmed().await?.min(end), end);
+
+            // The units come first, so that a search for a recent time does not need the archive.
+            let found = search_time(&self.with_archive_reads(false), all, time_ms).await?;
+            if self.tier().is_none() {
+                return Ok(found);
             }
-            Ok(found)
+            search_time(self, Span::new(found, end), time_ms).await
         })
     }
+}
+
+/// The first position in `span` whose record may have this time or a later one, or `span.end`.
+async fn search_time(log: &Log, span: Span, time_ms: u64) -> Result<Position, Unavailable> {
+    let Span {
+        start: mut from,
+        end: mut to,
+    } = span;
+    let mut found = span.end;
+    while from < to {
+        let middle = from.plus(to.since(from) / 2);
+        let mut unreadable = None;
+        match find_first_time(log, Span::new(middle, to), &mut unreadable).await? {
+            Some((position, time)) if time < time_ms => from = position.next(),
+            Some((position, _)) => (to, found) = (middle, unreadable.unwrap_or(position)),
+            None => (to, found) = (middle, unreadable.unwrap_or(found)),
+        }
+    }
+    Ok(found)
 }
 
 /// Finds the first time in `span`, and the first `unreadable` record before it.

@@ -20,6 +20,7 @@ use crate::chain::{ChainClient, UnitContent, spans};
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
+use crate::read::archive::offloaded_span;
 use crate::read::entry::{Entry, EntryKind};
 
 impl Log {
@@ -42,7 +43,16 @@ impl Log {
                     .max_by_key(|it| it.as_ref().ok().copied());
                 highest.unwrap_or(Ok(Position::FIRST))
             });
-            Ok(own.await?.max(self.trimmed().await?))
+            let (mut own, trimmed) = (own.await?, self.trimmed().await?);
+
+            // TIER-3.
+            if own > trimmed && self.tier().is_some() {
+                let offloaded = offloaded_span(self, Some(stream)).await?;
+                if !offloaded.is_empty() {
+                    own = offloaded.start;
+                }
+            }
+            Ok(own.max(trimmed))
         })
     }
 
@@ -55,7 +65,21 @@ impl Log {
     /// # Errors
     /// [`Unavailable`].
     pub fn skip_trimmed(&self, span: Span) -> BoxFuture<'_, Result<Position, Unavailable>> {
-        Box::pin(async move { Ok(find_deleted_run(self, span, None).await?.end) })
+        Box::pin(async move {
+            let run = find_deleted_run(self, span, None).await?;
+            let start = span.start.max(run.trimmed);
+            if run.end <= start || self.tier().is_none() {
+                return Ok(run.end);
+            }
+
+            let offloaded = offloaded_span(self, None).await?;
+            let doubted = offloaded.intersect(Span::new(start, run.end));
+            Ok(if doubted.is_empty() {
+                run.end
+            } else {
+                doubted.start
+            })
+        })
     }
 }
 

@@ -15,12 +15,15 @@ use crate::chain::tombstones::fetch_trims;
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
+use crate::read::archive::offloaded_streams;
 
 impl Log {
     /// Raises the trim points of streams on every unit. A record is deleted once all its streams
     /// are trimmed past it. Trim points never fall, so the call can be repeated.
     ///
-    /// Like [`Log::trim`], this needs the control role, and respects no cursor and no object.
+    /// Like [`Log::trim`], this needs the control role, and respects no cursor and no object. For a
+    /// stream with offloaded records, it only drops the units' copies, whether or not the archive
+    /// has those: `RetentionPolicy::trim_stream` of `milonga-objects` deletes them.
     ///
     /// # Errors
     /// [`TrimError`].
@@ -44,8 +47,18 @@ impl Log {
     }
 }
 
-/// The highest trim points of the units. All those of the open segment have to answer.
+/// The highest trim points of the units, without those that only offload records.
 pub(crate) fn highest_trims(log: &Log) -> BoxFuture<'_, Result<TrimTable, Unavailable>> {
+    Box::pin(async move {
+        let mut table = highest_points(log).await?;
+        table.exclude_offloads(&offloaded_streams(log).await?);
+        Ok(table)
+    })
+}
+
+/// The highest points below which the units drop records, for a trim or for an offload. All units
+/// of the open segment have to answer.
+pub(crate) fn highest_points(log: &Log) -> BoxFuture<'_, Result<TrimTable, Unavailable>> {
     Box::pin(log.retry(move |newest| async move {
         let layout = &newest.layout;
         let fetch = |unit| fetch_trims(&log.calls, unit, layout.term, 0);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Backpointers, Position, StreamId, StreamLink, StreamTrim};
+use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink, StreamTrim};
 
 /// The highest known trim point of each stream, with the stream's last positions. These travel with
 /// it, so that a stream whose records are all collected does not look new (GC-3).
@@ -36,6 +36,17 @@ impl TrimTable {
         let is_below =
             |link: &StreamLink| self.0.get(&link.stream).is_some_and(|it| it.0 <= position);
         links.iter().any(is_below) || links.is_empty() && !self.is_dead(position, links)
+    }
+
+    /// Gives each stream with offloaded records its decided trim point (TIER-3). `offloaded` has
+    /// the spans that begin at those, and was read after this table.
+    pub(crate) fn exclude_offloads(&mut self, offloaded: &BTreeMap<StreamId, Span>) {
+        self.0.retain(|stream, (to, _)| {
+            if let Some(span) = offloaded.get(stream) {
+                *to = span.start;
+            }
+            *to > Position::FIRST
+        });
     }
 
     /// The trim points, in the order of their streams' ids.

@@ -40,6 +40,7 @@ mod services;
 mod share_groups;
 mod shares;
 mod snapshots;
+mod tiering;
 pub(crate) mod token_issuer;
 mod topics;
 mod transactions;

@@ -7,5 +7,6 @@ pub(crate) mod fetch_sessions;
 pub(crate) mod lag_series;
 pub(crate) mod retries;
 pub(crate) mod share;
+pub(crate) mod stalled_reads;
 pub(crate) mod topic_rules;
 pub(crate) mod transaction_filter;

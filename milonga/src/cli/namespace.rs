@@ -118,6 +118,10 @@ impl<'a> CommandSubject<'a> {
                 FailureKind::Unavailable,
                 "was not changed, since the log is unavailable or closed to this certificate; see `milonga cluster status`",
             ),
+            KafkaError::ArchiveFailed | KafkaError::ArchiveLate => (
+                FailureKind::Unavailable,
+                "has these records only in the archive, which cannot be read now; see `milonga archive status`",
+            ),
             KafkaError::DiskFull => (
                 FailureKind::Failed,
                 "was not changed, since a disk is full; see `milonga stream list`",

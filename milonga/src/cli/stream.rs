@@ -46,9 +46,12 @@ pub(super) enum StreamCommand {
     ///
     /// For an object, it keeps the history behind its snapshots, for roll-backs and reads of the
     /// past. It deletes nothing that the object needs.
+    ///
+    /// With a local limit, older records leave the disks and live only in the archive. Readers
+    /// still get them, until the other limits delete them.
     #[command(after_help = "Example:
   milonga stream retention orders --age 7d --size 20GiB
-  milonga stream retention audit --forever")]
+  milonga stream retention audit --forever --local-age 1d")]
     Retention(RetentionArguments),
     /// Deletes the records of a stream below a position. Exits 4 if something needs them.
     #[command(after_help = "Example:
@@ -86,8 +89,17 @@ pub(super) struct RetentionArguments {
     /// Keeps all records, whatever `milonga log retention` says.
     #[arg(long, conflicts_with_all = ["age", "size"])]
     forever: bool,
-    /// Removes the stream's own retention.
-    #[arg(long, conflicts_with_all = ["age", "size", "forever"])]
+    /// Keeps records older than this only in the archive, e.g. `1d`.
+    #[arg(long, value_parser = parse_age, value_name = "TIME")]
+    local_age: Option<Duration>,
+    /// Keeps the oldest records above this size only in the archive, e.g. `1GiB`.
+    #[arg(long, value_parser = parse_size_with_unit, value_name = "SIZE")]
+    local_size: Option<u64>,
+    /// Removes the local limits. Records that have left the disks stay readable in the archive.
+    #[arg(long, conflicts_with_all = ["local_age", "local_size"])]
+    local_forever: bool,
+    /// Removes the stream's own retention, and its local limits.
+    #[arg(long, conflicts_with_all = ["age", "size", "forever", "local_age", "local_size"])]
     default: bool,
 }
 
@@ -174,15 +186,24 @@ impl RetentionArguments {
         streams: &[StreamSummary],
     ) -> Outcome {
         let has_limit = self.age.is_some() || self.size.is_some();
-        if !has_limit && !self.forever && !self.default {
+        let has_local_limit = self.local_age.is_some() || self.local_size.is_some();
+        let sets_total = has_limit || self.forever || self.default;
+        if !sets_total && !has_local_limit && !self.local_forever {
             return print_one(context, policy, &existing(streams, &self.stream)?);
         }
 
         let found = find(streams, &self.stream)?;
         if let Some(part) = found.filter(|it| it.parent.is_some() && !self.default) {
             return Err(Failure::conflict(format!(
-                "`{}` belongs to another object; nothing was changed; for a Kafka topic, set `retention.ms` or `retention.bytes` with `milonga topic set`",
+                "`{}` belongs to another object; nothing was changed; for a Kafka topic, set `retention.ms`, `retention.bytes` or `remote.storage.enable` with `milonga topic set`",
                 part.label()
+            )));
+        }
+
+        if let Some(object) = found.filter(|it| it.kind.is_some() && has_local_limit) {
+            return Err(Failure::conflict(format!(
+                "`{}` is an object, whose records stay on the disks; nothing was changed; `--age` limits its history",
+                object.label()
             )));
         }
 
@@ -198,12 +219,19 @@ impl RetentionArguments {
             bytes: self.size.or(before.bytes),
         };
 
-        if self.default {
+        if self.default || !sets_total && !has_local_limit {
             existing(streams, &self.stream)?;
         }
-        policy
-            .retain_stream(stream, (!self.default).then_some(retention))
-            .await?;
+        // First, since it is refused without an archive. That of a topic follows its settings.
+        let is_native = found.is_none_or(|it| it.kind.is_none());
+        if is_native && (has_local_limit || self.local_forever || self.default) {
+            let local = has_local_limit.then(|| self.local_limits(policy, stream));
+            policy.retain_locally(stream, local).await?;
+        }
+        if sets_total {
+            let retention = (!self.default).then_some(retention);
+            policy.retain_stream(stream, retention).await?;
+        }
         if found.is_none() {
             notice("the stream has no records yet; this does not apply to a later object or topic");
             policy
@@ -217,9 +245,20 @@ impl RetentionArguments {
         // An empty stream is listed only while it has a retention.
         let shown = shown.or(found.map(|it| StreamSummary {
             retention: None,
+            local_retention: None,
             ..it.clone()
         }));
         shown.map_or(Ok(()), |shown| print_one(context, policy, &shown))
+    }
+
+    /// The given local limits, and for the others those that `stream` has.
+    fn local_limits(&self, policy: &RetentionPolicy, stream: StreamId) -> Retention {
+        let before = policy.read_stale(|it| it.local_retention().get(&stream).copied());
+        let before = before.unwrap_or_default();
+        Retention {
+            age_ms: self.local_age.map(millis).or(before.age_ms),
+            bytes: self.local_size.or(before.bytes),
+        }
     }
 }
 
@@ -324,7 +363,14 @@ fn print_list(context: &CommandContext, streams: &[StreamSummary]) -> Outcome {
         vec![
             one.label(),
             kind_of(one),
-            BinaryBytes(one.bytes).to_string(),
+            match one.offloaded_bytes {
+                0 => BinaryBytes(one.bytes).to_string(),
+                _ => format!(
+                    "{} ({} local)",
+                    BinaryBytes(one.bytes),
+                    BinaryBytes(one.local_bytes())
+                ),
+            },
             one.records.to_string(),
             one.trimmed.to_string(),
             or_dash(one.retention.map(limits)),
@@ -373,9 +419,19 @@ fn print_one(context: &CommandContext, policy: &RetentionPolicy, one: &StreamSum
             BinaryBytes(one.snapshot_bytes)
         ));
     }
+    if one.offloaded_bytes > 0 || one.local_retention.is_some() {
+        let bytes = BinaryBytes(one.offloaded_bytes);
+        lines.push(format!(
+            "offloaded  {bytes} of those are only in the archive"
+        ));
+    }
     lines.extend((one.parts > 0).then(|| format!("parts      {}", one.parts)));
     lines.push(format!("trimmed    {}", one.trimmed));
     lines.push(format!("deletes    {deletes}"));
+    if let Some(local) = one.local_retention {
+        let records = deleted_records(local.age_ms, local.bytes);
+        lines.push(format!("offloads   {records}"));
+    }
     for RequiredRange { what, from, .. } in &one.held_by {
         lines.push(format!("needed     from {from} on by {what}"));
     }

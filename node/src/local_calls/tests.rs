@@ -2,7 +2,7 @@
 
 use milonga_host::sync::Mutex;
 use milonga_host::{TaskPanic, Tasks};
-use milonga_wire::{Refusal, Role, Term, UnitRequest};
+use milonga_wire::{ArchiveQuery, Identity, Refusal, Role, Term, UnitRequest};
 use miniature::Cluster;
 
 use super::*;
@@ -47,7 +47,10 @@ impl Fixture {
             },
             caller,
             tasks: host.tasks,
-            net: local.attach(cluster.connect(Role::Machine).0).net,
+            net: local
+                .for_front_ends()
+                .attach(cluster.connect(Role::Machine).0)
+                .net,
         }
     }
 
@@ -64,7 +67,14 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn only_requests_for_the_name_and_address_of_an_own_server_skip_the_network() {
     let probe = || Request::Unit(UnitRequest::Probe);
+    let read_archive = Request::Layout(LayoutRequest::ReadArchive {
+        archive: Identity([1; 16]),
+        query: ArchiveQuery::Streams { after: None },
+    });
+    let read_layout = Request::Layout(LayoutRequest::Newest);
     for (name, address, request, expected) in [
+        (None, "here:1/unit-1", read_archive, 1),
+        (None, "here:1/unit-1", read_layout, 0),
         (None, "here:1/unit-1", probe(), 1),
         (None, "here:1/unit-1", Request::Describe, 0),
         (None, "here:2/unit-1", probe(), 0),

@@ -170,14 +170,12 @@ impl MachineServers {
         }
     }
 
-    /// The sequencer and the log units, for the front ends of the machine at `address`.
+    /// The servers, for the front ends of the machine at `address`.
     pub(super) fn for_front_ends(self: &Arc<Self>, address: &Address) -> LocalServers {
         let Assembly { host, caller, .. } = &self.assembly;
         let servers = Arc::downgrade(self);
-        LocalServers::new(host, caller, address, move |server| match server {
-            MachineServer::Layout => None,
-            MachineServer::Sequencer | MachineServer::Unit(_) => servers.upgrade()?.route(server),
-        })
+        let find = move |server| servers.upgrade()?.route(server);
+        LocalServers::new(host, caller, address, find).for_front_ends()
     }
 
     /// True if `layout` gives the machine's layout server a vote.

@@ -223,9 +223,10 @@ impl SnapshotWriter {
         object: &'a SurveyedObject,
     ) -> Result<Option<SnapshotCandidate<'a>>, PlayError> {
         let stream = object.id.stream;
-        let (Some(kind), Some(kept)) =
-            (self.kind_of(&object.name, &object.id), survey.kept(stream))
-        else {
+        let (Some(kind), Some(kept)) = (
+            self.kind_of(&object.name, &object.id),
+            survey.kept_locally(stream),
+        ) else {
             return Ok(None);
         };
 

@@ -1,4 +1,4 @@
-//! State of retention: the policy, marks of time, pins, and trim points. Pure (O1).
+//! State of retention: the policy, marks of time, pins, trim points and offload points. Pure (O1).
 //!
 //! - R11 Marks thin out with their distance from the newest one, in time and in bytes. So any limit
 //!   of age or size is met within a few percent, however long the log has been written to.
@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use milonga_client::CLOCKS_APART_MAX;
-use milonga_wire::{Position, SpaceClass, StreamId, StreamTrim};
+use milonga_wire::{Identity, Position, SpaceClass, StreamId, StreamTrim};
 use serde::{Deserialize, Serialize};
 
+use super::tiers::{ArchiveUse, Offload, OffloadedRecords, Tiers};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::{Object, UpdateVolume};
 
@@ -119,6 +120,23 @@ pub enum RetentionUpdate {
     Forget(Vec<StreamTrim>),
     /// Lifts all limits, and drops all trim points, so that a restored log keeps its records.
     KeepAll,
+    /// Sets the amount of a stream that the units keep. It needs feature level 2, like all that
+    /// follow; [`crate::RetentionPolicy::retain_locally`] checks that.
+    RetainLocally {
+        /// A native stream, or that of a folder.
+        stream: StreamId,
+        /// Its limits; with `None`, no further record is offloaded.
+        retention: Option<Retention>,
+    },
+    /// Raises offload points, without any check that the archive has the records.
+    Offload {
+        /// The archive from which they were read.
+        archive: ArchiveUse,
+        /// At most one for each stream.
+        offloads: Vec<Offload>,
+    },
+    /// Ends all offloads to an archive, unless it has offloaded records (TIER-4).
+    CloseArchive(ArchiveUse),
 }
 
 /// State of retention.
@@ -130,6 +148,7 @@ pub struct RetentionState {
     marks: Vec<TimedEnd>,
     pins: BTreeMap<Position, Pin>,
     streams: StreamPolicies,
+    tiers: Tiers,
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -149,11 +168,10 @@ impl StreamPolicies {
         }
     }
 
-    fn delete(&mut self, decided_at: Position, trim: StreamTrim) {
-        self.raise(decided_at, trim);
-        self.retention.remove(&trim.stream);
-        if self.trims.contains_key(&trim.stream) {
-            self.deleted.insert(trim.stream, decided_at);
+    fn delete(&mut self, decided_at: Position, stream: StreamId) {
+        self.retention.remove(&stream);
+        if self.trims.contains_key(&stream) {
+            self.deleted.insert(stream, decided_at);
         }
     }
 
@@ -178,7 +196,7 @@ impl RetentionState {
 
     /// True if marks of time are written: retention by age or size needs them.
     pub fn wants_marks(&self) -> bool {
-        let mut own = self.streams.retention.values();
+        let mut own = (self.streams.retention.values()).chain(self.tiers.local.values());
         self.retention.has_limit() || own.any(|it| it.age_ms.is_some())
     }
 
@@ -196,6 +214,40 @@ impl RetentionState {
     /// The streams with a retention of their own.
     pub(super) fn retained_streams(&self) -> impl Iterator<Item = StreamId> {
         self.streams.retention.keys().copied()
+    }
+
+    /// The local retention of each stream or folder that has one.
+    pub fn local_retention(&self) -> &BTreeMap<StreamId, Retention> {
+        &self.tiers.local
+    }
+
+    /// The streams with records that only `archive` has, or will once the units know.
+    pub fn offloaded(&self, archive: Identity) -> &BTreeMap<StreamId, OffloadedRecords> {
+        self.tiers.offloaded(archive)
+    }
+
+    /// True if no record is offloaded to `archive`, and none will be (TIER-4).
+    pub fn is_closed(&self, archive: ArchiveUse) -> bool {
+        self.tiers.is_closed(archive)
+    }
+
+    fn raise(&mut self, decided_at: Position, trim: StreamTrim) {
+        self.streams.raise(decided_at, trim);
+        self.tiers.trim(trim.stream, self.trim_point(trim.stream));
+    }
+
+    fn offload(&mut self, decided_at: Position, archive: ArchiveUse, offload: &Offload) {
+        let (stream, span) = (offload.stream, offload.span);
+        if span.is_empty() || span.end > decided_at || !self.tiers.admits(archive, offload) {
+            return;
+        }
+
+        if !self.offloaded(archive.identity()).contains_key(&stream) {
+            let to = offload.trimmed;
+            self.raise(decided_at, StreamTrim { stream, to });
+        }
+        self.tiers.add(archive, offload, self.trim_point(stream));
+        self.streams.deleted.remove(&stream);
     }
 
     pub(super) fn has_same_limits(&self, other: &Self) -> bool {
@@ -333,6 +385,13 @@ enum SnapshotHead {
         every: SnapshotInterval,
         marks: u64,
     },
+    /// The same, after the state of tiering. Written only once that is in use.
+    V2 {
+        retention: Retention,
+        every: SnapshotInterval,
+        marks: u64,
+        tiers: Tiers,
+    },
 }
 
 impl Object for RetentionState {
@@ -355,10 +414,14 @@ impl Object for RetentionState {
             }
             RetentionUpdate::Trim(trims) => {
                 for trim in trims {
-                    self.streams.raise(position, trim);
+                    self.raise(position, trim);
                 }
             }
-            RetentionUpdate::Delete(trim) => self.streams.delete(position, trim),
+            RetentionUpdate::Delete(trim) => {
+                self.raise(position, trim);
+                self.streams.delete(position, trim.stream);
+                self.tiers.local.remove(&trim.stream);
+            }
             RetentionUpdate::Forget(trims) => {
                 for trim in trims {
                     self.streams.forget(trim);
@@ -369,14 +432,34 @@ impl Object for RetentionState {
                 let streams = std::mem::take(&mut self.streams).retention.into_keys();
                 self.streams.retention = streams.map(|it| (it, self.retention)).collect();
             }
+            RetentionUpdate::RetainLocally { stream, retention } => {
+                self.tiers.local.remove(&stream);
+                self.tiers.local.extend(retention.map(|it| (stream, it)));
+            }
+            RetentionUpdate::Offload { archive, offloads } => {
+                for offload in &offloads {
+                    self.offload(position, archive, offload);
+                }
+            }
+            RetentionUpdate::CloseArchive(archive) => self.tiers.close(archive),
         }
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&SnapshotHead::V1 {
-            retention: self.retention,
-            every: self.every,
-            marks: self.marks.len() as u64,
+        let (retention, every, marks) = (self.retention, self.every, self.marks.len() as u64);
+        to.write(&if self.tiers == Tiers::default() {
+            SnapshotHead::V1 {
+                retention,
+                every,
+                marks,
+            }
+        } else {
+            SnapshotHead::V2 {
+                retention,
+                every,
+                marks,
+                tiers: self.tiers.clone(),
+            }
         });
         self.marks.iter().for_each(|mark| to.write(mark));
         to.write(&self.streams);
@@ -396,12 +479,21 @@ impl Object for RetentionState {
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let SnapshotHead::V1 {
-            retention,
-            every,
-            marks,
-        } = from.read_required()?;
+        let (retention, every, marks, tiers) = match from.read_required()? {
+            SnapshotHead::V1 {
+                retention,
+                every,
+                marks,
+            } => (retention, every, marks, Tiers::default()),
+            SnapshotHead::V2 {
+                retention,
+                every,
+                marks,
+                tiers,
+            } => (retention, every, marks, tiers),
+        };
         Ok(Self {
+            tiers,
             retention,
             every,
             marks: (0..marks)

@@ -49,12 +49,18 @@ pub struct StreamSummary {
     pub records: u64,
     /// The bytes of one copy of them. A record of several streams counts for each.
     pub bytes: u64,
+    /// The share of `records` that only the archive has.
+    pub offloaded_records: u64,
+    /// The share of `bytes` that only the archive has.
+    pub offloaded_bytes: u64,
     /// The share of snapshots in `bytes`.
     pub snapshot_bytes: u64,
     /// Its trim point.
     pub trimmed: Position,
     /// The retention that was set for it, or for an ancestor.
     pub retention: Option<Retention>,
+    /// The amount of it, or of each of its parts, that the units keep.
+    pub local_retention: Option<Retention>,
     /// The cursors and pins that keep some of its records, lowest first. Of those that keep all
     /// streams, only the lowest 16 are listed.
     pub held_by: Vec<RequiredRange>,
@@ -71,6 +77,11 @@ impl StreamSummary {
         let numbered = self.name.as_deref().and_then(|it| it.rsplit_once('@'));
         self.kind.as_deref() == Some(Folder::KIND)
             && numbered.is_some_and(|(path, at)| path.contains('/') && at.parse::<u64>().is_ok())
+    }
+
+    /// The share of its bytes that takes space on the log units.
+    pub fn local_bytes(&self) -> u64 {
+        self.bytes - self.offloaded_bytes
     }
 
     /// Its name, or else its id.
@@ -370,6 +381,7 @@ fn summarise(
     let mut streams: BTreeSet<_> = survey.native_streams().collect();
     streams.extend(survey.objects.keys());
     streams.extend(survey.policy.retained_streams());
+    streams.extend(survey.policy.local_retention().keys());
     streams.extend(
         survey
             .policy
@@ -390,7 +402,8 @@ fn summarise(
         let own = survey.streams_of(stream);
         let lineage = survey.lineage(stream);
         let usage = own.iter().filter_map(|it| survey.usage.get(it));
-        let records: u64 = usage.map(|it| it.records).sum();
+        let offloaded = survey.offloaded.get(&stream).cloned().unwrap_or_default();
+        let records = usage.map(|it| it.records).sum::<u64>() + offloaded.records();
         let end = own
             .iter()
             .filter_map(|it| Some(survey.kept(*it)?.end))
@@ -405,7 +418,9 @@ fn summarise(
             };
             summary.parts += u64::from(depth == 1 && is_removed == summary.removed);
             summary.records += records;
-            summary.bytes += survey.bytes(&own);
+            summary.bytes += survey.bytes(&own) + offloaded.bytes();
+            summary.offloaded_records += offloaded.records();
+            summary.offloaded_bytes += offloaded.bytes();
             summary.snapshot_bytes += survey.bytes(&own[1..]);
             summary.held_by.extend_from_slice(&holds);
         }
@@ -444,6 +459,8 @@ fn empty_summary(survey: &StreamSurvey, stream: StreamId) -> StreamSummary {
         format!("{prefix}{}", it.name)
     };
     let at_units = survey.usage.get(&stream).map(|it| it.trimmed);
+    let offloaded = survey.offloaded.get(&stream).map(|it| it.span().start);
+    let local = survey.policy.local_retention().get(&stream).copied();
     StreamSummary {
         name: object.map(name),
         stream,
@@ -453,12 +470,15 @@ fn empty_summary(survey: &StreamSurvey, stream: StreamId) -> StreamSummary {
         removed: object.is_some_and(|it| it.removed.is_some()),
         records: 0,
         bytes: 0,
+        offloaded_records: 0,
+        offloaded_bytes: 0,
         snapshot_bytes: 0,
         trimmed: survey
             .policy
             .trim_point(stream)
-            .max(at_units.unwrap_or_default()),
+            .max(offloaded.or(at_units).unwrap_or_default()),
         retention: survey.own_retention(stream),
+        local_retention: local.or(survey.local_retention(stream).map(|(_, it)| it)),
         held_by: vec![],
     }
 }

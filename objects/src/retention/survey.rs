@@ -12,7 +12,7 @@ use milonga_wire::{Position, Span, StreamId};
 use super::holds::StreamHolds;
 use super::needs::RUNTIME;
 use super::shared_sync::SharedSync;
-use super::{Retention, RetentionPolicy, RetentionState};
+use super::{OffloadedRecords, Retention, RetentionPolicy, RetentionState};
 use crate::codec::ObjectId;
 use crate::directory::{DirectoryEntry, DirectoryState};
 use crate::types::lease_renewal::leases_stream;
@@ -67,7 +67,10 @@ pub(super) struct StreamSurvey {
     pub(super) holds: StreamHolds,
     /// Objects by the stream of their updates.
     pub(super) objects: BTreeMap<StreamId, SurveyedObject>,
+    /// What the units have. It lists each stream of `offloaded`, too.
     pub(super) usage: BTreeMap<StreamId, StreamUsage>,
+    /// What only the archive has. It was read after `usage`, so no record is missing in both.
+    pub(super) offloaded: BTreeMap<StreamId, OffloadedRecords>,
 }
 
 impl RetentionPolicy {
@@ -88,6 +91,15 @@ impl RetentionPolicy {
         let holds = round.read(&cursors, holds).await?;
 
         let usage = log.stream_usage().await?.into_iter();
+        let mut usage: BTreeMap<_, _> = usage.map(|it| (it.stream, it)).collect();
+        let offloaded = match self.tier().await? {
+            Some(archive) => self.read(|it| it.offloaded(archive).clone()).await?,
+            None => BTreeMap::new(),
+        };
+        for &stream in offloaded.keys() {
+            usage.entry(stream).or_insert(StreamUsage::empty(stream));
+        }
+
         // Trimmed records cannot be restored, so no single clock decides.
         let now_ms = if policy.wants_marks() {
             agreed_time(log).await
@@ -101,7 +113,8 @@ impl RetentionPolicy {
             policy,
             holds,
             objects: objects_of(listed).await,
-            usage: usage.map(|it| (it.stream, it)).collect(),
+            usage,
+            offloaded,
         })
     }
 }
@@ -169,14 +182,34 @@ impl StreamSurvey {
         object.map_or(vec![stream], |object| object.streams.to_vec())
     }
 
-    /// The span from the first record that a stream keeps to its last one.
+    /// The span from the first record that a stream keeps to its last one, wherever they are.
+    /// Offloaded records count from the trim point to the offload point.
     pub(super) fn kept(&self, stream: StreamId) -> Option<Span> {
+        let local = self.kept_locally(stream);
+        let Some(offloaded) = self.offloaded.get(&stream).map(OffloadedRecords::span) else {
+            return local;
+        };
+        let end = local.map_or(offloaded.end, |it| it.end);
+        Some(Span::new(offloaded.start, end))
+    }
+
+    /// The span from the first record of a stream that the units have to keep to its last one.
+    pub(super) fn kept_locally(&self, stream: StreamId) -> Option<Span> {
         let usage = self.usage.get(&stream)?;
-        let start = usage.first?.max(self.policy.trim_point(stream));
+        let start = usage.first?.max(self.dropped_below(stream));
         let end = usage.last?.next();
         (start < end).then(|| Span::new(start, end))
     }
 
+    /// The higher of a stream's trim point and its offload point.
+    pub(super) fn dropped_below(&self, stream: StreamId) -> Position {
+        let offloaded = self.offloaded.get(&stream).map(|it| it.span().end);
+        offloaded
+            .unwrap_or_default()
+            .max(self.policy.trim_point(stream))
+    }
+
+    /// The bytes of `streams` on the units.
     pub(super) fn bytes(&self, streams: &[StreamId]) -> u64 {
         let all = streams.iter().filter_map(|stream| self.usage.get(stream));
         all.map(|usage| usage.bytes).sum()
@@ -186,6 +219,24 @@ impl StreamSurvey {
     pub(super) fn own_retention(&self, stream: StreamId) -> Option<Retention> {
         let mut lineage = self.lineage(stream).into_iter();
         lineage.find_map(|it| self.policy.retention_of(it))
+    }
+
+    /// The local retention of a stream, and the stream for which it was set. An object follows that
+    /// of its folder. Others have none, since their readers do not look into the archive.
+    pub(super) fn local_retention(&self, stream: StreamId) -> Option<(StreamId, Retention)> {
+        let owner = match self.objects.get(&stream) {
+            Some(object) => object.parent.filter(|_| object.removed.is_none())?,
+            None => stream,
+        };
+        Some((owner, *self.policy.local_retention().get(&owner)?))
+    }
+
+    /// The position below which records are older than `age_ms`.
+    pub(super) fn older_than(&self, age_ms: Option<u64>) -> Position {
+        let times = age_ms.zip(self.now_ms);
+        times.map_or(Position::FIRST, |(age, now)| {
+            self.policy.older_than(age, now)
+        })
     }
 
     /// The position below which the retention of a stream keeps nothing. Objects keep no history
@@ -201,10 +252,8 @@ impl StreamSurvey {
             None if object.is_some() || stream == leases_stream() => self.watermark,
             None => self.policy.retained_from(self.now_ms),
             Some(Retention { age_ms, bytes }) => {
-                let times = age_ms.zip(self.now_ms);
-                let by_age = times.map(|(age, now)| self.policy.older_than(age, now));
-                let by_size = self.start_of_last(log, stream, bytes.unwrap_or(u64::MAX));
-                by_size.await?.max(by_age.unwrap_or_default())
+                let by_size = self.start_of_last(log, stream, bytes);
+                by_size.await?.max(self.older_than(age_ms))
             }
         };
         Ok(released.min(self.watermark))
@@ -215,12 +264,38 @@ impl StreamSurvey {
         &self,
         log: &Log,
         stream: StreamId,
-        bytes: u64,
+        bytes: Option<u64>,
     ) -> Result<Position, PlayError> {
+        let Some((bytes, offloaded)) = bytes.zip(self.offloaded.get(&stream)) else {
+            return self.start_of_last_local(log, stream, bytes).await;
+        };
+
+        // The units may still count offloaded records.
+        let above = Span::new(offloaded.span().end, Position(u64::MAX));
+        let local = log.stream_bytes(stream, above).await?;
+        if local <= bytes {
+            return Ok(offloaded.start_of_last(bytes - local));
+        }
+        let start = self.start_of_last_local(log, stream, Some(bytes)).await?;
+        Ok(start.max(above.start))
+    }
+
+    /// A position from which the units have at least `bytes` of a stream, and little more.
+    pub(super) async fn start_of_last_local(
+        &self,
+        log: &Log,
+        stream: StreamId,
+        bytes: Option<u64>,
+    ) -> Result<Position, PlayError> {
+        let bytes = bytes.unwrap_or(u64::MAX);
         let enough = bytes.saturating_add(bytes / SIZE_SLACK);
-        let Some(kept) = self.kept(stream).filter(|_| self.bytes(&[stream]) > enough) else {
+        let kept = self.kept_locally(stream);
+        let Some(kept) = kept.filter(|_| self.bytes(&[stream]) > enough) else {
             return Ok(Position::FIRST);
         };
+        if bytes == 0 {
+            return Ok(kept.end);
+        }
 
         let mut searched = kept;
         while searched.len() > 1 {
@@ -241,10 +316,9 @@ impl StreamSurvey {
     pub(super) fn has_ageing_record(&self, from: Position) -> bool {
         let is_new = |stream| self.kept(stream).is_some_and(|kept| kept.end > from);
         let has_age = |stream, default: Retention| {
-            self.own_retention(stream)
-                .unwrap_or(default)
-                .age_ms
-                .is_some()
+            let own = self.own_retention(stream).unwrap_or(default);
+            let local = self.local_retention(stream);
+            own.age_ms.is_some() || local.is_some_and(|(_, it)| it.age_ms.is_some())
         };
 
         // R7: a mark is itself a record of the runtime.

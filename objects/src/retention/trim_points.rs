@@ -35,7 +35,8 @@ impl RetentionPolicy {
     pub fn trim_point(&self, stream: StreamId) -> BoxFuture<'_, Result<Position, PlayError>> {
         Box::pin(async move {
             let decided = self.read(|state| state.trim_point(stream)).await?;
-            Ok(decided.max(self.log().stream_trimmed(stream).await?))
+            let log = self.log().with_archive_reads(true);
+            Ok(decided.max(log.stream_trimmed(stream).await?))
         })
     }
 
@@ -109,6 +110,22 @@ impl UsableSnapshots {
     pub(super) fn lowest_update(&self) -> Option<Position> {
         let allowed = self.list.trims(Position(u64::MAX))?;
         Some(allowed.updates.to)
+    }
+
+    /// The position below which a replay needs no update, though the state may refer to some. Reads
+    /// the snapshot that is then the only way to load the object (R9).
+    pub(super) async fn checked_replay_start(&self, log: &Log) -> Result<Position, PlayError> {
+        let Some(allowed) = self.list.trims(Position(u64::MAX)) else {
+            return Ok(Position::FIRST);
+        };
+
+        let mut updates = allowed.updates;
+        if self.list.all.values().all(|it| !it.is_past) {
+            updates.to = self.list.all[&allowed.manifest].as_of;
+        }
+        self.check_intact(log, allowed.manifest, vec![updates])
+            .await?;
+        Ok(updates.to)
     }
 
     /// The trims that they allow, and that delete a record. Reads the snapshot that is then the

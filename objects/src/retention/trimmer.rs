@@ -102,6 +102,7 @@ impl StreamTrimmer {
         let followed = if is_full { survey.watermark } else { followed };
         let mut proposals = self.propose_for_native(survey, followed).await?;
         proposals.extend(self.propose_for_objects(survey, followed).await?);
+        proposals.extend(self.propose_for_offloaded(survey).await?);
         let is_complete = self.policy.decide(survey, &proposals).await?;
 
         self.tell_units().await?;
@@ -184,8 +185,29 @@ impl StreamTrimmer {
         Ok(proposals)
     }
 
-    /// For a resume stream (4.6), the lowest trim point of the streams of its input. `None` if the
-    /// input has no stream: then the resume stream alone keeps the records.
+    /// Lets go of the offloaded records that a trim of the whole log has passed.
+    async fn propose_for_offloaded(
+        &self,
+        survey: &StreamSurvey,
+    ) -> Result<Vec<TrimProposal>, PlayError> {
+        if survey.offloaded.is_empty() {
+            return Ok(vec![]);
+        }
+
+        let trimmed = self.log().trimmed().await?;
+        let passed = survey.offloaded.iter().filter_map(|(&stream, records)| {
+            let to = trimmed.min(records.span().end);
+            (to > records.span().start).then(|| TrimProposal {
+                lineage: vec![],
+                limit: Position::FIRST,
+                update: RetentionUpdate::Trim(vec![StreamTrim { stream, to }]),
+            })
+        });
+        Ok(passed.collect())
+    }
+
+    /// For a resume stream (4.6), the point below which the units drop all streams of its input.
+    /// `None` if the input has no stream: then the resume stream alone keeps the records.
     async fn input_trim_point(
         &mut self,
         survey: &StreamSurvey,
@@ -201,7 +223,7 @@ impl StreamTrimmer {
             self.resumed.insert(stream, streams);
         }
         let streams = self.resumed[&stream].iter();
-        streams.map(|it| survey.policy.trim_point(*it)).min()
+        streams.map(|it| survey.dropped_below(*it)).min()
     }
 
     /// Proposes the trims of all objects. One that fails does not hold the others back.
@@ -268,7 +290,9 @@ impl StreamTrimmer {
                 next.is_some_and(|next| next < limit)
             }
             (_, None) => {
-                has_record(stream) && survey.bytes(&object.streams) >= object.worth_bytes()
+                let is_worth = survey.bytes(&object.streams) >= object.worth_bytes()
+                    || survey.offloaded.contains_key(&object.id.stream);
+                has_record(stream) && is_worth
             }
         }
     }
@@ -298,8 +322,8 @@ impl StreamTrimmer {
         ))
     }
 
-    /// Sends the decided trim points that the units have not confirmed in this term (GC-2). The
-    /// process that decided one may have died before it told all units.
+    /// Sends the decided trim points and offload points that the units have not confirmed in this
+    /// term (GC-2). The process that decided one may have died before it told all units.
     async fn tell_units(&mut self) -> Result<(), RetentionError> {
         let term = self
             .log()
@@ -312,7 +336,16 @@ impl StreamTrimmer {
             self.confirmed.clear();
         }
 
-        let mut decided = self.policy.read_local(|it| it.trim_points().clone())?;
+        let (tier, played) = (self.policy.tier().await?, self.policy.played());
+        let mut decided = self.policy.read_local(|it| {
+            let mut points = it.trim_points().clone();
+            // An offload point lies above the trim point of its stream.
+            let offloaded = tier.into_iter().flat_map(|archive| it.offloaded(archive));
+            let offloaded = offloaded.map(|(stream, it)| (*stream, it.span().end));
+            // Only a forged snapshot has others, with which every trim would be refused (GC-1).
+            points.extend(offloaded.filter(|(_, to)| *to <= played));
+            points
+        })?;
         let news = decided
             .iter()
             .filter(|(stream, to)| self.confirmed.get(stream) != Some(to));
@@ -367,6 +400,13 @@ impl StreamTrimmer {
                 .filter(|it| survey.policy.retention_of(**it).is_some())
             {
                 self.policy.retain_stream(*stream, None).await?;
+            }
+            for &stream in &objects {
+                if survey.policy.local_retention().contains_key(&stream) {
+                    let retention = None;
+                    let lift = RetentionUpdate::RetainLocally { stream, retention };
+                    self.policy.update(&lift).await?;
+                }
             }
 
             if !objects.is_empty() {

@@ -26,7 +26,8 @@ pub(crate) async fn whole_record(
         EntryKind::Withheld { .. } if is_own => Err(PlayError::Withheld(entry.position)),
         // The position of a wide transaction may have a record of another group, in any form.
         EntryKind::Data { .. } | EntryKind::Withheld { .. } | EntryKind::Collected => {
-            match Box::pin(read_above(log, stream, entry)).await {
+            let log = log.with_archive_reads(true);
+            match Box::pin(read_above(&log, stream, entry)).await {
                 Err(PlayError::Trimmed(_)) => Ok(None),
                 found => found,
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use milonga_objects::map::MapState;
-use milonga_objects::{Object, Objects, TABLE_ENTRY_BYTES, UpdateError};
+use milonga_objects::{Object, Objects, RetentionPolicy, TABLE_ENTRY_BYTES, UpdateError};
 use milonga_wire::Position;
 
 use super::Namespace;
@@ -20,6 +20,7 @@ use crate::topics::open::open_partition;
 use crate::topics::settings::{
     CHANGES, SettingChange, TopicSettings, WRITABLE, apply_changes, refuse,
 };
+use crate::topics::tiering::local_retention;
 
 /// The fate of the settings that a change does not name.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -166,6 +167,7 @@ impl Namespace {
         }
 
         self.check_level(&after).await?;
+        self.check_archive(&before, &after).await?;
 
         // Only the differences, so that concurrent changes of other settings stay.
         let settings: BTreeMap<_, _> = before
@@ -178,6 +180,12 @@ impl Namespace {
             let name = topic.to_owned();
             self.change(&CatalogUpdate::Configure { name, settings })
                 .await?;
+        }
+
+        // Front ends do it, too, but by then more records might be offloaded, and so deleted.
+        if !validate_only && local_retention(&before) != local_retention(&after) {
+            let policy = RetentionPolicy::of(self.objects());
+            Box::pin(self.apply_local_retention(&policy, topic)).await?;
         }
         Ok(())
     }
@@ -206,6 +214,7 @@ impl Namespace {
         let settings = apply_changes(TopicSettings::new(), changes)?;
 
         self.check_level(&settings).await?;
+        self.check_archive(&TopicSettings::new(), &settings).await?;
         if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
             && let Some(listed) = self
                 .objects()

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub enum KafkaError {
     /// The offset lies below the log start offset, or above the high watermark.
     OffsetOutOfRange = 1,
-    /// The checksum of a batch is wrong, or it has another form.
+    /// The checksum of a batch is wrong, or it has another form, or the archive has lost it.
     CorruptBatch = 2,
     /// The topic or the partition does not exist.
     UnknownTopic = 3,
@@ -169,6 +169,10 @@ pub enum KafkaError {
     CommitTooLarge = 28,
     /// The user has lately changed too much. Clients repeat the request after a pause.
     CoordinatorBusy = 14,
+    /// The records are in the archive, whose store fails. Clients repeat the request.
+    ArchiveFailed = -2,
+    /// The records are in the archive, which has not answered in time. It goes on, and keeps them.
+    ArchiveLate = -3,
 }
 
 /// A refusal with a message, which clients and admin tools show.
@@ -223,6 +227,7 @@ impl KafkaError {
         match self {
             // Clients look for another front end, and repeat the request there.
             Self::NotReadable | Self::DiskFull => Self::NotWritten as i16,
+            Self::ArchiveFailed | Self::ArchiveLate => Self::DiskFull as i16,
             other => other as i16,
         }
     }
@@ -239,7 +244,14 @@ impl KafkaError {
     /// coordinator errors.
     pub fn group_code_of<T>(result: &Result<T, Self>) -> i16 {
         match result {
-            Err(Self::NotReadable | Self::NotWritten | Self::DiskFull | Self::TimedOut) => 15,
+            Err(
+                Self::NotReadable
+                | Self::NotWritten
+                | Self::DiskFull
+                | Self::TimedOut
+                | Self::ArchiveFailed
+                | Self::ArchiveLate,
+            ) => 15,
             other => Self::code_of(other),
         }
     }
@@ -262,7 +274,10 @@ impl KafkaError {
 impl From<PlayError> for KafkaError {
     fn from(error: PlayError) -> Self {
         tracing::debug!(%error, "the log cannot be read");
-        Self::NotReadable
+        match error {
+            PlayError::Unavailable(Unavailable::Archive(_)) => Self::ArchiveFailed,
+            _ => Self::NotReadable,
+        }
     }
 }
 

@@ -319,6 +319,11 @@ impl Partition {
             .saturating_sub(saved.max(self.restored_releases))
     }
 
+    /// The time of the newest record in the last batch, in milliseconds since 1970.
+    pub fn latest_ms(&self) -> i64 {
+        self.latest_ms
+    }
+
     /// The last change of its source that a change feed has covered.
     pub fn fed(&self) -> Option<ChangeId> {
         self.fed

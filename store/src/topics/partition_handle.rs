@@ -1,6 +1,7 @@
 //! A partition in use at a front end, its index, and the batches that wait to be written to it.
 
 pub mod batches;
+pub mod offloaded;
 pub mod search;
 
 use std::collections::VecDeque;
@@ -16,6 +17,7 @@ use milonga_wire::limits::SLICE_BYTES_MAX;
 use milonga_wire::{Position, Span};
 use tokio::sync::oneshot;
 
+use self::offloaded::ARCHIVE_WAIT;
 use crate::topics::cache::{PartitionCache, SharedCache};
 use crate::topics::error::KafkaError;
 use crate::topics::index::{LoadedPages, Lookup, MissingPage};
@@ -168,9 +170,23 @@ impl PartitionHandle {
     /// Runs a lookup on this front end's copy, with the pages that it needs.
     ///
     /// # Errors
-    /// [`KafkaError::NotReadable`] if the partition or a page cannot be read.
+    /// [`KafkaError::NotReadable`] if the partition or a page cannot be read. For a page in the
+    /// archive, [`KafkaError::ArchiveFailed`], [`KafkaError::ArchiveLate`], or
+    /// [`KafkaError::CorruptBatch`] if it is lost.
     pub async fn look_up<T>(
         &self,
+        lookup: impl Fn(&Partition, &LoadedPages) -> Lookup<T>,
+    ) -> Result<T, KafkaError> {
+        self.look_up_within(ARCHIVE_WAIT, lookup).await
+    }
+
+    /// Like [`PartitionHandle::look_up`], but waits this long for each page in the archive.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn look_up_within<T>(
+        &self,
+        wait: Duration,
         lookup: impl Fn(&Partition, &LoadedPages) -> Lookup<T>,
     ) -> Result<T, KafkaError> {
         let mut loaded = LoadedPages::default();
@@ -183,7 +199,7 @@ impl PartitionHandle {
             match found {
                 Ok(found) => return Ok(found),
                 Err(MissingPage(name)) => {
-                    loaded.insert(&name, Box::pin(self.read_page(name.place)).await?);
+                    loaded.insert(&name, Box::pin(self.read_page(name.place, wait)).await?);
                 }
             }
         }
@@ -214,15 +230,14 @@ impl PartitionHandle {
         Ok(rest.await?.map(PartitionUpdate::Narrow))
     }
 
-    async fn read_page(&self, place: UpdatePlace) -> Result<IndexPage, KafkaError> {
+    async fn read_page(&self, place: UpdatePlace, wait: Duration) -> Result<IndexPage, KafkaError> {
         let page = if let Some(cached) = self.cache.get(place) {
             cached
         } else {
             let read = self.view.log().read_each(&[place.position]).await;
-            let entry = read
-                .ok()
-                .and_then(|mut it| it.pop())
-                .ok_or(KafkaError::NotReadable)?;
+            let mut entries = read.map_err(|_| KafkaError::NotReadable)?;
+            self.replace_tombstones(&mut entries, wait).await?;
+            let entry = entries.pop().ok_or(KafkaError::NotReadable)?;
             let Some(PartitionUpdate::Page { page, .. }) = self
                 .readable_updates(&entry)
                 .await?

@@ -20,6 +20,7 @@ use crate::topics::setting_values::ValueKind::{
 };
 use crate::topics::setting_values::{INT, LONG, SettingRow, check_row, find_row, items};
 pub use crate::topics::setting_values::{SettingChange, refuse};
+use crate::topics::tiering;
 
 /// The setting that makes a topic a change feed: `map:NAME`, or `etcd:PREFIX`.
 pub const CHANGES: &str = "milonga.changes";
@@ -50,8 +51,8 @@ pub(super) const SETTINGS: [SettingRow; 37] = [
     ("follower.replication.throttled.replicas", "", Replicas, Harmless),
     ("index.interval.bytes", "4096", Number(0, INT), Harmless),
     ("leader.replication.throttled.replicas", "", Replicas, Harmless),
-    ("local.retention.bytes", "-2", Number(-2, LONG), Harmless),
-    ("local.retention.ms", "-2", Number(-2, LONG), Harmless),
+    ("local.retention.bytes", "-2", Number(-2, LONG), Works),
+    ("local.retention.ms", "-2", Number(-2, LONG), Works),
     ("max.compaction.lag.ms", UNLIMITED, Number(1, LONG), Works),
     ("max.decompressed.message.bytes", "2147483639", Number(1, RECORD_BYTES_MAX), Works),
     ("max.message.bytes", "1048588", Number(0, INT),
@@ -65,10 +66,9 @@ pub(super) const SETTINGS: [SettingRow; 37] = [
     ("preallocate", "false", Boolean, Harmless),
     ("remote.copy.lag.bytes", "-1", Number(-1, LONG), Harmless),
     ("remote.copy.lag.ms", "0", Number(-1, LONG), Harmless),
-    ("remote.log.copy.disable", "false", Boolean, Harmless),
-    ("remote.log.delete.on.disable", "false", Boolean, Harmless),
-    ("remote.storage.enable", "false", Boolean,
-        Limited(OneOf(&["false"]), "all records stay on the disks of the log")),
+    ("remote.log.copy.disable", "false", Boolean, Works),
+    ("remote.log.delete.on.disable", "false", Boolean, Works),
+    ("remote.storage.enable", "false", Boolean, Works),
     ("retention.bytes", "-1", Number(i64::MIN, LONG), Works),
     ("retention.ms", "604800000", Number(-1, LONG), Works),
     ("segment.bytes", "1073741824", Number(1 << 20, INT), Harmless),
@@ -89,6 +89,7 @@ pub fn apply_changes(
     mut settings: TopicSettings,
     changes: impl IntoIterator<Item = (String, SettingChange)>,
 ) -> Result<TopicSettings, AdminError> {
+    let was_tiered = tiering::is_tiered(&settings);
     for (name, change) in changes {
         let own = settings.remove(&name);
         let Some(value) = change.applied_to(&SETTINGS, &name, own.as_deref())? else {
@@ -106,6 +107,7 @@ pub fn apply_changes(
         let why = "must not exceed `max.compaction.lag.ms`";
         return Err(refuse("min.compaction.lag.ms", why));
     }
+    tiering::check(&settings, was_tiered)?;
     Ok(settings)
 }
 
@@ -189,12 +191,12 @@ pub(crate) fn check_takes_dead_letters(settings: &TopicSettings) -> Result<(), &
     }
 }
 
-fn has_policy(settings: &TopicSettings, policy: &str) -> bool {
+pub(super) fn has_policy(settings: &TopicSettings, policy: &str) -> bool {
     let own = settings.get("cleanup.policy").map(String::as_str);
     items(own.unwrap_or_else(|| default_of("cleanup.policy"))).any(|it| it == policy)
 }
 
-fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> T {
+pub(super) fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> T {
     let own = settings.get(name).and_then(|value| value.parse().ok());
     let value = own.or_else(|| default_of(name).parse().ok());
     value.expect("the table has a number for it")

@@ -2,10 +2,12 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
 import time
+import urllib.parse
 
 from confluent_kafka import TopicPartition
 
@@ -70,7 +72,12 @@ class SeaweedFs(Process):
             "-s3",
             "-s3.port.iceberg=0",
         ]
-        command += ["-s3.config=users.json", "-master.volumeSizeLimitMB=64", "-volume.max=100", "-master.raftHashicorp"]
+        command += [
+            "-s3.config=users.json",
+            "-master.volumeSizeLimitMB=256",
+            "-volume.max=100",
+            "-master.raftHashicorp",
+        ]
         super().__init__(
             home / "weed.log", command + [f"-{name}={port}" for name, port in ports.items()], ports["s3.port"]
         )
@@ -85,6 +92,16 @@ class SeaweedFs(Process):
         os.environ.update(SSL_CERT_FILE="/dev/null", SSL_CERT_DIR=f"{self.log.parent}/none")
         self.request("PUT", "backups")
         return self
+
+    def stored_bytes(self):
+        """Returns the size of all objects."""
+        total, token = 0, ""
+        while token is not None:
+            page = self.request("GET", f"backups?{token}list-type=2").decode()
+            total += sum(map(int, re.findall(r"<Size>(\d+)</Size>", page)))
+            more = re.search(r"<NextContinuationToken>([^<]+)<", page)
+            token = more and f"continuation-token={urllib.parse.quote(more[1], safe='')}&"
+        return total
 
     def request(self, method, path, body=b""):
         command = ["curl", "--silent", "--fail", "--max-time", "60", "--aws-sigv4", "aws:amz:us-east-1:s3"]

@@ -45,6 +45,8 @@
 //!   well (`scenarios/machines/illness.rs`).
 //! - I28 etcd's keys, Kafka's records and the offsets of groups agree at every position ([`bank`]).
 //! - I29 Replay that passes own writes changes no state and no outcome ([`lists`]).
+//! - I30 A reader of a tiered stream gets each acknowledged record that no client has trimmed, and
+//!   the units drop all that are due (`scenarios/tiered_streams.rs`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

@@ -30,6 +30,7 @@ pub(super) async fn enable(log: &Log, random: &Random) -> Result<bool, String> {
             interval_ms,
             enabled_after: layout.term,
             identity: None,
+            is_tiered: false,
         })))
     };
     match change_archive(log, "the archive is set", &edit).await {

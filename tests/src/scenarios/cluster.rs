@@ -290,6 +290,7 @@ impl Builder<'_> {
                 .into_iter()
                 .collect(),
             directories: Mutex::default(),
+            store: Mutex::default(),
             is_quiet: Arc::default(),
         });
         let (layout_server, process) = watch::channel(Weak::new());

@@ -43,6 +43,7 @@ pub mod spoilt_disk;
 pub mod stopped_cluster;
 pub mod tape;
 pub mod three_machines;
+pub mod tiered_streams;
 pub mod transactions;
 pub mod trimmed_objects;
 pub mod workload;
@@ -51,7 +52,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 35] = [
+pub const ALL: [(&str, Scenario); 36] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -83,6 +84,7 @@ pub const ALL: [(&str, Scenario); 35] = [
     ("from_backup", from_backup::play),
     ("backed_up_streams", backed_up_streams::play),
     ("archived_streams", backed_up_streams::play_with_archivers),
+    ("tiered_streams", tiered_streams::play),
     ("backed_up_objects", trimmed_objects::play_with_backups),
     ("large_updates", trimmed_objects::play_with_large_updates),
     ("moved_segments", moved_segments::play),

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use milonga_admin::backup::SharedStore;
 use milonga_host::sync::Mutex;
 use milonga_host::{Credentials, Disk, DiskThreads, Host, Random, Service, Tasks};
 use milonga_node::{
@@ -12,6 +13,7 @@ use milonga_node::{
     RunningArchiver, RunningCaretaker,
 };
 use milonga_wire::{Caller, ServerName};
+use tokio::sync::oneshot;
 
 use super::drive::Drive;
 use super::observed_unit::ObservedUnit;
@@ -27,6 +29,8 @@ pub(super) struct Hardware {
     pub(super) directories: Mutex<BTreeSet<ServerName>>,
     /// Once this is set, caretakers finish their check and then rest.
     pub(super) is_quiet: Arc<AtomicBool>,
+    /// The store that its archiver reaches, if any.
+    pub(super) store: Mutex<Option<SharedStore>>,
 }
 
 impl Hardware {
@@ -127,9 +131,15 @@ impl Platform for SimulatedPlatform {
         None
     }
 
-    /// Scenarios run their archivers as clients, which they can kill apart from the servers.
-    fn start_archiver(&self, _: ArchiverFactory) -> Result<RunningArchiver, PlatformError> {
-        Err("a simulated server reaches no store".into())
+    /// Other scenarios run their archivers as clients, which they can kill apart from the servers.
+    fn start_archiver(&self, factory: ArchiverFactory) -> Result<RunningArchiver, PlatformError> {
+        let store = self.hardware.store.lock().clone();
+        let store = store.ok_or("this simulated server reaches no store")?;
+
+        let thread = SimulatedThread::new(&self.host);
+        let open = Arc::new(move |_: &str| Ok(store.clone()));
+        let archiver = factory(thread.0.clone(), self.hardware.caller.clone(), open);
+        Ok(Box::new(self.spawn_thread(thread, archiver.run())))
     }
 
     fn start_caretaker(
@@ -140,22 +150,33 @@ impl Platform for SimulatedPlatform {
         let caretaker = factory(thread.0.clone(), self.hardware.caller.clone(), None)?;
         let is_quiet = Arc::clone(&self.hardware.is_quiet);
         let work = async move {
-            let _thread = thread;
             caretaker
                 .run_while(&|| !is_quiet.load(Ordering::Relaxed))
                 .await;
             pending::<()>().await;
         };
 
-        // As a task of the process, so that a crash ends it.
-        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let stop = self.spawn_thread(thread, work);
+        Ok(Box::pin(async move { drop(stop) }))
+    }
+}
+
+impl SimulatedPlatform {
+    /// Runs `work` until the result is dropped: as a task of the process, so that a crash ends it.
+    fn spawn_thread(
+        &self,
+        thread: SimulatedThread,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> oneshot::Sender<()> {
+        let (stop, stopped) = oneshot::channel();
         self.host.tasks.spawn(async move {
+            let _thread = thread;
             tokio::select! {
                 biased;
                 _ = stopped => {}
                 () = work => {}
             }
         });
-        Ok(Box::pin(async move { drop(stop) }))
+        stop
     }
 }

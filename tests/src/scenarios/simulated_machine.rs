@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use milonga_admin::backup::SharedStore;
 use milonga_certs::CertificatePair;
 use milonga_client::control::membership::{self, MembershipError};
 use milonga_client::{Log, Options};
@@ -87,6 +88,7 @@ impl SimulatedMachine {
             caller: Caller::new(world.cluster(), Role::Machine, name.clone()),
             drives: drives.collect(),
             directories: Mutex::default(),
+            store: Mutex::default(),
             is_quiet: Arc::clone(is_quiet),
         });
 
@@ -132,6 +134,11 @@ impl SimulatedMachine {
 
     fn hardware(&self) -> &Hardware {
         &self.state.files.hardware
+    }
+
+    /// Lets its archiver reach `store`.
+    pub(super) fn mount(&self, store: SharedStore) {
+        *self.hardware().store.lock() = Some(store);
     }
 
     pub(super) fn address(&self) -> Address {

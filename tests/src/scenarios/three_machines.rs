@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_admin::backup::SharedStore;
 use milonga_client::control::membership;
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
@@ -106,6 +107,13 @@ impl<F: SimulatedFrontend> ThreeMachines<F> {
     /// tasks, so that it dies with the machine.
     pub fn front_end(&self, number: usize) -> Option<(F, Tasks)> {
         self.front_ends[number].lock().clone()
+    }
+
+    /// Lets the archivers of all machines reach `store`.
+    pub(super) fn mount(&self, store: &SharedStore) {
+        for machine in &self.machines {
+            machine.mount(store.clone());
+        }
     }
 
     /// Loses and delays messages, and takes one machine after the other away. The last fault begins

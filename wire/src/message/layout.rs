@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::truncate;
 use crate::{
-    Address, ArchiverRequest, ArchiverStatus, DecidedLayout, Identity, Incarnation, Layout,
-    Position, Rank, Role, ServerEntry, ServerKind, ServerName, Span, StreamAccess, StreamId, Term,
+    Address, ArchiveAnswer, ArchiveQuery, ArchiverRequest, ArchiverStatus, DecidedLayout, Identity,
+    Incarnation, Layout, Position, Rank, Role, ServerEntry, ServerKind, ServerName, Span,
+    StreamAccess, StreamId, Term,
 };
 
 /// Progress of a log unit's store. A directory that comes back with less is an older state of the
@@ -169,6 +170,13 @@ pub enum LayoutRequest {
     Findings,
     /// Passes a request to the archiver beside the server.
     Archiver(ArchiverRequest),
+    /// Passes a question about offloaded records to the archiver beside the server.
+    ReadArchive {
+        /// The archive that the client's layout names.
+        archive: Identity,
+        /// The question.
+        query: ArchiveQuery,
+    },
 }
 
 impl LayoutRequest {
@@ -208,6 +216,7 @@ impl LayoutRequest {
             Self::Archiver(ArchiverRequest::Status) => "ask for the archive's status",
             Self::Archiver(ArchiverRequest::CopyNow) => "update the archive",
             Self::Archiver(ArchiverRequest::Verify(_)) => "verify the archive",
+            Self::ReadArchive { .. } => "read the archive",
         }
     }
 }
@@ -309,6 +318,8 @@ pub enum LayoutReply {
     Findings(Findings),
     /// Reply to [`LayoutRequest::Archiver`]: none if no archiver works beside the server.
     Archiver(Option<Box<ArchiverStatus>>),
+    /// Reply to [`LayoutRequest::ReadArchive`].
+    Archived(ArchiveAnswer),
 }
 
 impl LayoutReply {

@@ -1,5 +1,6 @@
 //! Requests and replies. A frame's head describes its payload, if any, and never contains it.
 
+pub(crate) mod archive;
 pub(crate) mod layout;
 pub(crate) mod machine;
 pub(crate) mod sequencer;

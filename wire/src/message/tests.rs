@@ -300,6 +300,15 @@ fn to_a_layout_server() -> Vec<LayoutRequest> {
         },
         LayoutRequest::Lease { ms: 1 },
         LayoutRequest::Archiver(crate::ArchiverRequest::Status),
+        LayoutRequest::ReadArchive {
+            archive: crate::Identity([1; 16]),
+            query: crate::ArchiveQuery::Records(crate::RecordsQuery {
+                stream: Some(StreamId::of_name("s")),
+                spans: vec![],
+                bytes_max: 1,
+                wait_ms: 1,
+            }),
+        },
         LayoutRequest::Grants {
             user: "c".parse().unwrap(),
             access: crate::StreamAccess::Read,

@@ -62,7 +62,8 @@ impl Inquiry {
             Span::new(start, boundary)
         };
 
-        let mut scan = LogScan::new(self.log(), span, is_forward);
+        let log = self.log().with_archive_reads(true);
+        let mut scan = LogScan::new(&log, span, is_forward);
         let mut decoder =
             EventDecoder::new(&self.viewer, &self.names, (NESTED_MAX, VALUE_BYTES_MAX));
         decoder.filter = SubjectFilter::of(query);
@@ -106,10 +107,10 @@ impl Inquiry {
             return Err(ExploreError::NotFound("position"));
         }
 
-        let entry = self.log().read(position).await?;
+        let log = self.log().with_archive_reads(true);
+        let entry = log.read(position).await?;
         if entry.is_trimmed() {
-            let end = self
-                .log()
+            let end = log
                 .skip_trimmed(Span::new(position, self.horizon()))
                 .await?
                 .0;
@@ -148,7 +149,8 @@ impl Inquiry {
             }
             (_, Some(_), _) => return Err(ExploreError::NotFound("revision")),
             (_, _, Some(time_ms)) => {
-                return Ok(self.log().position_at(time_ms.saturating_add(step)).await?);
+                let log = self.log().with_archive_reads(true);
+                return Ok(log.position_at(time_ms.saturating_add(step)).await?);
             }
             _ if query.order == Order::Newest => u64::MAX,
             _ => 0,

@@ -966,6 +966,15 @@ async fn find_shared(
 ) -> Result<Option<Position>, MirrorError> {
     let source_end = source.end().await.map_err(MirrorError::Source)?.counter;
     let trimmed = mirror.trimmed().await.map_err(MirrorError::Mirror)?;
+
+    // The archivers of an inconsistent mirror cannot tell what is offloaded until it is copied.
+    let decided = mirror.layout().await.map_err(MirrorError::Mirror)?;
+    let is_inconsistent = matches!(
+        decided.layout.settings.mode,
+        ClusterMode::Inconsistent { .. }
+    );
+    let mirror = &mirror.with_archive_reads(!is_inconsistent);
+
     if end > source_end {
         // The mirror is longer, but the logs may diverge earlier.
         let low = trimmed.min(source_end);

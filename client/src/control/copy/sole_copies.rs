@@ -300,6 +300,7 @@ impl SoleCopies {
         scope: ComparisonScope,
     ) -> BoxFuture<'a, Result<Position, Interruption>> {
         Box::pin(async move {
+            let log = &log.with_archive_reads(false);
             let mut above = span.end;
             let mut window = match self.depth {
                 SearchDepth::Status => STATUS_WINDOW,
@@ -398,6 +399,7 @@ impl SoleCopies {
             return Ok(());
         };
         let mut rest = Span::new(first.min(self.diverged), first.plus(within).min(self.end));
+        let log = log.with_archive_reads(false);
         while !self.missing.is_empty() && !self.has_read_enough() {
             let entries = log.read_some(rest).await?;
             let Some(last) = entries.last() else { break };

@@ -3,7 +3,7 @@
 //! Trim points always come with an end of the source that was fetched after them. The snapshots
 //! that replace the dead records lie below it (GC-12). A tombstone at some position is explained
 //! only by trim points above it, so a copy whose cursor holds the trims behind it needs those once
-//! (GC-13).
+//! (GC-13). A copy gets offloaded records like all others, and no offload point (TIER-3).
 
 use std::collections::BTreeMap;
 
@@ -17,10 +17,11 @@ use crate::chain::tombstones::{STEP_TOMBSTONES_MAX, fetch_trims};
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::lists;
 use crate::log::Log;
+use crate::read::archive::offloaded_streams;
 use crate::read::entry::{Entry, EntryKind};
 use crate::read::follow::Follower;
 use crate::read::{ReadMode, read_first};
-use crate::trim::streams::highest_trims;
+use crate::trim::streams::highest_points;
 use crate::trim::table::TrimTable;
 
 /// Trim points of a log that is being copied.
@@ -45,9 +46,12 @@ impl SourceTrims {
         copied: &'a [(Position, StreamId)],
     ) -> BoxFuture<'a, Result<Self, Unavailable>> {
         Box::pin(async move {
-            let mut table = highest_trims(source).await?;
+            let source = &source.with_archive_reads(true);
+            let mut table = highest_points(source).await?;
             let mut untrimmed = copied.to_vec();
             untrimmed.retain(|(_, stream)| table.point_of(*stream) == Position::FIRST);
+
+            table.exclude_offloads(&offloaded_streams(source).await?);
             table.extend(find_forgotten(source, &untrimmed).await?);
             let end = consistent_end(source).await?;
             Ok(Self { table, end })
@@ -146,6 +150,9 @@ pub struct SourceReader {
     term: Option<Term>,
     /// For each unit, the cursor up to which its trim points were handed out.
     cursors: BTreeMap<Incarnation, u64>,
+    /// Of the streams with offloaded records, the units' points and the trim points that were
+    /// handed out. Such a trim point rises without a change at the units.
+    tiered: (TrimTable, TrimTable),
     /// The end that came with the last trim points.
     end: Position,
 }
@@ -153,11 +160,13 @@ pub struct SourceReader {
 impl SourceReader {
     /// Begins at `from`.
     pub fn new(source: &Log, from: Position) -> Self {
+        let source = source.with_archive_reads(true);
         Self {
-            source: source.clone(),
             term: source.shared.layouts.known().map(|it| it.layout.term),
             follower: source.follow(from),
+            source,
             cursors: BTreeMap::new(),
+            tiered: Default::default(),
             end: Position::FIRST,
         }
     }
@@ -280,9 +289,21 @@ impl SourceReader {
         let mut cursors = BTreeMap::new();
         for (unit, fetched) in join_all(fetches).await {
             let (trims, next) = fetched?;
-            table.extend(trims.into_iter().filter(|(trim, _)| trim.to > span.start));
+            table.extend(trims);
             cursors.insert(unit, next);
         }
+
+        let offloaded = offloaded_streams(&self.source).await?;
+        let (points, handed_out) = &self.tiered;
+        table.extend(points.with_tails());
+        let is_tiered = |(trim, _): &(StreamTrim, _)| offloaded.contains_key(&trim.stream);
+        let points = table.with_tails().filter(is_tiered).collect();
+        table.exclude_offloads(&offloaded);
+        let tiered = (points, table.with_tails().filter(is_tiered).collect());
+
+        let is_new =
+            |(trim, _): &(StreamTrim, _)| trim.to > span.start && handed_out.is_raised_by(*trim);
+        let table: TrimTable = table.with_tails().filter(is_new).collect();
 
         if table != TrimTable::default() || self.end <= span.start {
             self.end = lasting_end(&self.source).await?;
@@ -295,7 +316,7 @@ impl SourceReader {
             return Err(Unavailable::Protocol(why).into());
         }
 
-        self.cursors = cursors;
+        (self.cursors, self.tiered) = (cursors, tiered);
         Ok(SourceTrims {
             table,
             end: self.end,

@@ -65,6 +65,7 @@ async fn find_author(log: &Log, position: Position) -> Option<MachineEntry> {
         .layouts
         .known()
         .filter(|it| it.layout.has_machines())?;
+    let log = log.with_archive_reads(false);
     let EntryKind::Data { stamp, .. } = log.read(position).await.ok()?.kind else {
         return None;
     };

@@ -118,6 +118,8 @@ impl ListedReader {
             });
         }
 
+        // The reader of each stream explains its tombstones, and fetches far less for that.
+        let log = &log.with_archive_reads(false);
         let mut entries = read_first(log, &positions, BATCH_BYTES, ReadMode::Recent).await?;
         if let Some(unread) = positions.get(entries.len()) {
             kept.retain(|entry| entry.position < *unread);

@@ -4,9 +4,10 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
 use super::bulk::{ProofStart, batch, top_of};
+use super::offloaded::OffloadedReader;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
-use crate::read::entry::Entry;
+use crate::read::entry::{Entry, EntryKind};
 use crate::read::tombstones::KnownTrim;
 
 /// Reads a part of one stream, batch by batch. Dropping a pending call loses nothing.
@@ -16,22 +17,28 @@ use crate::read::tombstones::KnownTrim;
 /// whatever the length of the stream.
 pub struct StreamReader {
     log: Log,
+    /// The same client, for reads of the units alone.
+    units: Log,
     trim: KnownTrim,
     rest: Span,
     /// The last positions of the stream at the end of the span, if the sequencer named them.
     last: Option<Backpointers>,
     /// Found by the first call.
     top: Option<ProofStart>,
+    /// Set while the start of `rest` is in the archive.
+    offloaded: Option<OffloadedReader>,
 }
 
 impl StreamReader {
     pub(crate) fn new(log: &Log, stream: StreamId, span: Span, last: Option<Backpointers>) -> Self {
         Self {
             log: log.clone(),
+            units: log.with_archive_reads(false),
             trim: KnownTrim::new(stream),
             rest: span,
             last,
             top: None,
+            offloaded: None,
         }
     }
 
@@ -58,17 +65,44 @@ impl StreamReader {
             if self.top.is_none() && !self.rest.is_empty() {
                 self.top = Some(self.find_top().await?);
             }
-            while let Some(top) = self.top.as_ref().filter(|_| !self.rest.is_empty()) {
-                let (mut entries, end) =
-                    batch(&self.log, &mut self.trim, self.rest.start, top).await?;
-                self.rest.start = end;
-                entries.retain(|entry| entry.position < self.rest.end);
+            while !self.rest.is_empty() {
+                let entries = match &mut self.offloaded {
+                    Some(offloaded) => {
+                        let entries = offloaded.next(&self.log).await?;
+                        self.rest.start = offloaded.rest.start;
+                        self.offloaded.take_if(|it| it.rest.is_empty());
+                        entries
+                    }
+                    None => self.read_units().await?,
+                };
                 if !entries.is_empty() {
                     return Ok(Some(entries));
                 }
             }
             Ok(None)
         })
+    }
+
+    /// Reads one batch from the units, perhaps an empty one. It ends where records are offloaded.
+    async fn read_units(&mut self) -> Result<Vec<Entry>, Unavailable> {
+        let top = self.top.as_ref().expect("the first call has found it");
+        let (mut entries, end) = batch(&self.units, &mut self.trim, self.rest.start, top).await?;
+        entries.retain(|entry| entry.position < self.rest.end);
+
+        if let Some(at) = entries.iter().position(|it| it.kind == EntryKind::Trimmed) {
+            let start = (entries[..at].last()).map_or(self.rest.start, |it| it.position.next());
+            let rest = Span::new(start, self.rest.end);
+            let opened = Box::pin(OffloadedReader::open(&self.log, self.trim.stream, rest));
+            if let Some(offloaded) = opened.await? {
+                self.offloaded = Some(offloaded);
+                self.rest.start = start;
+                entries.truncate(at);
+                return Ok(entries);
+            }
+        }
+
+        self.rest.start = end;
+        Ok(entries)
     }
 
     /// The first record of the stream above the span, or its end. Cuts the span after its last one.
@@ -85,7 +119,7 @@ impl StreamReader {
                 position: top,
                 before: before.clone(),
             }),
-            None => top_of(&self.log, self.trim.stream, top).await,
+            None => top_of(&self.units, self.trim.stream, top).await,
         }
     }
 }

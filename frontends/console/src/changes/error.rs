@@ -97,9 +97,10 @@ impl From<AdminError> for ChangeError {
                 Self::Invalid("a group needs a name of 1 to 32,767 bytes".to_owned())
             }
             KafkaError::TimedOut => Self::Unknown,
-            KafkaError::NotReadable | KafkaError::NotWritten => {
-                Self::unavailable("the log does not answer; try again")
-            }
+            KafkaError::NotReadable
+            | KafkaError::NotWritten
+            | KafkaError::ArchiveFailed
+            | KafkaError::ArchiveLate => Self::unavailable("the log does not answer; try again"),
             KafkaError::DiskFull => Self::unavailable("a disk is full; free some space"),
             KafkaError::ClusterForbidden => {
                 Self::unavailable("the console's own certificate may not write")

@@ -181,9 +181,10 @@ fn status_of_limit(refusal: &LimitError) -> StatusCode {
 
 fn status_of(why: &Unavailable) -> StatusCode {
     match why {
-        Unavailable::Deadline(..) | Unavailable::HandedOver(_) | Unavailable::Inconsistent(_) => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
+        Unavailable::Deadline(..)
+        | Unavailable::Archive(_)
+        | Unavailable::HandedOver(_)
+        | Unavailable::Inconsistent(_) => StatusCode::SERVICE_UNAVAILABLE,
         Unavailable::Refused(_, refusal) => match RefusalClass::of(refusal) {
             RefusalClass::Temporary => StatusCode::SERVICE_UNAVAILABLE,
             RefusalClass::Conflict => StatusCode::CONFLICT,

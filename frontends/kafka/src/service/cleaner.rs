@@ -23,6 +23,7 @@ use crate::service::feeds::Feeds;
 use crate::service::membership::Membership;
 use crate::service::partitions::Partitions;
 use crate::service::shares::Shares;
+use crate::service::tiering::Tiering;
 use crate::service::transactions::Transactions;
 
 /// Time after which groups without members, and transactional ids, are forgotten: seven days.
@@ -37,6 +38,7 @@ pub(crate) struct Cleaner {
     feeds: Arc<Feeds>,
     shares: Arc<Shares>,
     compactor: Compactor,
+    tiering: Tiering,
 }
 
 impl Cleaner {
@@ -49,6 +51,7 @@ impl Cleaner {
         shares: Arc<Shares>,
     ) -> Self {
         Self {
+            tiering: Tiering::new(Arc::clone(&namespace)),
             namespace,
             membership,
             partitions,
@@ -104,6 +107,11 @@ impl Cleaner {
 
         let listed = BTreeMap::from_iter(self.namespace.objects().all().await?);
         self.shares.clean_up(&listed).await?;
+        if self.membership.owns("tiering")
+            && let Err(error) = Box::pin(self.tiering.apply_settings(&listed)).await
+        {
+            tracing::warn!(?error, "tiered topics get their local retention later");
+        }
         let (led, deleted) = self.list_own_work(listed).await?;
         for folder in deleted {
             let _ = self.namespace.objects().remove(&folder).await;
@@ -194,8 +202,11 @@ impl Cleaner {
             );
         }
 
-        self.apply_retention(&partition, now_ms).await?;
-        self.transactions.abort_orphans(&partition.view).await
+        // These two may need the archive, and no transaction should wait for that.
+        let retained = self.apply_retention(&partition, now_ms).await;
+        let tiered = Box::pin(self.tiering.clean_up(&partition, now_ms)).await;
+        self.transactions.abort_orphans(&partition.view).await?;
+        retained.and(tiered)
     }
 
     async fn apply_retention(

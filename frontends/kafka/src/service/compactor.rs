@@ -377,7 +377,8 @@ async fn rebuild_page(
     let view = &partition.view;
     let mut builder = PageBuilder::new(lost);
     let span = Span::new(lost.lowest, lost.highest.next());
-    let mut reader = view.log().stream_reader(view.stream(), span, None);
+    let log = view.log().with_archive_reads(true);
+    let mut reader = log.stream_reader(view.stream(), span, None);
     while let Some(entries) = reader.next().await.map_err(PlayError::from)? {
         for entry in entries {
             let position = entry.position;
@@ -550,13 +551,11 @@ async fn find_lost(
     // The further records of a large update lie between its position and the page.
     places.retain(|it| overlaps(spans, it.position, page.place.position));
     let mut lost = BTreeSet::new();
+    // An offloaded batch is not lost.
+    let log = partition.view.log().with_archive_reads(true);
     for some in places.chunks(CHECKED_MAX) {
         let positions: BTreeSet<_> = some.iter().map(|it| it.position).collect();
-        let read = partition
-            .view
-            .log()
-            .read_each(&Vec::from_iter(positions))
-            .await;
+        let read = log.read_each(&Vec::from_iter(positions)).await;
         for entry in read.map_err(PlayError::from)? {
             // Units collect junk, too. If the update was replaced, the rewrite fails (KAFKA-20).
             if entry.kind != EntryKind::Trimmed

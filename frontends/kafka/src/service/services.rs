@@ -28,6 +28,7 @@ use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
 use crate::service::user_quotas::UserQuotas;
 use crate::state::fetch_sessions::FetchSessions;
+use crate::state::stalled_reads::StalledReads;
 
 /// Pause between two rounds of frequent background work.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -57,6 +58,7 @@ pub(crate) struct Services {
     pub(crate) request_memory: LivePool,
     pub(crate) response_budget: ResponseBudget,
     pub(crate) fetch_sessions: Mutex<FetchSessions>,
+    pub(crate) stalled_reads: Mutex<StalledReads>,
     pub(crate) user_quotas: UserQuotas,
     pub(crate) logins: Logins,
     pub(crate) sasl: SaslOptions,
@@ -138,6 +140,7 @@ impl Services {
             cleaner,
             response_budget: ResponseBudget::new(options.response_bytes),
             fetch_sessions: Mutex::default(),
+            stalled_reads: Mutex::default(),
             user_quotas: UserQuotas::new(options.client_bytes_per_second, &log.host().clock),
             logins,
             sasl: options.sasl,

@@ -212,7 +212,7 @@ impl<'a> PartitionReader<'a> {
                 Err(MissingPage(name)) => name,
             };
 
-            let log = self.copy.log();
+            let log = &self.copy.log().with_archive_reads(true);
             let entry = log.read(name.place.position).await?;
             let page = match update_at(
                 &read_updates(log, self.copy.stream(), &entry).await?,
@@ -263,6 +263,7 @@ pub async fn read_batches(
     let positions: BTreeSet<_> = batches.iter().map(|it| it.place().0).collect();
     let mut found = vec![None; batches.len()];
 
+    let log = &log.with_archive_reads(true);
     let positions = Vec::from_iter(positions);
     let mut rest = &positions[..];
     while !rest.is_empty() {

@@ -1,12 +1,16 @@
-//! Reads the batches that the index of a partition has listed, from the cache or the log.
+//! Reads the batches that the index of a partition has listed, from the cache, the log units or the
+//! archive.
 //!
 //! The small batches of many partitions lie side by side in the log. Read together, they take few
 //! requests, and their log units few system calls.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use milonga_client::Entry;
+use milonga_client::{Entry, EntryKind};
 
 use super::PartitionHandle;
+use super::offloaded::ARCHIVE_WAIT;
 use crate::topics::error::KafkaError;
 use crate::topics::page::BatchEntry;
 use crate::topics::partition::PartitionUpdate;
@@ -40,12 +44,13 @@ impl PartitionHandle {
     /// or if their records have much other content.
     ///
     /// # Errors
-    /// [`KafkaError::NotReadable`] if there is no first batch, or it cannot be read.
+    /// [`KafkaError::NotReadable`] if there is no first batch, or it cannot be read. For one in the
+    /// archive, those of [`PartitionHandle::look_up`].
     pub async fn stored_batches(
         &self,
         found: Vec<BatchEntry>,
     ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
-        BatchRead::begin(self, found).finish().await
+        BatchRead::begin(self, found).finish(ARCHIVE_WAIT).await
     }
 }
 
@@ -82,24 +87,22 @@ impl<'a> BatchRead<'a> {
             let mut missing: Vec<_> = reads.into_iter().flat_map(Self::missing).collect();
             // All up to the first one is read at any cost.
             missing.sort_by_key(|it| it.listed.place.position);
-            let _ = read_missing(missing).await;
+            let _ = read_missing(missing, None).await;
         }
     }
 
-    /// Returns what [`PartitionHandle::stored_batches`] does.
+    /// Returns what [`PartitionHandle::stored_batches`] does, and waits this long for the archive.
     ///
     /// # Errors
-    /// The same.
-    pub async fn finish(mut self) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
-        read_missing(self.missing()).await?;
+    /// The same. After [`KafkaError::ArchiveLate`], it can be called again.
+    pub async fn finish(&mut self, wait: Duration) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
+        let read = read_missing(self.missing(), Some(wait)).await;
 
-        let stored = self
-            .batches
-            .into_iter()
-            .map_while(|(listed, bytes)| Some((listed, bytes?)));
+        let batches = self.batches.iter_mut();
+        let stored = batches.map_while(|(listed, bytes)| Some((*listed, bytes.take()?)));
         let stored: Vec<_> = stored.collect();
         if stored.is_empty() {
-            return Err(KafkaError::NotReadable);
+            return read.and(Err(KafkaError::NotReadable));
         }
         Ok(stored)
     }
@@ -119,8 +122,12 @@ impl<'a> BatchRead<'a> {
 }
 
 /// Fills in the batches that can be read. If their records have much other content, any but the
-/// first may be left out.
-async fn read_missing(mut missing: Vec<MissingBatch<'_>>) -> Result<(), KafkaError> {
+/// first may be left out. With a time to `wait` for the archive, all must be of one partition;
+/// without, it leaves out those that the units have dropped.
+async fn read_missing(
+    mut missing: Vec<MissingBatch<'_>>,
+    wait: Option<Duration>,
+) -> Result<(), KafkaError> {
     let Some(&MissingBatch {
         partition,
         listed: first,
@@ -142,7 +149,21 @@ async fn read_missing(mut missing: Vec<MissingBatch<'_>>) -> Result<(), KafkaErr
         && (next <= first.place.position || bytes < bytes_wanted + EXCESS_READ_BYTES)
     {
         let read = partition.view.log().read_first_of(rest, step_bytes);
-        let entries = read.await.map_err(|_| KafkaError::NotReadable)?;
+        let mut entries = read.await.map_err(|_| KafkaError::NotReadable)?;
+
+        // Once it has a batch, it takes only what the archiver has at hand.
+        let wait = wait.map(|it| {
+            if next <= first.place.position {
+                it
+            } else {
+                Duration::ZERO
+            }
+        });
+        let mut archive_wait = None;
+        if let Some(wait) = wait {
+            archive_wait = (entries[0].kind == EntryKind::Collected).then_some(wait);
+            Box::pin(partition.replace_tombstones(&mut entries, wait)).await?;
+        }
         rest = &rest[entries.len()..];
 
         for entry in entries {
@@ -157,16 +178,21 @@ async fn read_missing(mut missing: Vec<MissingBatch<'_>>) -> Result<(), KafkaErr
                 && let Some(batch) = only.appended_in(&entry)
             {
                 only.fill(batch);
-            } else {
-                Box::pin(decode_batches(here, &entry)).await?;
+            } else if wait.is_some() || entry.kind != EntryKind::Collected {
+                Box::pin(decode_batches(here, &entry, archive_wait)).await?;
             }
         }
     }
     Ok(())
 }
 
-/// Fills in batches from a record of any kind. Those of one partition must be adjacent.
-async fn decode_batches(missing: &mut [MissingBatch<'_>], entry: &Entry) -> Result<(), KafkaError> {
+/// Fills in batches from a record of any kind. Those of one partition must be adjacent. A record
+/// from the archive comes with the time to wait for that.
+async fn decode_batches(
+    missing: &mut [MissingBatch<'_>],
+    entry: &Entry,
+    archive_wait: Option<Duration>,
+) -> Result<(), KafkaError> {
     let mut decoded_for = None;
     let mut updates = vec![];
     for wanted in missing {
@@ -175,7 +201,10 @@ async fn decode_batches(missing: &mut [MissingBatch<'_>], entry: &Entry) -> Resu
         } = *wanted;
         let stream = partition.view.stream();
         if decoded_for.replace(stream) != Some(stream) {
-            updates = partition.readable_updates(entry).await?;
+            updates = match archive_wait {
+                Some(wait) => partition.offloaded_updates(entry, wait).await?,
+                None => partition.readable_updates(entry).await?,
+            };
         }
         let update = updates.get(usize::from(listed.place.part));
         if let Some(batch) = update.and_then(|it| it.batch(listed.latest_ms)) {

@@ -26,8 +26,12 @@ pub(crate) enum OffsetQuery {
     Since(i64),
     /// The first of the records with the greatest time.
     Newest,
-    /// A bound of the records in remote storage, which no topic has.
-    Remote,
+    /// The first record that the log units have.
+    LocalStart,
+    /// The last record that the archive has, for a tiered topic.
+    LastArchived,
+    /// The first record that the archive lacks, for a tiered topic.
+    FirstUnarchived,
 }
 
 impl ListOffsetsRequest {
@@ -38,9 +42,9 @@ impl ListOffsetsRequest {
             -1 => Some(OffsetQuery::End),
             -2 => Some(OffsetQuery::Start),
             -3 if self.knows_max_timestamp.holds() => Some(OffsetQuery::Newest),
-            -4 if self.knows_local_start.holds() => Some(OffsetQuery::Start),
-            -5 if self.knows_remote_end.holds() => Some(OffsetQuery::Remote),
-            -6 if self.knows_pending_upload.holds() => Some(OffsetQuery::Remote),
+            -4 if self.knows_local_start.holds() => Some(OffsetQuery::LocalStart),
+            -5 if self.knows_remote_end.holds() => Some(OffsetQuery::LastArchived),
+            -6 if self.knows_pending_upload.holds() => Some(OffsetQuery::FirstUnarchived),
             ..0 => None,
         }
     }

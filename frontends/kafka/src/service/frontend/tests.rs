@@ -71,6 +71,7 @@ mod records;
 mod resources;
 mod settings;
 mod share_groups;
+mod tiering;
 mod transaction_limits;
 mod transactions;
 mod wide;

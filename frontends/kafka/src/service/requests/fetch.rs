@@ -2,6 +2,8 @@
 //!
 //! - AUTH-12 No fetch returns a record that was written after its client lost the right to it. One
 //!   that waits ends with that right.
+//! - KAFKA-94 No partition waits for the archive's records of another. Those that come late are
+//!   left out without an error, and the archiver keeps them for the next fetch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use milonga_host::Moment;
 use milonga_objects::limits::Hold;
 use milonga_objects::users::Operation;
-use milonga_store::namespace::Namespace;
 use milonga_store::topics::batch;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::index::{LoadedPages, Lookup};
@@ -47,11 +49,15 @@ const STALE_MAX: Duration = Duration::from_millis(10);
 /// Time after which each partition reads its own batches: the records of one may be unavailable.
 const COMMON_READ_MAX: Duration = Duration::from_secs(1);
 
+/// The first wait for late records of the archive. Each further one is twice as long.
+const LATE_WAIT_MIN: Duration = Duration::from_millis(10);
+
 /// High watermark, last stable offset and log start offset.
 type FetchOffsets = [i64; 3];
 type StoredBatches = Result<Vec<(BatchEntry, Bytes)>, KafkaError>;
 
 /// Batches of a partition that a consumer can get.
+#[expect(clippy::struct_excessive_bools, reason = "each is independent")]
 struct FoundPartition {
     handle: Option<Arc<PartitionHandle>>,
     batches: Result<Vec<BatchEntry>, KafkaError>,
@@ -63,6 +69,11 @@ struct FoundPartition {
     has_more: bool,
     /// True if the client claims to have read records beyond the end.
     is_diverged: bool,
+    /// True if it has no batches yet, since the page that lists them is still on its way from the
+    /// archive.
+    is_late: bool,
+    /// True if it has records, and others have taken all the room of the response.
+    is_passed_over: bool,
 }
 
 impl FoundPartition {
@@ -74,6 +85,8 @@ impl FoundPartition {
             aborted: vec![],
             has_more: false,
             is_diverged: false,
+            is_late: false,
+            is_passed_over: false,
         }
     }
 
@@ -163,6 +176,7 @@ async fn read_partitions(
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or_default();
     let _following = services.follower.follow_closely();
     let account = context.access.account();
+    let mut late_wait = LATE_WAIT_MIN;
     let found = loop {
         let share = services.response_budget.share(account.as_ref());
         let mut found = find_batches(services, &request, &topics, share).await;
@@ -192,11 +206,16 @@ async fn read_partitions(
         let changed = membership
             .shutdown()
             .run_until_cancelled(await_change(&found));
-        let _ = clock.within(left.min(CHECK_INTERVAL), changed).await;
+        let mut pause = CHECK_INTERVAL;
+        if partitions().any(|it| it.is_late) {
+            pause = pause.min(late_wait);
+            late_wait = 2 * pause;
+        }
+        let _ = clock.within(left.min(pause), changed).await;
     };
 
     let read_committed = request.isolation_level == READ_COMMITTED;
-    let answers = read_found(&services.namespace, found, read_committed).await;
+    let answers = read_found(services, found, read_committed, until).await;
     with_keys(keys, answers)
 }
 
@@ -244,14 +263,23 @@ fn withhold_forbidden(context: RequestContext<'_>, found: &mut ByTopic<(i32, Fou
     }
 }
 
-/// Reads the batches that were found.
+/// Reads the batches that were found. If all are late in the archive, it waits `until` some come.
 async fn read_found(
-    namespace: &Namespace,
+    services: &Services,
     mut found: ByTopic<(i32, FoundPartition)>,
     read_committed: bool,
+    mut until: Moment,
 ) -> ByTopic<FetchedPartition> {
-    let mut reads = vec![];
+    let namespace = &services.namespace;
+    if entries_in(&found).any(|(_, (_, it))| it.is_passed_over) {
+        // The next fetch gives them the room of those that are late.
+        until = namespace.clock().now();
+    }
+
+    let (mut reads, mut offsets) = (vec![], vec![]);
     for (_, partition) in found.iter_mut().flat_map(|it| &mut it.partitions) {
+        let first = partition.batches.iter().flatten().next();
+        offsets.push(first.map_or(0, |it| it.end() - 1).cast_signed());
         reads.push(match (&mut partition.batches, &partition.handle) {
             (Ok(batches), Some(handle)) if !batches.is_empty() => {
                 Some(BatchRead::begin(handle, std::mem::take(batches)).caching())
@@ -262,25 +290,49 @@ async fn read_found(
 
     let together = BatchRead::read_together(reads.iter_mut().flatten().collect());
     let _ = namespace.clock().within(COMMON_READ_MAX, together).await;
-    let stored = futures_util::stream::iter(reads)
-        .map(finish_read)
-        .buffered(CONCURRENT_ANSWERS_MAX)
-        .collect::<Vec<_>>()
-        .boxed()
-        .await;
 
-    let mut stored = stored.into_iter();
-    map_each(found, |topic, (number, found)| {
-        let read = stored.next().expect("each partition has a result");
+    let mut wait = Duration::ZERO;
+    let stored = loop {
+        let finishes: Vec<_> = reads.iter_mut().map(|it| finish_read(it, wait)).collect();
+        let stored = futures_util::stream::iter(finishes)
+            .buffered(CONCURRENT_ANSWERS_MAX)
+            .collect::<Vec<_>>()
+            .boxed()
+            .await;
+
+        let is_late = |it: &StoredBatches| matches!(it, Err(KafkaError::ArchiveLate));
+        let has_news = |it: &StoredBatches| !is_late(it) && !it.as_ref().is_ok_and(Vec::is_empty);
+        let left = until.since(namespace.clock().now());
+        if !stored.iter().any(is_late) || stored.iter().any(has_news) || left.is_zero() {
+            break stored;
+        }
+        wait = (2 * wait).clamp(LATE_WAIT_MIN, CHECK_INTERVAL).min(left);
+    };
+    drop(reads);
+
+    let mut stored = stored.into_iter().zip(offsets);
+    map_each(found, |topic, (number, mut found)| {
+        let (mut read, offset) = stored.next().expect("each partition has a result");
+        if matches!(
+            read,
+            Err(KafkaError::ArchiveLate | KafkaError::ArchiveFailed | KafkaError::CorruptBatch)
+        ) {
+            let now = namespace.clock().now();
+            (services.stalled_reads.lock()).note(topic, number, offset, now);
+        }
+        if matches!(read, Err(KafkaError::ArchiveLate)) {
+            found.aborted.clear();
+            read = Ok(vec![]);
+        }
         let read = found.batches.as_ref().map_err(|it| *it).and(read);
         namespace.count_traffic(topic, TrafficDirection::Out, volume_of(&read));
         answer_with(number, found, read, read_committed)
     })
 }
 
-async fn finish_read(read: Option<BatchRead<'_>>) -> StoredBatches {
+async fn finish_read(read: &mut Option<BatchRead<'_>>, wait: Duration) -> StoredBatches {
     match read {
-        Some(read) => Box::pin(read.finish()).await,
+        Some(read) => Box::pin(read.finish(wait)).await,
         None => Ok(vec![]),
     }
 }
@@ -336,50 +388,79 @@ async fn find_batches(
 ) -> ByTopic<(i32, FoundPartition)> {
     let client_max = usize::try_from(request.max_bytes).unwrap_or_default();
     let read_committed = request.isolation_level == READ_COMMITTED;
-    let mut all = vec![];
-    let mut taken = 0;
-    for topic in topics {
-        let mut partitions = vec![];
-        for (target, wanted) in &topic.partitions {
-            let partition_max = usize::try_from(wanted.partition_max_bytes).unwrap_or_default();
-            let allowed = partition_max.min(client_max.saturating_sub(taken));
-            // The first batch is sent even if a limit is 0.
-            let bytes_max = allowed
-                .min(share.saturating_sub(taken))
-                .max(usize::from(taken == 0));
-
-            let found = find_in(
-                services,
-                (&topic.name, *target),
-                wanted,
-                bytes_max,
-                read_committed,
-            );
-            let mut found = found.await.unwrap_or_else(|error| match error {
-                KafkaError::UnknownTopic
-                | KafkaError::UnknownTopicId
-                | KafkaError::TopicForbidden
-                | KafkaError::UnknownLeaderEpoch
-                | KafkaError::FencedLeaderEpoch => FoundPartition::failed(error),
-                // The client gets a code that makes it look for another front end.
-                _ => FoundPartition::failed(KafkaError::NotReadable),
-            });
-
-            if taken > 0 && found.bytes() > allowed {
-                found.batches = Ok(vec![]);
-                found.aborted.clear();
-                found.has_more = true;
-            }
-            taken += found.bytes();
-            tokio::task::coop::consume_budget().await;
-            partitions.push((wanted.partition, found));
-        }
-        all.push(TopicPartitions {
+    let mut all: ByTopic<_> = (topics.iter())
+        .map(|topic| TopicPartitions {
             name: topic.name.clone(),
-            partitions,
+            partitions: Vec::with_capacity(topic.partitions.len()),
+        })
+        .collect();
+
+    let mut taken = 0;
+    for (topic_at, at, is_stalled) in serving_order(services, topics) {
+        let (topic, (target, wanted)) = (&topics[topic_at], &topics[topic_at].partitions[at]);
+        let partition_max = usize::try_from(wanted.partition_max_bytes).unwrap_or_default();
+        let allowed = partition_max.min(client_max.saturating_sub(taken));
+        // The first batch is sent even if a limit is 0.
+        let bytes_max = allowed
+            .min(share.saturating_sub(taken))
+            .max(usize::from(taken == 0));
+
+        let found = find_in(
+            services,
+            (&topic.name, *target),
+            wanted,
+            bytes_max,
+            read_committed,
+        );
+        let mut found = found.await.unwrap_or_else(|error| match error {
+            KafkaError::UnknownTopic
+            | KafkaError::UnknownTopicId
+            | KafkaError::TopicForbidden
+            | KafkaError::UnknownLeaderEpoch
+            | KafkaError::FencedLeaderEpoch
+            | KafkaError::ArchiveFailed
+            | KafkaError::CorruptBatch => FoundPartition::failed(error),
+            // The client gets a code that makes it look for another front end.
+            _ => FoundPartition::failed(KafkaError::NotReadable),
         });
+
+        if taken > 0 && found.bytes() > allowed {
+            found.batches = Ok(vec![]);
+            found.aborted.clear();
+            found.has_more = true;
+        }
+        let end = found.bounds[usize::from(read_committed)];
+        let is_empty = found.batches.as_ref().is_ok_and(Vec::is_empty);
+        found.is_passed_over =
+            is_empty && !is_stalled && !found.is_late && wanted.fetch_offset < end;
+        taken += found.bytes();
+        tokio::task::coop::consume_budget().await;
+
+        // The response keeps the order of the request.
+        let served = &mut all[topic_at].partitions;
+        served.insert(at.min(served.len()), (wanted.partition, found));
     }
     all
+}
+
+/// The indexes of the topics and partitions of a request, each with true if its reads have just
+/// stalled in the archive. Those come last.
+fn serving_order(
+    services: &Services,
+    topics: &ByTopic<(TopicTarget, FetchPartition)>,
+) -> Vec<(usize, usize, bool)> {
+    let mut stalled = services.stalled_reads.lock();
+    let has_any = stalled.expire(services.namespace.clock().now());
+
+    let mut order = vec![];
+    for (topic_at, topic) in topics.iter().enumerate() {
+        for (at, (_, it)) in topic.partitions.iter().enumerate() {
+            let is_stalled = has_any && stalled.has(&topic.name, it.partition, it.fetch_offset);
+            order.push((topic_at, at, is_stalled));
+        }
+    }
+    order.sort_by_key(|(.., is_stalled)| *is_stalled);
+    order
 }
 
 async fn find_in(
@@ -399,11 +480,21 @@ async fn find_in(
         state.attach_cache(&partition.cache);
         find(state, wanted, bytes_max, read_committed, loaded)
     };
-    let mut found = partition.look_up(look).await?;
+    let look_up = async || match partition.look_up_within(Duration::ZERO, look).await {
+        Err(KafkaError::ArchiveLate) => Ok(FoundPartition {
+            batches: Ok(vec![]),
+            bounds: partition.view.read_stale(offsets_of),
+            is_late: true,
+            ..FoundPartition::failed(KafkaError::ArchiveLate)
+        }),
+        found => found,
+    };
+
+    let mut found = look_up().await?;
     if found.batches.is_err() || found.is_diverged {
         // The client may know more than this copy, from another front end.
         partition.view.sync().await?;
-        found = partition.look_up(look).await?;
+        found = look_up().await?;
     }
     let handle = Some(partition);
     Ok(FoundPartition { handle, ..found })
@@ -438,6 +529,8 @@ fn find(
         batches: page.map(|it| it.batches),
         bounds,
         is_diverged,
+        is_late: false,
+        is_passed_over: false,
     })
 }
 

@@ -4,11 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use milonga_client::control::archive::ask_archivers;
+use milonga_objects::PlayError;
 use milonga_store::topics::catalog::PartitionName;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::partition_handle::search::TimedOffset;
+use milonga_store::topics::tiering::is_tiered;
+use milonga_wire::{ArchiverRequest, Position};
+use tokio::sync::OnceCell;
 
 use crate::protocol::messages::records::{
     EpochEndPartition, EpochEndsRequest, EpochEndsResponse, FoundEpochEnd, ListOffsetsPartition,
@@ -29,6 +34,11 @@ pub(super) async fn list_offsets(
     let synced = open_and_sync(services, names.collect()).await;
 
     let mut searched = BTreeSet::new();
+    let archived = OnceCell::new();
+    let tiers = TierBounds {
+        services,
+        archived: &archived,
+    };
     let find = |topic: &str, asked: ListOffsetsPartition| {
         let name = (topic.to_owned(), asked.partition);
         // Refused as in Kafka: each search may read a batch.
@@ -42,7 +52,7 @@ pub(super) async fn list_offsets(
                 }
                 let query = query.ok_or(KafkaError::UnsupportedVersion)?;
                 let partition = open(services, name, asked.current_leader_epoch).await?;
-                find_offset(&partition, query, read_committed).await
+                find_offset(&partition, query, read_committed, tiers).await
             };
             let outcome = search.await;
             let found = outcome.unwrap_or_default();
@@ -130,13 +140,68 @@ async fn find_offset(
     partition: &PartitionHandle,
     query: OffsetQuery,
     read_committed: bool,
+    tiers: TierBounds<'_>,
 ) -> Result<Option<TimedOffset>, KafkaError> {
     let readable = partition.readable_offsets(read_committed).await?;
     match query {
         OffsetQuery::Start => Ok(Some((readable.start, -1))),
         OffsetQuery::End => Ok(Some((readable.end, -1))),
-        OffsetQuery::Remote => Ok(None),
+        OffsetQuery::LocalStart | OffsetQuery::LastArchived | OffsetQuery::FirstUnarchived => {
+            let found = Box::pin(tiers.find(partition, query)).await?;
+            Ok(found.map(|offset| (offset, -1)))
+        }
         OffsetQuery::Since(time_ms) => partition.first_since(time_ms, readable).await,
         OffsetQuery::Newest => partition.newest(readable).await,
+    }
+}
+
+/// Answers the queries about the places of a partition's records, within one request.
+#[derive(Clone, Copy)]
+struct TierBounds<'a> {
+    services: &'a Services,
+    /// The end of the archive, once a partition has needed it.
+    archived: &'a OnceCell<Result<Position, KafkaError>>,
+}
+
+impl TierBounds<'_> {
+    async fn find(
+        self,
+        partition: &PartitionHandle,
+        query: OffsetQuery,
+    ) -> Result<Option<u64>, KafkaError> {
+        let all = partition.readable_offsets(false).await?;
+        let namespace = &self.services.namespace;
+        if namespace.topic(&partition.topic, |it| is_tiered(&it.settings)) != Some(true) {
+            return Ok(matches!(query, OffsetQuery::LocalStart).then_some(all.start));
+        }
+
+        let offloaded = partition.offload_point().await?;
+        let local = partition.offset_from(offloaded).await?;
+        if matches!(query, OffsetQuery::LocalStart) {
+            return Ok(Some(local));
+        }
+
+        let archived = (*self.archived.get_or_init(|| self.archive_end()).await)?;
+        let end = partition.offset_from(archived.max(offloaded)).await?;
+        Ok(match query {
+            OffsetQuery::LastArchived => (end > all.start).then(|| end - 1),
+            // As in Kafka, there is none while the units have no record.
+            _ => (local < all.end).then_some(end),
+        })
+    }
+
+    async fn archive_end(self) -> Result<Position, KafkaError> {
+        let log = self.services.namespace.log();
+        let decided = log.layout().await.map_err(PlayError::from)?;
+        if decided.layout.archive.is_none() {
+            return Ok(Position::FIRST);
+        }
+
+        let all = ask_archivers(log, &decided.layout, ArchiverRequest::Status).await;
+        let ends = all
+            .iter()
+            .flatten()
+            .map(|it| it.progress.end.unwrap_or_default());
+        ends.max().ok_or(KafkaError::ArchiveFailed)
     }
 }

@@ -9,6 +9,7 @@ use milonga_store::topics::catalog::{Catalog, PartitionName};
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::{ByTopic, TopicPartitions};
 use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
+use milonga_store::topics::tiering::is_tiered;
 
 use crate::protocol::messages::placement::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
@@ -83,13 +84,16 @@ fn select_partitions(catalog: &Catalog, asked: Option<&ByTopic<i32>>) -> BTreeSe
     selected
 }
 
-/// The bytes of a partition's batches, as `retention.bytes` counts them.
+/// The bytes of a partition's batches, as `retention.bytes` counts them, without offloaded ones.
 async fn measure(
     services: &Services,
     (topic, number): &PartitionName,
 ) -> Result<PartitionSize, KafkaError> {
     let partition = services.partitions.open(topic, *number).await?;
-    let bytes = partition.view.read(|it| it.index().bytes()).await?;
+    let mut bytes = partition.view.read(|it| it.index().bytes()).await?;
+    if (services.namespace).topic(topic, |it| is_tiered(&it.settings)) == Some(true) {
+        bytes = Box::pin(partition.local_bytes()).await?;
+    }
     Ok(PartitionSize {
         partition: *number,
         size_bytes: bytes.try_into().unwrap_or(i64::MAX),

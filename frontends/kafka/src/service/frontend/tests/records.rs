@@ -35,7 +35,7 @@ fn keyed<P>(topic: &TopicKey, entry: P) -> KeyedPartitions<P, 13> {
     }
 }
 
-fn timed(times_ms: &[i64]) -> Bytes {
+pub(super) fn timed(times_ms: &[i64]) -> Bytes {
     let record = |time_ms: &i64| TopicRecord {
         time_ms: *time_ms,
         ..TopicRecord::new("k", "v")
@@ -60,7 +60,7 @@ async fn produce_to(front: &Frontend, topic: &TopicKey, records: Bytes) -> Produ
     answered.partitions.remove(0)
 }
 
-fn wanted(fetch_offset: i64) -> FetchPartition {
+pub(super) fn wanted(fetch_offset: i64) -> FetchPartition {
     FetchPartition {
         fetch_offset,
         partition_max_bytes: i32::MAX,
@@ -107,7 +107,11 @@ fn listed(response: &FetchResponse) -> Vec<(&TopicKey, i16, bool)> {
 }
 
 /// Error code, offset, time and leader epoch.
-async fn list_offset(front: &Frontend, version: i16, timestamp: i64) -> (i16, i64, i64, i32) {
+pub(super) async fn list_offset(
+    front: &Frontend,
+    version: i16,
+    timestamp: i64,
+) -> (i16, i64, i64, i32) {
     let request = ListOffsetsRequest {
         topics: in_topic(ListOffsetsPartition {
             timestamp,
@@ -125,7 +129,7 @@ async fn list_offset(front: &Frontend, version: i16, timestamp: i64) -> (i16, i6
     )
 }
 
-async fn delete_below(front: &Frontend, offset: i64) {
+pub(super) async fn delete_below(front: &Frontend, offset: i64) {
     let topics = in_topic(DeleteRecordsPartition {
         partition: 0,
         offset,

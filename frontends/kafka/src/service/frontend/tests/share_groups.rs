@@ -12,17 +12,17 @@ use crate::protocol::messages::share_groups::*;
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
+pub(super) const REJECT: i8 = 3;
 const RENEW: i8 = 4;
 const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
-const LETTERS: [(&str, &str); 3] = [
+pub(super) const LETTERS: [(&str, &str); 3] = [
     EARLIEST,
     ("errors.deadletterqueue.topic.name", "dlq.t"),
     ("errors.deadletterqueue.copy.record.enable", "true"),
 ];
 
 /// A member of the group `g` that reads one partition of the topic `t`.
-struct Worker<'a> {
+pub(super) struct Worker<'a> {
     front: &'a Frontend,
     id: &'a str,
     topic: TopicId,
@@ -42,7 +42,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    async fn join(front: &'a Frontend, id: &'a str) -> Self {
+    pub(super) async fn join(front: &'a Frontend, id: &'a str) -> Self {
         let worker = Self::at(front, id);
         assert_eq!(worker.beat(0).await.0, 0);
         worker
@@ -88,12 +88,12 @@ impl<'a> Worker<'a> {
         }
     }
 
-    async fn fetch(&mut self, records: i32) -> Vec<(i64, i64, i16)> {
+    pub(super) async fn fetch(&mut self, records: i32) -> Vec<(i64, i64, i16)> {
         acquired(&ask(self.front, self.next_request(records)).await)
     }
 
     /// Sends verdicts, each with its first and last offset. Returns the error code.
-    async fn acknowledge(&mut self, verdicts: &[(i64, i64, i8)]) -> i16 {
+    pub(super) async fn acknowledge(&mut self, verdicts: &[(i64, i64, i8)]) -> i16 {
         let mut fetch = self.next_request(0);
         for &(first_offset, last_offset, verdict) in verdicts {
             let batch = AcknowledgementBatch {
@@ -155,7 +155,7 @@ async fn produce(front: &Frontend, values: &[&str]) {
         .unwrap();
 }
 
-async fn create_letterbox(front: &Frontend) {
+pub(super) async fn create_letterbox(front: &Frontend) {
     let settings = [(
         "errors.deadletterqueue.group.enable".to_owned(),
         "true".to_owned(),
@@ -167,7 +167,7 @@ async fn create_letterbox(front: &Frontend) {
         .unwrap();
 }
 
-async fn letters(front: &Frontend) -> Vec<String> {
+pub(super) async fn letters(front: &Frontend) -> Vec<String> {
     read_all(front, "dlq.t", 0)
         .await
         .0

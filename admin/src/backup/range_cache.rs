@@ -1,0 +1,185 @@
+//! Fetches parts of a backup's objects in the background, and keeps them for a while.
+//!
+//! A fetch outlasts the read that has asked for it. So a store that is too slow for one attempt
+//! of a reader still serves its next, and readers can ask for what they will need later.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use milonga_host::cache::ByteCache;
+use milonga_host::sync::Mutex;
+use milonga_host::{BoxFuture, Clock, Host, Moment, WeakTasks};
+use tokio::sync::Semaphore;
+
+use super::outcome::StoreError;
+use super::store::SharedStore;
+
+/// The memory for fetched bytes.
+const CACHED_BYTES: u64 = 96 << 20;
+/// The bytes that are fetched at once, and the least that a request counts for.
+const FETCHED_BYTES_MAX: u32 = 32 << 20;
+const REQUEST_BYTES_MIN: u32 = 256 << 10;
+/// The number of unfinished fetches from which none is begun ahead of its reader.
+const PENDING_MAX: usize = 2_048;
+/// Longer than the attempts of an S3 client together.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time without any answer after which the store counts as failing.
+const STALL_TIME: Duration = Duration::from_secs(10);
+
+/// The result of work in the background, for any number of waiters.
+pub(super) type Pending<T> = Shared<BoxFuture<'static, Result<T, StoreError>>>;
+
+/// The name of an object, and the start and end of a part of it.
+type RangeKey = (Arc<str>, u64, u64);
+
+pub(super) struct RangeCache {
+    pub(super) store: SharedStore,
+    pub(super) clock: Clock,
+    tasks: WeakTasks,
+    bandwidth: Semaphore,
+    state: Mutex<CacheState>,
+}
+
+struct CacheState {
+    fetched: ByteCache<RangeKey>,
+    pending: BTreeMap<RangeKey, Pending<Option<Bytes>>>,
+    calls: usize,
+    /// The time since which calls have waited without any answer.
+    silent_since: Option<Moment>,
+}
+
+impl RangeCache {
+    pub(super) fn new(store: &SharedStore, host: &Host) -> Arc<Self> {
+        Arc::new(Self {
+            store: store.clone(),
+            clock: host.clock.clone(),
+            tasks: host.tasks.downgrade(),
+            bandwidth: Semaphore::new(FETCHED_BYTES_MAX as usize),
+            state: Mutex::new(CacheState {
+                fetched: ByteCache::new(CACHED_BYTES),
+                pending: BTreeMap::new(),
+                calls: 0,
+                silent_since: None,
+            }),
+        })
+    }
+
+    /// The bytes at `range` of the object `name`; `None` if that is missing or shorter.
+    pub(super) fn fetch(self: &Arc<Self>, name: &str, range: Range<u64>) -> Pending<Option<Bytes>> {
+        let key = (Arc::from(name), range.start, range.end);
+        let mut state = self.state.lock();
+        if let Some(bytes) = state.fetched.get(&key) {
+            return std::future::ready(Ok(Some(bytes))).boxed().shared();
+        }
+        if let Some(pending) = state.pending.get(&key) {
+            return pending.clone();
+        }
+
+        let (cache, own_key) = (Arc::clone(self), key.clone());
+        let pending = self.in_background(async move {
+            let fetched = cache.fetch_uncached(&own_key.0, range).await;
+            let mut state = cache.state.lock();
+            state.pending.remove(&own_key);
+            if let Ok(Some(bytes)) = &fetched {
+                state.fetched.put(own_key, bytes.clone());
+            }
+            fetched
+        });
+        state.pending.insert(key, pending.clone());
+        pending
+    }
+
+    /// Like [`RangeCache::fetch`], but always asks the store, and keeps nothing.
+    pub(super) async fn fetch_uncached(
+        &self,
+        name: &str,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let bytes = range.end - range.start;
+        let share = bytes.clamp(REQUEST_BYTES_MIN.into(), FETCHED_BYTES_MAX.into());
+        let _share = self.bandwidth.acquire_many(share as u32).await;
+
+        let fetched = self.call(self.store.read_range(name, range)).await?;
+        Ok(fetched.filter(|it| it.len() as u64 == bytes))
+    }
+
+    /// Runs calls of the store within a time limit, and notes whether it answers.
+    pub(super) async fn call<T>(
+        &self,
+        calls: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let _call = OpenCall::begin(self);
+        let Ok(answer) = self.clock.within(CALL_TIMEOUT, calls).await else {
+            return Err(silence(CALL_TIMEOUT));
+        };
+
+        let mut state = self.state.lock();
+        state.silent_since = (state.calls > 1).then(|| self.clock.now());
+        answer
+    }
+
+    /// Fails while calls wait for a store that has not answered any for a long time.
+    pub(super) fn check_answers(&self) -> Result<(), StoreError> {
+        let state = self.state.lock();
+        let silent = state.silent_since.map(|it| self.clock.now().since(it));
+        if state.calls > 0 && silent >= Some(STALL_TIME) {
+            return Err(silence(STALL_TIME));
+        }
+        Ok(())
+    }
+
+    /// Runs `work` to its end, whether or not anything waits for it.
+    pub(super) fn in_background<T: Clone + Send + Sync + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Pending<T> {
+        let pending = work.boxed().shared();
+        self.tasks.spawn(pending.clone().map(drop));
+        pending
+    }
+
+    /// True if these bytes were fetched lately, or are on their way.
+    pub(super) fn has(&self, name: &str, range: Range<u64>) -> bool {
+        let key = (Arc::from(name), range.start, range.end);
+        let mut state = self.state.lock();
+        state.fetched.get(&key).is_some() || state.pending.contains_key(&key)
+    }
+
+    /// False while so much is being fetched that nothing should be read ahead.
+    pub(super) fn has_room(&self) -> bool {
+        self.state.lock().pending.len() < PENDING_MAX
+    }
+
+    /// Drops what it has of a damaged object, which an admin may bring back.
+    pub(super) fn forget(&self, name: &str) {
+        self.state.lock().fetched.retain(|key| &*key.0 != name);
+    }
+}
+
+fn silence(time: Duration) -> StoreError {
+    let seconds = time.as_secs();
+    StoreError::Unavailable(format!("the store has not answered for {seconds} s"))
+}
+
+/// Counts a call until it ends, or is cancelled.
+struct OpenCall<'a>(&'a RangeCache);
+
+impl<'a> OpenCall<'a> {
+    fn begin(cache: &'a RangeCache) -> Self {
+        let mut state = cache.state.lock();
+        state.calls += 1;
+        state.silent_since.get_or_insert(cache.clock.now());
+        Self(cache)
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().calls -= 1;
+    }
+}
