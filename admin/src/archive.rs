@@ -4,7 +4,7 @@
 //! admin ── enable ──▶ layout ──▶ an archiver beside each caretaker ──▶ tests the store
 //!                                └ one of them (`election.rs`)     ──▶ copies the log in rounds
 //!                                                                    ──▶ offloads (`offloads.rs`)
-//! reader ── a tombstone? ──▶ any archiver (`reads.rs`) ──▶ the store
+//! reader ── a tombstone? ──▶ any archiver (`reads.rs`) ──▶ the store, or that of a base (`base.rs`)
 //! ```
 //! The archivers choose among themselves by asking each other, and write nothing to the log for
 //! that. So the role also moves while the disks are full, and an idle log stays idle. Two that
@@ -16,6 +16,7 @@
 //!   goes on. Only a copy that trims have overtaken holds them back, until it ends or fails.
 
 mod archiver;
+mod base;
 mod commands;
 mod election;
 mod offloads;
@@ -24,6 +25,7 @@ mod report;
 mod timeouts;
 
 pub use self::archiver::Archiver;
+pub use self::base::BaseArchiveReport;
 pub use self::commands::{
     ArchiveError, ArchiveOptions, VerifiedArchive, catch_up, disable, enable, verify,
 };

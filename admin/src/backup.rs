@@ -5,11 +5,12 @@
 //! index/N-RANDOM     a layer: chunks, streams and trim points (`index.rs`, `trims.rs`)
 //! chunks/N-RANDOM    the entries of consecutive positions (`chunk.rs`), by stream (`blocks.rs`)
 //! archive/IDENTITY   only in the place of an archive (`checks.rs`)
+//! holds/ID           the index of a restored cluster that reads old records here (`holds.rs`)
 //! ```
-//! Manifests and layers have a second copy, since the log cannot replace them. `writer.rs` runs
-//! rounds: `copy.rs` adds the new entries to a draft, `compaction.rs` rewrites older chunks, and
-//! `draft.rs` commits. `stored.rs`, `record_reader.rs` and `verify.rs` only read. `object.rs`
-//! compresses, encrypts and checks each object.
+//! Manifests, layers and holds have a second copy, since the log cannot replace them. `writer.rs`
+//! runs rounds: `copy.rs` adds the new entries to a draft, `compaction.rs` rewrites older chunks,
+//! and `draft.rs` commits. `stored.rs` serves a restore, and `record_reader.rs` and `verify.rs`
+//! only read. `object.rs` compresses, encrypts and checks each object.
 //!
 //! - BACKUP-1 Once a backup has finished, it can be restored at any time: a manifest is created
 //!   after all that it names, and an object is deleted only after a manifest without it.
@@ -24,12 +25,15 @@ mod compaction;
 mod copy;
 mod draft;
 mod follow;
+mod holds;
 mod index;
 mod keys;
+mod local_records;
 mod manifest;
 mod memory;
 mod object;
 pub mod offline;
+mod offload_history;
 mod outcome;
 mod part;
 mod pin;
@@ -48,10 +52,11 @@ mod writer;
 pub(crate) use self::checks::check_place;
 pub use self::copy::BackupOptions;
 pub use self::follow::follow;
+pub use self::holds::{HoldSummary, release_hold};
 pub use self::index::{BackupSummary, RestorableRange};
 pub use self::keys::{BackupKeys, InvalidKeys, KeyId};
 pub use self::memory::{MemoryStore, StoreFault};
-pub use self::object::{CHUNKS, INDEX, MANIFESTS, OBJECT_BYTES_MAX};
+pub use self::object::{CHUNKS, HOLDS, INDEX, MANIFESTS, OBJECT_BYTES_MAX};
 pub use self::outcome::{
     BackupError, BackupNotice, MissingRecords, OfflineBackupError, OfflineBackupNotice,
     OpenBackupError, StoreError,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use milonga_client::control::Genesis;
+use milonga_client::control::archive::{ArchiveChangeError, change_restore};
 use milonga_client::control::transfer::{self, RestoreError, SavedLog};
 use milonga_client::{AppendError, Log, Position};
 use milonga_objects::cursors::{CursorCondition, CursorUpdate};
@@ -12,11 +13,11 @@ use milonga_objects::retention::{
     RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
 };
 use milonga_objects::{Cursors, Objects, UpdateError};
-use milonga_wire::DecidedLayout;
+use milonga_wire::{BaseArchive, DecidedLayout, Layout, RestoreState, Term};
 
 use crate::Observer;
 use crate::backup::stored::StoredBackup;
-use crate::backup::{OpenBackupError, RestoreTarget, SharedStore};
+use crate::backup::{OpenBackupError, RestoreTarget, SharedStore, StoreError, release_hold};
 use crate::mirror::remove_mirror_cursors;
 
 /// The cursor that keeps the histories of objects, and removed objects, in a restored log. No limit
@@ -31,9 +32,17 @@ pub enum RestoreBackupError {
         "these are the certificates of the cluster that was backed up, whose running clients would mix up both logs; expected new ones: run `milonga certs init` in another directory, and start the servers with those, on empty directories"
     )]
     SameCluster,
+    /// All records were to be copied, but an interrupted restore has left some in the backup.
+    #[error(
+        "these servers have begun a restore that leaves old records in the archive; repeat it without `--copy-all`, or use empty directories"
+    )]
+    BegunWithBase,
     /// The servers were not initialised, or not all records were copied.
     #[error(transparent)]
     Copy(#[from] RestoreError),
+    /// The hold of an interrupted restore cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// The record that lifts the retention limit could not be encoded.
     #[error(transparent)]
     Update(#[from] UpdateError),
@@ -53,6 +62,10 @@ pub enum RestoreNotice {
     TrimsBlocked,
     /// An interrupted restore is continued up to this position, below the end of the backup.
     EarlierEnd(Position),
+    /// The offloaded records stay in this archive.
+    LeftInBase(BaseArchive),
+    /// The store has refused the hold for this reason, so all records are copied.
+    NoHold(String),
 }
 
 impl fmt::Display for RestoreNotice {
@@ -65,6 +78,14 @@ impl fmt::Display for RestoreNotice {
             Self::EarlierEnd(end) => write!(
                 f,
                 "these servers have begun a restore up to position {end}, so the later records of the backup are left out"
+            ),
+            Self::LeftInBase(BaseArchive { url, hold, .. }) => write!(
+                f,
+                "old records stay in {url}, so keep it, and give each machine access to it, until the new cluster has an archive of its own; if you discard the cluster before that, run `milonga archive release {url} {hold} --yes`"
+            ),
+            Self::NoHold(why) => write!(
+                f,
+                "all records are copied, also the offloaded ones, since the archive takes no object in `holds/`: {why}"
             ),
             Self::TrimsBlocked => write!(
                 f,
@@ -83,27 +104,45 @@ pub struct RestoredLog {
     pub has_retention_limit: bool,
 }
 
+/// The options of a restore.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// The new log has no retention limit, and gets the cursor [`RESTORE_CURSOR`].
+    pub keeps_all: bool,
+    /// The URL at which the new cluster's archivers find the backup. With it, the records that were
+    /// offloaded stay there, under a hold. Without, all are copied, and the store is only read.
+    pub base_url: Option<String>,
+}
+
 /// A checked backup, and the options of its restore.
 pub struct PendingRestore {
     saved: StoredBackup,
-    keeps_all: bool,
+    options: RestoreOptions,
+    /// The base archive of the new cluster, once that has begun.
+    base: Option<BaseArchive>,
 }
 
 impl PendingRestore {
-    /// Opens the backup in `store`, to restore it up to `target`. With `keeps_all`, the new log has
-    /// no retention limit, and gets the cursor [`RESTORE_CURSOR`]. `progress` gets the number of
+    /// Opens the backup in `store`, to restore it up to `target`. `progress` gets the number of
     /// checked positions, and the total.
     ///
     /// # Errors
-    /// [`OpenBackupError`], after all records up to the end have been read and checked.
+    /// [`OpenBackupError`], after all records that are to be copied have been read and checked.
     pub async fn open(
         store: &SharedStore,
         target: RestoreTarget,
-        keeps_all: bool,
+        options: RestoreOptions,
         progress: &(dyn Fn(u64, u64) + Send + Sync),
     ) -> Result<Self, OpenBackupError> {
-        let saved = Box::pin(StoredBackup::open(store, target, progress)).await?;
-        Ok(Self { saved, keeps_all })
+        let saved = match options.base_url {
+            Some(_) => Box::pin(StoredBackup::open_local(store, target, progress)).await?,
+            None => Box::pin(StoredBackup::open(store, target, progress)).await?,
+        };
+        Ok(Self {
+            saved,
+            options,
+            base: None,
+        })
     }
 
     /// The first position that is not restored.
@@ -113,10 +152,11 @@ impl PendingRestore {
 
     /// True if the restored log is to keep all its records.
     pub fn keeps_all(&self) -> bool {
-        self.keeps_all
+        self.options.keeps_all
     }
 
-    /// Initialises the blank servers of `genesis`, or continues an interrupted restore.
+    /// Initialises the blank servers of `genesis`, or continues an interrupted restore. Machines
+    /// enter the cluster only after [`admit_machines`].
     ///
     /// # Errors
     /// [`RestoreBackupError`].
@@ -129,18 +169,17 @@ impl PendingRestore {
         let restored = Box::pin(self.copy(log, genesis, observer)).await;
         // A continuous backup may have grown since the restore was interrupted.
         if matches!(restored, Err(RestoreBackupError::Copy(RestoreError::Taken)))
-            && let Ok(decided) = log.layout().await
-            && let Some(awaited) = transfer::pending_restore(&decided.layout)
-            && self.saved.return_to(awaited.end)
+            && let Some(end) = interrupted_end(log).await
+            && self.saved.return_to(end)
         {
-            observer.notify(RestoreNotice::EarlierEnd(awaited.end));
+            observer.notify(RestoreNotice::EarlierEnd(end));
             return Box::pin(self.copy(log, genesis, observer)).await;
         }
         restored
     }
 
     async fn copy(
-        &self,
+        &mut self,
         log: &Log,
         genesis: &Genesis,
         observer: &Observer<'_, RestoreNotice>,
@@ -155,17 +194,62 @@ impl PendingRestore {
         if transfer::is_restored(log, saved.identity(), end).await {
             return self.finish(log, None, observer).await;
         }
-        if self.keeps_all && end > Position::FIRST {
+
+        if end == Position::FIRST {
+            let empty = transfer::init_from_backup(log, genesis, saved, end, observer.progress);
+            return self.finish(log, Some(empty.await?), observer).await;
+        }
+
+        let hold = Box::pin(self.hold(log, observer));
+        self.base = transfer::begin_restore(log, genesis, saved.identity(), end, hold).await?;
+        if let Some(base) = &self.base {
+            if self.options.base_url.is_none() {
+                return Err(RestoreBackupError::BegunWithBase);
+            }
+            observer.notify(RestoreNotice::LeftInBase(base.clone()));
+        }
+        self.saved.follow(self.base.as_ref()).await?;
+
+        if self.keeps_all() {
             // This comes first, so that no caretaker reads the restored policy without it.
-            transfer::begin_restore(log, genesis, saved.identity(), end).await?;
             let policy = RetentionPolicy::of(&Objects::new(log));
             let record = policy.record(&RetentionUpdate::KeepAll)?;
             log.append_batch(&[record], &[policy.stream()]).await?;
             block_trims(policy.objects()).await?;
         }
-        let restored =
-            transfer::init_from_backup(log, genesis, saved, end, observer.progress).await?;
+
+        let restored = transfer::copy_backup(log, &self.saved, end, observer.progress).await?;
         self.finish(log, Some(restored), observer).await
+    }
+
+    /// Deletes the hold of the new cluster, if that has one. The cluster must never serve again.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn release_hold(&self) -> Result<(), StoreError> {
+        if let Some(base) = &self.base {
+            release_hold(self.saved.store(), base.hold).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the backup the base archive of the new cluster, if records can stay in it.
+    async fn hold(
+        &self,
+        log: &Log,
+        observer: &Observer<'_, RestoreNotice>,
+    ) -> Result<Option<BaseArchive>, RestoreError> {
+        let Some(url) = &self.options.base_url else {
+            return Ok(None);
+        };
+        match self.saved.hold(log, url).await {
+            Ok(base) => Ok(base),
+            Err(StoreError::Refused(why)) => {
+                observer.notify(RestoreNotice::NoHold(why));
+                Ok(None)
+            }
+            Err(why) => Err(RestoreError::BackupUnavailable(why.to_string())),
+        }
     }
 
     /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
@@ -180,7 +264,7 @@ impl PendingRestore {
         match policy.remove_lost().await {
             Ok(lost) => {
                 // That includes the cursors, if the one of the restore is their first.
-                if self.keeps_all && !lost.is_empty() {
+                if self.keeps_all() && !lost.is_empty() {
                     block_trims(policy.objects()).await?;
                 }
                 let notices = lost.into_iter().map(RestoreNotice::MissingObject);
@@ -198,6 +282,26 @@ impl PendingRestore {
             has_retention_limit: has_limit.unwrap_or(false),
         })
     }
+}
+
+/// The last step of a restore: lets the machines enter the cluster, and start their front ends. It
+/// changes nothing in a cluster of separate servers, or if it is repeated.
+///
+/// # Errors
+/// [`ArchiveChangeError`]. Repeat the restore.
+pub async fn admit_machines(log: &Log) -> Result<(), ArchiveChangeError> {
+    let edit = |restore: &mut RestoreState, _: &Layout| restore.is_unfinished = false;
+    change_restore(log, "the restore has finished", &edit).await?;
+    Ok(())
+}
+
+/// The end of the restore that the servers of `log` have begun, unless that has finished.
+async fn interrupted_end(log: &Log) -> Option<Position> {
+    let mut decided = log.layout().await.ok()?;
+    if decided.layout.restore.is_unfinished {
+        decided = Arc::new(log.layout_of(Term::GENESIS).await?);
+    }
+    Some(transfer::pending_restore(&decided.layout)?.end)
 }
 
 /// Sets [`RESTORE_CURSOR`] without reading anything, since the log may not be copied yet.

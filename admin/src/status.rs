@@ -10,7 +10,7 @@ mod space;
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::{join, join3};
 use milonga_client::control::caretaking::{
     self, ClusterProbe, ProbedServer, UpgradeObstacles, probe_all,
 };
@@ -32,7 +32,7 @@ use self::issues::{
 };
 pub use self::machines::{MachineRow, machine_rows};
 use self::machines::{advise_by_machines, explain_by_machines};
-use crate::archive::ArchiveReport;
+use crate::archive::{ArchiveReport, BaseArchiveReport};
 use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.
@@ -93,6 +93,8 @@ pub struct ClusterStatus {
     pub mirror: bool,
     /// The archive, if the cluster keeps one.
     pub archive: Option<ArchiveReport>,
+    /// The archive of its original, if the cluster was restored, and still reads old records there.
+    pub base_archive: Option<BaseArchiveReport>,
     /// The machines, if the cluster consists of such.
     pub machines: Vec<MachineRow>,
     /// The servers that vote on layouts.
@@ -257,10 +259,10 @@ impl ClusterStatus {
             join3(
                 find_history_issues(log, layout),
                 FrontendSurvey::of(log, layout),
-                ArchiveReport::of(log, layout)
+                join(ArchiveReport::of(log, layout), BaseArchiveReport::of(log, layout))
             )
         );
-        let (histories, front_ends, archive) = others;
+        let (histories, front_ends, (archive, base)) = others;
 
         let mut issues = find_issues(layout, &probe);
         // Another history explains why a server is silent, or lags behind.
@@ -305,7 +307,7 @@ impl ClusterStatus {
         }
         issues.extend(front_ends.mismatches("kafka"));
         issues.extend(unfinished_replacement(layout));
-        issues.extend(archive.iter().flat_map(find_archive_issues));
+        issues.extend(find_archive_issues(layout, archive.as_ref(), base.as_ref()));
 
         // The issue of a machine that is down covers its units, which return by themselves.
         let is_on_machine = |unit: &&ProbedServer| layout.machines.host_of(&unit.listed).is_some();
@@ -328,6 +330,7 @@ impl ClusterStatus {
                 .map(|rule| rule.to_string()),
             mirror: layout.settings.is_mirror(),
             archive,
+            base_archive: base,
             layout_servers: rows(&probe.layout_servers),
             sequencer: Some(ServerRow::of(&probe.sequencer)),
             standbys: rows(&probe.standbys),

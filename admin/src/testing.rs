@@ -49,6 +49,7 @@ pub(crate) fn layout(
         ejections: vec![],
         trust: std::sync::Arc::default(),
         archive: None,
+        restore: milonga_wire::RestoreState::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         origin: LayoutOrigin::default(),

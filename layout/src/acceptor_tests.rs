@@ -50,6 +50,7 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
         ejections: vec![],
         trust: std::sync::Arc::default(),
         archive: None,
+        restore: milonga_wire::RestoreState::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

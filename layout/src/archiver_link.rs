@@ -1,5 +1,6 @@
 //! The link between a layout server and the archiver beside it, which runs on another thread.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use milonga_host::sync::{Mutex, watch};
@@ -28,6 +29,8 @@ pub struct ArchiveQuestion {
 #[derive(Debug, Default)]
 pub struct ArchiverLink {
     settings: watch::Sender<Option<ArchiveSettings>>,
+    has_seen_base: AtomicBool,
+    is_needed: watch::Sender<bool>,
     status: Mutex<Option<(Moment, ArchiverStatus)>>,
     copy_asked: Notify,
     verification_asked: watch::Sender<Option<u64>>,
@@ -40,10 +43,20 @@ impl ArchiverLink {
         self.settings.subscribe()
     }
 
+    /// True while the cluster has an archive, or has had a base archive since this server started:
+    /// the hold in that is released only after it has left the layout.
+    pub fn is_needed(&self) -> watch::Receiver<bool> {
+        self.is_needed.subscribe()
+    }
+
     pub(crate) fn follow(&self, newest: &Layout) {
         if *self.settings.borrow() != newest.archive {
             self.settings.send_replace(newest.archive.clone());
         }
+
+        let has_base = newest.restore.base.is_some();
+        let had_base = self.has_seen_base.fetch_or(has_base, Ordering::Relaxed);
+        (self.is_needed).send_replace(has_base || had_base || newest.archive.is_some());
     }
 
     /// Makes `status`, which is of `now`, the answer to all requests.

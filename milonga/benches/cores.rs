@@ -74,6 +74,7 @@ fn serving() -> PositionCounter {
         ejections: vec![],
         trust: std::sync::Arc::default(),
         archive: None,
+        restore: milonga_wire::RestoreState::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

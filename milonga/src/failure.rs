@@ -381,7 +381,7 @@ convert! {
     MembershipError wraps Unavailable | Change {
         Failed: NoMachines | Removed | Forgotten | Name,
         NotFound: NotFound,
-        Conflict: TokenUsed | InUse | Full | TooFewMachines,
+        Conflict: TokenUsed | InUse | Full | TooFewMachines | Restoring,
     }
     TrustError wraps Unavailable | Change {
         Conflict: LevelTooLow | Refused,
@@ -438,8 +438,8 @@ convert! {
         NotFound: Unfinished | OutOfRange | TimeOutOfRange | AmbiguousTime | Inconsistent,
         Damage: Incomplete,
     }
-    RestoreBackupError wraps Copy | Update | Append {
-        Conflict: SameCluster,
+    RestoreBackupError wraps Copy | Store | Update | Append {
+        Conflict: SameCluster | BegunWithBase,
     }
     StoppedClusterError {
         Failed: Io | UnitStore | LayoutStore,

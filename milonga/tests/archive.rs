@@ -2,15 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
+use std::process::Stdio;
 
+use milonga_admin::Observer;
+use milonga_admin::backup::RestoreTarget;
+use milonga_admin::restore::{PendingRestore, RestoreOptions};
+use milonga_buckets::BackupLocation;
+use milonga_client::ClusterConfig;
+use milonga_client::control::membership::prepare_first_machine;
+use milonga_wire::{Address, MachineServer, WriteMode};
 use runner::Process;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::releases::unpack_machine;
 use crate::support::fleet::Fleet;
 use crate::support::load::Wait;
+use crate::support::tools::skip;
 use crate::support::{Cluster, Ran, SMALL, golden, milonga, run};
 
 const KEY_FILE: &str = "MILONGA_BACKUP_KEY_FILE";
@@ -112,6 +123,192 @@ async fn a_tiered_stream_is_read_from_the_archive_after_the_death_of_its_archive
     assert_eq!(read().done().out, "first\nsecond\n");
     let disabled = fleet.run(other, &["archive", "disable"]);
     disabled.refused(4, &["only the archive has 11 bytes"]);
+}
+
+/// A machine with the key `colour`, and a stream `audit` whose one record only its archive has. The
+/// archive knows that, too.
+async fn tiered_original() -> (Fleet, String) {
+    let fleet = Fleet::of(1);
+    let place = fleet.path("archive");
+    let run = |args: &[&str]| fleet.run(1, args).done();
+    run(&["kv", "put", "colour", "red"]);
+    run(&["log", "append", "--stream", "audit", "old"]);
+    run(&["archive", "enable", &place, "--interval", "500ms"]);
+    run(&["stream", "retention", "audit", "--local-age", "1ms"]);
+
+    let is_dropped = || {
+        let shown = run(&["stream", "show", "audit", "-o", "json"]).json();
+        shown["offloaded_records"] == 1
+    };
+    Wait::until("the offload", is_dropped).await;
+    // The units learn the point a moment after the log, and the archive from them.
+    Wait::until("the archive's note of it", || {
+        catch_up(&fleet, 1);
+        let mut trial = Fleet::new();
+        trial.start(1, &["--restore", &place]);
+        let status = trial.run(1, &["cluster", "status", "-o", "json"]).json();
+        let hold = status["base_archive"]["hold"].as_str();
+        hold.inspect(|it| _ = run(&["archive", "release", &place, it, "--yes"]))
+            .is_some()
+    })
+    .await;
+    (fleet, place)
+}
+
+fn holds_in(place: &str) -> Vec<Value> {
+    let report = run(&["inspect", place, "--quick", "-o", "json"])
+        .done()
+        .json();
+    report["holds"].as_array().unwrap().clone()
+}
+
+#[tokio::test]
+async fn a_restored_cluster_reads_old_records_in_its_base_until_its_own_archive_has_them() {
+    let (mut fleet, place) = tiered_original().await;
+    fleet.wipe(1);
+    let read = ["log", "read", "0..", "--stream", "audit", "--raw"];
+
+    fleet.start(2, &["--restore", &place]);
+    fleet.start(3, &["--restore", &place, "--copy-all"]);
+
+    let status = |number| {
+        fleet
+            .run(number, &["cluster", "status", "--wait"])
+            .done()
+            .out
+    };
+    assert!(status(2).contains("base archive") && !status(3).contains("base archive"));
+    for number in [2, 3] {
+        assert_eq!(fleet.run(number, &read).done().out, "old\n");
+    }
+    assert_eq!(holds_in(&place).len(), 1);
+
+    fleet
+        .run(2, &["archive", "enable", &fleet.path("own")])
+        .done();
+    Wait::until("the end of the hold", || holds_in(&place).is_empty()).await;
+    let unknown = run(&["archive", "release", &place, &"0".repeat(32), "--yes"]);
+    unknown.refused(5, &["has no hold", "milonga inspect"]);
+
+    fs::remove_dir_all(&place).unwrap();
+    assert_eq!(fleet.run(2, &read).done().out, "old\n");
+}
+
+#[tokio::test]
+async fn machines_with_certificates_from_outside_begin_with_a_restore() {
+    let (original, place) = tiered_original().await;
+    let mut fleet = Fleet::certified_outside();
+    let restore = ["node", "init", "--restore", &place];
+
+    let restored = fleet.run(0, &restore).done();
+    (1..=3).for_each(|number| fleet.await_ready(number));
+
+    assert!(restored.err.contains("old records stay in"), "{restored:?}");
+    assert_eq!(fleet.run(0, &["kv", "get", "colour"]).done().out, "red\n");
+    let read = fleet.run(0, &["log", "read", "0..", "--stream", "audit", "--raw"]);
+    assert_eq!(read.done().out, "old\n");
+    let again = fleet.run(0, &restore).done();
+    assert!(again.out.contains("has a cluster already"), "{again:?}");
+    assert_eq!(holds_in(&place).len(), 1);
+
+    let other = original.path("other");
+    original.run(1, &["cluster", "backup", &other]).done();
+    let refused = fleet.run(0, &["node", "init", "--restore", &other]);
+    refused.refused(4, &["began with another backup"]);
+}
+
+#[tokio::test]
+async fn a_temporary_machine_deletes_its_hold() {
+    let (_original, place) = tiered_original().await;
+    let mut command = milonga();
+    command.args(["start", "--temporary", "--restore", &place]);
+    command.args(["--etcd", "127.0.0.1:0"]);
+    command.args(["--parent", &std::process::id().to_string()]);
+    let mut machine = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(machine.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap() == "ready"));
+    assert_eq!(holds_in(&place).len(), 1);
+
+    kill_process(Pid::from_child(&machine), Signal::TERM).unwrap();
+
+    assert!(machine.wait().unwrap().success());
+    assert_eq!(holds_in(&place).len(), 0);
+}
+
+/// The service that keeps the archive could not even list a folder of root.
+#[tokio::test]
+async fn a_restore_by_root_gives_its_hold_to_the_owner_of_the_archive() {
+    const OWNER: u32 = 65534;
+    if !rustix::process::geteuid().is_root() {
+        return skip("it needs root");
+    }
+    let (mut fleet, place) = tiered_original().await;
+    fleet.wipe(1);
+    let holds = Path::new(&place).join("holds");
+    fs::remove_dir(&holds).unwrap();
+    chown(&place, Some(OWNER), None).unwrap();
+
+    fleet.start(2, &["--restore", &place]);
+
+    let files = fs::read_dir(&holds).unwrap().map(|it| it.unwrap().path());
+    let owners = files.chain([holds]).map(|it| it.metadata().unwrap().uid());
+    assert_eq!(owners.collect::<Vec<_>>(), [OWNER; 3]);
+}
+
+/// Their front ends would serve old revisions, and delete records that `--keep-all` is to keep.
+#[tokio::test]
+async fn machines_wait_for_the_last_step_of_a_restore_that_is_repeated() {
+    let original = Fleet::of(1);
+    let (place, mut fleet) = (original.path("backup"), Fleet::certified_outside());
+    let back_up = || original.run(1, &["cluster", "backup", &place]).done();
+    back_up();
+
+    let first: Address = fleet.address(1).parse().unwrap();
+    let mut config = ClusterConfig::load(&fleet.dir(0).join("milonga.toml")).unwrap();
+    config.layout = vec![MachineServer::Layout.address_on(&first)];
+    let log = config.connect().unwrap();
+    Wait::until("the machines", || {
+        (1..=3).all(|it| has_logged(&fleet, it, "node init"))
+    })
+    .await;
+    let genesis = prepare_first_machine(&log, &first, WriteMode::Parallel)
+        .await
+        .unwrap();
+    let store = BackupLocation::Folder(place.clone().into()).open().unwrap();
+    let pending = PendingRestore::open(
+        &store,
+        RestoreTarget::End,
+        RestoreOptions::default(),
+        &|_, _| (),
+    );
+    let mut pending = pending.await.unwrap();
+    pending
+        .run(&log, &genesis, &Observer::silent())
+        .await
+        .unwrap();
+
+    let is_waiting = |number| has_logged(&fleet, number, "is being restored");
+    Wait::until("their notice", || (1..=3).all(is_waiting)).await;
+    let plain = fleet.run(0, &["node", "init"]);
+    plain.refused(4, &["pass `--restore` again"]);
+
+    original.run(1, &["log", "append", "later"]).done();
+    back_up();
+    let repeated = fleet.run(0, &["node", "init", "--restore", &place]).done();
+    (1..=3).for_each(|number| fleet.await_ready(number));
+
+    assert!(
+        repeated
+            .err
+            .contains("later records of the backup are left out"),
+        "{repeated:?}"
+    );
+    fleet.check(0);
+}
+
+fn has_logged(fleet: &Fleet, number: usize, text: &str) -> bool {
+    let log = fs::read_to_string(fleet.dir(number).with_extension("log"));
+    log.is_ok_and(|it| it.contains(text))
 }
 
 #[test]

@@ -180,52 +180,19 @@ async fn a_fourth_machine_takes_a_share_and_gives_it_back() {
 /// JOIN-2
 #[test]
 fn machines_with_certificates_from_outside_wait_for_node_init() {
-    let mut fleet = Fleet::new();
-    let certs = fleet.path("certs");
-    run(&["certs", "init", "--dir", &certs]).done();
-    for (role, name) in [
-        ("admin", "admin"),
-        ("machine", "m1"),
-        ("machine", "m2"),
-        ("machine", "m3"),
-    ] {
-        run(&[
-            "certs", "issue", "--dir", &certs, "--role", role, "--name", name,
-        ])
-        .done();
-    }
-    let peers = [1, 2, 3].map(|number| fleet.address(number));
-    let file = format!(
-        "layout = {peers:?}\nca = \"../certs/ca.pem\"\ncert = \"../certs/admin.pem\"\nkey = \"../certs/admin.key\"\n"
-    );
-    std::fs::create_dir(fleet.dir(0)).unwrap();
-    std::fs::write(fleet.dir(0).join("milonga.toml"), file).unwrap();
-    let spawn = |fleet: &mut Fleet, number: usize| {
-        let name = format!("m{number}");
-        fleet.spawn(
-            number,
-            number,
-            &[
-                "--certs",
-                &certs,
-                "--name",
-                &name,
-                "--peers",
-                &peers.join(","),
-            ],
-        );
-    };
-    (1..=3).for_each(|number| spawn(&mut fleet, number));
+    let mut fleet = Fleet::certified_outside();
 
     fleet.run(0, &["node", "init"]).done();
     (1..=3).for_each(|number| fleet.await_ready(number));
     fleet.run(0, &["log", "append", "first"]).done();
     fleet.wipe(1);
-    spawn(&mut fleet, 1);
+    fleet.spawn_certified(1);
     let again = fleet.run(0, &["node", "init"]).done();
     fleet.await_ready(1);
 
     assert!(again.out.contains("has a cluster already"), "{again:?}");
+    let late = fleet.run(0, &["node", "init", "--restore", "backup"]);
+    late.refused(4, &["began without a backup"]);
     fleet
         .run(0, &["node", "token"])
         .refused(4, &["certificate from outside"]);

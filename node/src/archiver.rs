@@ -1,5 +1,5 @@
-//! Runs an archiver beside a caretaker while the cluster has an archive. Otherwise it takes no
-//! thread and no socket.
+//! Runs an archiver beside a caretaker while the cluster has an archive or a base archive.
+//! Otherwise it takes no thread and no socket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +26,10 @@ pub(crate) struct ArchiverSupervisor {
 impl ArchiverSupervisor {
     /// Runs until the future is dropped, which stops the archiver.
     pub(crate) async fn run(&self, platform: &dyn Platform, clock: &Clock) {
-        let mut settings = self.reports.archiver().settings();
-        while settings.wait_for(Option::is_some).await.is_ok() {
+        let mut is_needed = self.reports.archiver().is_needed();
+        while is_needed.wait_for(|it| *it).await.is_ok() {
             match platform.start_archiver(self.factory()) {
-                Ok(_running) => _ = settings.wait_for(Option::is_none).await,
+                Ok(_running) => _ = is_needed.wait_for(|it| !*it).await,
                 Err(error) => {
                     tracing::error!(%error, "the archiver does not start");
                     clock.sleep(START_PAUSE).await;

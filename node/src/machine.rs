@@ -212,6 +212,9 @@ impl Machine {
 
         let newest = newest?;
         self.servers.note_layout(Arc::clone(&newest));
+        if newest.layout.restore.is_unfinished {
+            return Err(MembershipError::Restoring);
+        }
         if let Some(trust) = self.trust_at(&newest.layout) {
             // The record holds even if it is not stored, and the first poll logs that.
             let _ = trust.apply(&newest.layout).await;

@@ -63,6 +63,7 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         ejections: vec![],
         trust: std::sync::Arc::default(),
         archive: None,
+        restore: milonga_wire::RestoreState::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

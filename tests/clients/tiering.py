@@ -2,6 +2,7 @@
 
 Three machines with small disks keep a topic forever, with its old records in a real S3 server. Machines and the store
 are killed while it grows. Then librdkafka reads every record back, and no disk or process may have grown with it.
+A restored copy on disks of the same size must still have all records after the original has deleted the topic.
 """
 
 import itertools
@@ -91,10 +92,22 @@ def check_outage(cluster, store, kafka, topic):
     assert "an old note" in cluster.run(*read_notes)
 
 
-def check_deletion(cluster, store, kafka):
+def check_deletion(cluster, store, kafka, topic):
     expect(4, "only the archive has", cluster.command("archive", "disable"))
-    kafka.delete("events")
-    cluster.run("archive", "enable", "s3://backups/a", "--keep", "1s")
+    cluster.run("archive", "status", "--wait")
+
+    restore = ["--restore", "s3://backups/a"]
+    with Cluster(PROGRAM, separate=False, kafka=3, disk_bytes=DISK_BYTES, founding=restore) as copy:
+        kafka.delete("events")
+        cluster.run("archive", "enable", "s3://backups/a", "--keep", "1s")
+        chunks_min = TOPIC_BYTES / (10 * MB)
+        wait_until(lambda: cluster.status()["archive"]["held_chunks"] > chunks_min, 900, "the original to prune")
+        copy.wait_until_healthy()
+        topic.check(Kafka(*copy.serving("kafka")))
+        hold = copy.status()["base_archive"]["hold"]
+
+    cluster.run("archive", "release", "s3://backups/a", hold, "--yes")
+    cluster.run("log", "append", "the next copy deletes them")
     wait_until(lambda: store.stored_bytes() < TOPIC_BYTES / 20, 900, "the deleted topic to leave the bucket")
 
 
@@ -122,7 +135,7 @@ def main():
             print(
                 f"{stream['offloaded_bytes'] // MB} of {stream['bytes'] // MB} MB are only in the archive", flush=True
             )
-            check_deletion(cluster, store, kafka)
+            check_deletion(cluster, store, kafka, topic)
 
 
 main()

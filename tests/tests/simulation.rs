@@ -246,11 +246,15 @@ fn two_archivers_that_die_at_any_step_leave_an_archive_that_restores() {
     hold_and_meet("archived_streams", 5, &events);
 }
 
-/// TIER-1 to TIER-5, TIER-7; I30.
+/// TIER-1 to TIER-7, TIER-9; I30, I31.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn offloaded_records_survive_failing_machines_and_a_failing_store() {
-    let events = ["offloaded records read", "archive not readable"];
+    let events = [
+        "offloaded records read",
+        "archive not readable",
+        "base archive taken over",
+    ];
     hold_and_meet("tiered_streams", 4, &events);
 }
 

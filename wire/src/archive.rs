@@ -37,6 +37,42 @@ impl ArchiveSettings {
     }
 }
 
+/// The part of a layout that a restore sets in term 0. Later terms only clear its fields.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct RestoreState {
+    /// Set in a cluster of machines until the last step of the restore. No machine enters the
+    /// cluster before that, so no front end serves a log that is half prepared.
+    pub is_unfinished: bool,
+    /// The archive of the original, while it has the only copy of records of this log.
+    pub base: Option<BaseArchive>,
+}
+
+/// The archive from which a log was restored without its offloaded records. The archivers of the
+/// new cluster read them there, and write nothing.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct BaseArchive {
+    /// Its place, as in [`ArchiveSettings::url`].
+    pub url: String,
+    /// True if the archivers need its key.
+    pub is_encrypted: bool,
+    /// Its identity, under which the restored retention state has the offload points.
+    pub identity: Identity,
+    /// The *hold*: an object in that place with the index of this log's chunks. The original
+    /// deletes none of them while it exists (TIER-6).
+    pub hold: Identity,
+}
+
+/// The access of one archiver to the [`BaseArchive`].
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct BaseArchiveStatus {
+    /// The reason why its last test of the place has failed.
+    pub failure: Option<String>,
+    /// See [`ArchiverStatus::unreadable`].
+    pub unreadable: Option<String>,
+    /// The bytes of the records that only this archive has, once it has read the log.
+    pub bytes: Option<u64>,
+}
+
 /// A request to the archiver beside a layout server. Each is answered at once with its status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ArchiverRequest {
@@ -62,6 +98,8 @@ pub struct ArchiverStatus {
     pub progress: ArchiveProgress,
     /// The reason why its last offload has failed, if it is active.
     pub offload_failure: Option<String>,
+    /// The reason why it cannot read all holds, and so deletes no chunk, if it is active.
+    pub hold_failure: Option<String>,
     /// The last chunk with offloaded records that it has found missing or damaged, until a read of
     /// that chunk succeeds, or its records are deleted.
     pub unreadable: Option<String>,
@@ -99,6 +137,8 @@ pub struct ArchiveProgress {
     pub irreparable_chunks: u64,
     /// Spans of the past that cannot be restored, since the log trimmed records that it lacks.
     pub gaps: u64,
+    /// Chunks that it no longer needs, and that stay for the holds of restored clusters.
+    pub held_chunks: u64,
     /// The time for which records stay after the log has trimmed them. `None` like `bytes`.
     pub keep_ms: Option<u64>,
 }

@@ -314,6 +314,8 @@ pub struct Layout {
     pub trust: Arc<TrustRecord>,
     /// The backup that the cluster keeps by itself. None below [`FeatureLevel::ARCHIVE`].
     pub archive: Option<ArchiveSettings>,
+    /// What a restore has left to later terms. Empty below [`FeatureLevel::ARCHIVE`].
+    pub restore: crate::RestoreState,
 }
 
 /// Reason why a layout is not valid.
@@ -333,6 +335,16 @@ impl Layout {
             .iter()
             .copied()
             .find(|span| span.contains(position))
+    }
+
+    /// The identity and the URL of the archive that may have records which the units have dropped.
+    /// A base archive comes first: the cluster's own takes no offload until that is released.
+    pub fn tier(&self) -> Option<(Identity, &str)> {
+        match (&self.restore.base, &self.archive) {
+            (Some(base), _) => Some((base.identity, &base.url)),
+            (None, Some(own)) => Some((own.tier()?, &own.url)),
+            (None, None) => None,
+        }
     }
 
     /// Segment that takes new positions.
@@ -498,7 +510,9 @@ impl Layout {
         if self.ejections.len() > EJECTIONS_MAX {
             return Err(wrong(format!("more than {EJECTIONS_MAX} ejections")));
         }
-        if (self.archive.iter()).any(|it| it.url.len() > crate::limits::TEXT_BYTES_MAX) {
+        let urls = self.archive.iter().map(|it| &it.url);
+        let mut urls = urls.chain(self.restore.base.iter().map(|it| &it.url));
+        if urls.any(|it| it.len() > crate::limits::TEXT_BYTES_MAX) {
             return Err(wrong("the URL of the archive is too long".to_owned()));
         }
         let trust = self.trust.validate();
@@ -769,6 +783,7 @@ pub(crate) mod tests {
             ejections: vec![],
             trust: Arc::default(),
             archive: None,
+            restore: crate::RestoreState::default(),
             machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

@@ -38,7 +38,7 @@ mod voucher;
 pub use access::{Caller, RequiredRole, admit};
 pub use archive::{
     ArchiveProgress, ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState,
-    ArchiverStatus,
+    ArchiverStatus, BaseArchive, BaseArchiveStatus, RestoreState,
 };
 pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame};
 pub use description::{

@@ -13,8 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{
     ArchiveSettings, CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest,
     Ejection, FeatureLevel, Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position,
-    Segment, ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, SpaceClass, Span,
-    Spread, Term, TokenRequests, TrustRecord,
+    RestoreState, Segment, ServerDescription, ServerEntry, ServerKind, ServerName, ServerState,
+    SpaceClass, Span, Spread, Term, TokenRequests, TrustRecord,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -96,6 +96,7 @@ enum VersionedLayout {
         ejections: Vec<Ejection>,
         trust: Arc<TrustRecord>,
         archive: Option<ArchiveSettings>,
+        restore: Box<RestoreState>,
     },
 }
 
@@ -129,6 +130,8 @@ struct LayoutV1 {
     trust: Arc<TrustRecord>,
     #[serde(skip)]
     archive: Option<ArchiveSettings>,
+    #[serde(skip)]
+    restore: RestoreState,
 }
 
 impl From<Layout> for VersionedLayout {
@@ -142,6 +145,7 @@ impl From<Layout> for VersionedLayout {
                 ejections: layout.ejections.clone(),
                 trust: Arc::clone(&layout.trust),
                 archive: layout.archive.clone(),
+                restore: Box::new(layout.restore.clone()),
                 layout,
             },
         }
@@ -160,6 +164,7 @@ impl From<VersionedLayout> for Layout {
                 ejections,
                 trust,
                 archive,
+                restore,
             } => Self {
                 level,
                 previous,
@@ -167,6 +172,7 @@ impl From<VersionedLayout> for Layout {
                 ejections,
                 trust,
                 archive,
+                restore: *restore,
                 ..layout
             },
         }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use milonga_admin::backup::{BackupStore, CHUNKS, Creation, INDEX, StoreError, StoreFuture};
+use milonga_admin::backup::{BackupStore, CHUNKS, Creation, HOLDS, INDEX, StoreError, StoreFuture};
 use object_store::local::LocalFileSystem;
 
 use crate::objects::{PrefixedObjects, root_cause};
@@ -53,9 +53,24 @@ impl FolderStore {
         Ok(())
     }
 
+    /// Gives the object `name` and its folder to the owner of the root. A restore may run as root,
+    /// and its hold must be readable for the service that keeps the archive.
+    fn give_to_owner(&self, name: &str) {
+        let Ok(root) = fs::metadata(&self.root) else {
+            return;
+        };
+        let object = self.root.join(name);
+        for path in object.ancestors().take_while(|it| *it != self.root) {
+            if fs::symlink_metadata(path).is_ok_and(|it| it.uid() != root.uid()) {
+                // Only root may do that.
+                let _ = lchown(path, Some(root.uid()), Some(root.gid()));
+            }
+        }
+    }
+
     /// Deletes the files `NAME#NUMBER` of killed writers, which listings leave out.
     fn delete_abandoned(&self) {
-        let folders = [CHUNKS, INDEX].map(|it| fs::read_dir(self.root.join(it)));
+        let folders = [CHUNKS, HOLDS, INDEX].map(|it| fs::read_dir(self.root.join(it)));
         for entry in folders.into_iter().flatten().flatten().flatten() {
             if let Some((_, number)) = entry.file_name().to_string_lossy().rsplit_once('#')
                 && number.parse::<u32>().is_ok()
@@ -79,7 +94,10 @@ impl BackupStore for FolderStore {
                     self.delete_abandoned();
                 }
             }
-            self.objects.create(name, bytes).await
+
+            let created = self.objects.create(name, bytes).await;
+            self.give_to_owner(name);
+            created
         })
     }
 

@@ -24,8 +24,9 @@ use milonga_wire::{
 };
 use tokio::sync::mpsc;
 
+use super::base::watch_base;
 use super::election::choose_active;
-use super::offloads::{OffloadError, offload_due, replace_settings};
+use super::offloads::{OffloadError, ReadBackProgress, offload_due, replace_settings};
 use super::reads::{ArchiveReads, StoreOpener};
 use super::timeouts::with_timeouts;
 use crate::Observer;
@@ -107,6 +108,7 @@ impl Archiver {
                         never = reads.serve(archiver.link()) => match never {},
                         never = reads.watch_loss() => match never {},
                         never = archiver.follow_layouts(&reads) => match never {},
+                        never = watch_base(&archiver.log, &reads) => match never {},
                     }
                 })
             })
@@ -169,6 +171,8 @@ struct ArchiverDuty<'a> {
     clock: &'a Clock,
     state: watch::Sender<ArchiverState>,
     news: Mutex<DutyNews>,
+    /// The check of a base archive's records that a failure has interrupted.
+    read_back: Mutex<Option<ReadBackProgress>>,
 }
 
 struct DutyNews {
@@ -176,6 +180,7 @@ struct DutyNews {
     failure: Option<(Moment, String)>,
     /// The reason why the last offload has failed. The copies go on.
     offload_failure: Option<String>,
+    hold_failure: Option<String>,
     /// Its lag is that of `measured`.
     progress: ArchiveProgress,
     measured: Moment,
@@ -196,9 +201,11 @@ impl<'a> ArchiverDuty<'a> {
             settings,
             clock,
             state: watch::Sender::new(ArchiverState::Starting),
+            read_back: Mutex::default(),
             news: Mutex::new(DutyNews {
                 failure: None,
                 offload_failure: None,
+                hold_failure: None,
                 progress: ArchiveProgress {
                     copying: None,
                     ..known
@@ -226,6 +233,7 @@ impl<'a> ArchiverDuty<'a> {
                 .filter(is_current)
                 .map(|it| it.1.clone()),
             offload_failure: news.offload_failure.clone(),
+            hold_failure: news.hold_failure.clone(),
             unreadable: self.reads.unreadable(),
             progress: ArchiveProgress {
                 lag_ms,
@@ -256,6 +264,7 @@ impl<'a> ArchiverDuty<'a> {
             if state != ArchiverState::Active {
                 news.progress.copying = None;
                 news.offload_failure = None;
+                news.hold_failure = None;
                 // The command asks the next active archiver.
                 news.verification
                     .take_if(|it| matches!(it, ArchiveVerification::Running { .. }));
@@ -451,7 +460,8 @@ impl<'a> ArchiverDuty<'a> {
             let _ = copied.changed().await;
             let end = *copied.borrow_and_update();
 
-            let offloaded = offload_due(&self.archiver.log, self.reads, &self.settings, end);
+            let log = &self.archiver.log;
+            let offloaded = offload_due(log, self.reads, &self.settings, end, &self.read_back);
             let error = Box::pin(offloaded).await.err();
             let why = error.as_ref().map(|it| truncate(it.to_string()));
             self.update(|news| {
@@ -494,6 +504,7 @@ impl<'a> ArchiverDuty<'a> {
             let summary = writer.run_round(interval / 3, &observer).await?;
             copied.send_replace(Position(summary.end));
             let lost_chunks = std::mem::take(&mut *lost.lock()).len() as u64;
+            let held_chunks = writer.held_chunks().map(|it| it as u64);
             let finished =
                 verified
                     .take()
@@ -510,8 +521,10 @@ impl<'a> ArchiverDuty<'a> {
                     bytes: Some(summary.bytes),
                     irreparable_chunks: summary.irreparable_chunks as u64,
                     gaps: summary.gaps as u64,
+                    held_chunks: held_chunks.unwrap_or(news.progress.held_chunks),
                     keep_ms: Some(summary.keep_ms),
                 };
+                news.hold_failure = writer.hold_failure().map(|it| truncate(it.to_owned()));
                 news.measured = began;
                 news.verification = finished.or(news.verification.take());
             });

@@ -1,17 +1,22 @@
 //! The active archiver's offloads: it reads due records back from the archive, and then lets the
-//! units drop them.
+//! units drop them. In a restored cluster, the archive first takes over those of the base archive.
 //!
 //! - TIER-1 An offload point passes only records of a committed manifest, which were downloaded
 //!   just before.
 
+use std::collections::BTreeMap;
+
 use milonga_client::Log;
-use milonga_client::control::archive::{ArchiveChangeError, change_archive};
+use milonga_client::control::archive::{ArchiveChangeError, change_archive, change_restore};
+use milonga_host::sync::Mutex;
 use milonga_objects::PlayError;
-use milonga_objects::retention::{ArchiveUse, DueOffload, RetentionError};
-use milonga_wire::{ArchiveSettings, Layout, Position};
+use milonga_objects::retention::{
+    ArchiveUse, DueOffload, OffloadedRecords, RetentionError, RetentionUpdate,
+};
+use milonga_wire::{ArchiveSettings, BaseArchive, Layout, Position, RestoreState, Span, StreamId};
 
 use super::reads::ArchiveReads;
-use crate::backup::{DamageReport, ReadError};
+use crate::backup::{DamageReport, ReadError, RecordReader};
 
 /// The reason why due records stay on the units for now.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +36,8 @@ pub(super) enum OffloadError {
     /// The report has the chunks that the writer should copy again.
     #[error("the chunk `{0}` is missing or damaged")]
     Damaged(String, DamageReport),
+    #[error("the archive lacks records of stream {0} that the base archive has")]
+    Incomplete(StreamId),
 }
 
 /// Offloads all due records below `archived`, the end of the last copy.
@@ -39,13 +46,16 @@ pub(super) async fn offload_due(
     reads: &ArchiveReads,
     settings: &ArchiveSettings,
     archived: Position,
+    read_back: &Mutex<Option<ReadBackProgress>>,
 ) -> Result<(), OffloadError> {
     if log.is_mirror() {
         return Ok(());
     }
 
     let policy = &reads.policy;
-    let has_work = policy.read(|it| !it.local_retention().is_empty()).await?;
+    let known = log.layout().await.map_err(PlayError::from)?;
+    let base = known.layout.restore.base.as_ref();
+    let has_work = base.is_some() || policy.read(|it| !it.local_retention().is_empty()).await?;
     let Some(archive) = ArchiveUse::of(settings) else {
         if has_work {
             // TIER-7. The next duty offloads.
@@ -66,6 +76,13 @@ pub(super) async fn offload_due(
         return Err(OffloadError::Closed);
     }
 
+    if let Some(base) = base {
+        // A reader of its own, since clients still read the base. The next copy offloads.
+        let store = (reads.open)(&settings.url).map_err(ReadError::from)?;
+        let reader = RecordReader::new(&store, archive.identity(), log.host());
+        return Box::pin(take_over(log, reads, base, (archive, &reader), read_back)).await;
+    }
+
     let reader = reads.open_reader(&settings.url, archive.identity())?;
     loop {
         let mut due = policy.due_offloads(archived).await?;
@@ -83,6 +100,95 @@ pub(super) async fn offload_due(
         if !verified.is_partial || count == 0 {
             let damaged = |name| Err(OffloadError::Damaged(name, verified.repairable));
             return verified.damaged.map_or(Ok(()), damaged);
+        }
+    }
+}
+
+/// Makes the cluster's own `archive`, which `reader` reads, take the place of `base` (TIER-9). It
+/// must have finished a copy.
+async fn take_over(
+    log: &Log,
+    reads: &ArchiveReads,
+    base: &BaseArchive,
+    (archive, reader): (ArchiveUse, &RecordReader),
+    read_back: &Mutex<Option<ReadBackProgress>>,
+) -> Result<(), OffloadError> {
+    let policy = &reads.policy;
+    let offloaded = policy
+        .read(|it| it.offloaded(base.identity).clone())
+        .await?;
+    let begun = read_back.lock().take();
+    let mut progress = begun
+        .filter(|it| it.archive == archive)
+        .unwrap_or_else(|| ReadBackProgress::new(archive, &offloaded));
+    if let Err(error) = progress.read_rest(reader).await {
+        *read_back.lock() = Some(progress);
+        return Err(error);
+    }
+    let found = progress.bytes;
+
+    // After the read, since the archive may have pruned what was trimmed meanwhile.
+    let incomplete = policy.read(|state| {
+        let mut all = state.offloaded(base.identity).iter();
+        let lacks = |stream, bytes| found.get(stream).copied().unwrap_or(0) < bytes;
+        all.find_map(|(stream, it)| lacks(stream, it.bytes_min()).then_some(*stream))
+    });
+    if let Some(stream) = incomplete.await? {
+        return Err(OffloadError::Incomplete(stream));
+    }
+
+    let base = base.identity;
+    let update = RetentionUpdate::TakeOver { base, archive };
+    policy.update(&update).await.map_err(RetentionError::from)?;
+    if policy.read(|it| it.is_closed(archive)).await? {
+        return Err(OffloadError::Closed);
+    }
+
+    let edit = |restore: &mut RestoreState, layout: &Layout| {
+        if layout.archive.as_ref().and_then(ArchiveUse::of) == Some(archive) {
+            restore.base = None;
+        }
+    };
+    change_restore(log, "the archive has all records of its base", &edit).await?;
+    Ok(())
+}
+
+/// The check of the records that an archive takes over. It may take hours, and so continues after a
+/// failure.
+pub(super) struct ReadBackProgress {
+    archive: ArchiveUse,
+    /// The positions of each stream that are not checked yet.
+    rest: Vec<(StreamId, Span)>,
+    /// The bytes of each stream that are.
+    bytes: BTreeMap<StreamId, u64>,
+}
+
+impl ReadBackProgress {
+    fn new(archive: ArchiveUse, offloaded: &BTreeMap<StreamId, OffloadedRecords>) -> Self {
+        Self {
+            archive,
+            rest: offloaded.iter().map(|(id, it)| (*id, it.span())).collect(),
+            bytes: BTreeMap::new(),
+        }
+    }
+
+    async fn read_rest(&mut self, reader: &RecordReader) -> Result<(), OffloadError> {
+        loop {
+            let verified = reader.verify(&self.rest).await?;
+            if let Some(name) = verified.damaged {
+                return Err(OffloadError::Damaged(name, verified.repairable));
+            }
+
+            for (stream, span) in &mut self.rest {
+                if let Some(found) = verified.streams.get(stream) {
+                    span.start = found.end;
+                    *self.bytes.entry(*stream).or_default() += found.bytes;
+                }
+            }
+            self.rest.retain(|(_, span)| !span.is_empty());
+            if !verified.is_partial {
+                return Ok(());
+            }
         }
     }
 }

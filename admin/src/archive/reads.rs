@@ -18,8 +18,8 @@ use milonga_objects::retention::{OffloadedRecords, RetentionPolicy, RetentionSta
 use milonga_objects::{Objects, PlayError};
 use milonga_wire::limits::{READ_ANSWERS_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX};
 use milonga_wire::{
-    ArchiveAnswer, ArchiveQuery, BatchSlice, Identity, LayoutReply, Payload, Position, ReadAnswer,
-    RecordsQuery, Refusal, Reply, Span, StreamId, truncate,
+    ArchiveAnswer, ArchiveQuery, BaseArchive, BaseArchiveStatus, BatchSlice, Identity, LayoutReply,
+    Payload, Position, ReadAnswer, RecordsQuery, Refusal, Reply, Span, StreamId, truncate,
 };
 use tokio::sync::Semaphore;
 
@@ -48,7 +48,9 @@ pub type StoreOpener = Arc<dyn Fn(&str) -> Result<SharedStore, StoreError> + Sen
 /// An archiver's access to offloaded records.
 pub(super) struct ArchiveReads {
     log: Log,
-    open: StoreOpener,
+    pub(super) open: StoreOpener,
+    /// The result of the last test of the base archive.
+    pub(super) base_status: Mutex<BaseArchiveStatus>,
     /// Loaded at its first use.
     pub(super) policy: RetentionPolicy,
     reader: Mutex<Option<RecordReader>>,
@@ -91,6 +93,7 @@ impl ArchiveReads {
         Self {
             log: log.clone(),
             open,
+            base_status: Mutex::default(),
             policy: RetentionPolicy::of(&objects),
             reader: Mutex::default(),
             turns: Semaphore::new(READS_MAX),
@@ -128,6 +131,13 @@ impl ArchiveReads {
         let answered = match query {
             ArchiveQuery::Records(query) => self.read_records(archive, query).await,
             ArchiveQuery::Streams { after } => self.list_streams(archive, after).await,
+            ArchiveQuery::BaseStatus => {
+                let status = BaseArchiveStatus {
+                    unreadable: self.unreadable(),
+                    ..self.base_status.lock().clone()
+                };
+                Ok((ArchiveAnswer::BaseStatus(status), Payload::new()))
+            }
         };
 
         let (answer, payload) = match answered {
@@ -256,19 +266,40 @@ impl ArchiveReads {
         })
     }
 
-    /// The reader of the cluster's archive, which has to be the one that a client has named.
+    /// The reader of the archive with the offloaded records, if that is the one of this identity.
     async fn reader(&self, archive: Identity) -> Result<RecordReader, AnswerError> {
         if let Some(known) = self.known_reader(archive) {
             return Ok(known);
         }
 
         let newest = self.log.newest_layout().await.map_err(PlayError::from)?;
-        let settings = newest.layout.archive.as_ref();
-        let Some(settings) = settings.filter(|it| it.identity == Some(archive)) else {
-            return Err(Refusal::declined("the cluster has another archive").into());
+        let opened = match (&newest.layout.restore.base, &newest.layout.archive) {
+            (Some(base), _) if base.identity == archive => self.base_reader(base),
+            (None, Some(own)) if own.identity == Some(archive) => {
+                self.open_reader(&own.url, archive)
+            }
+            _ => return Err(Refusal::declined("the cluster has another archive").into()),
         };
-        self.open_reader(&settings.url, archive)
-            .map_err(AnswerError::Store)
+        opened.map_err(AnswerError::Store)
+    }
+
+    pub(super) fn base_reader(&self, base: &BaseArchive) -> Result<RecordReader, ReadError> {
+        if let Some(known) = self.known_reader(base.identity) {
+            return Ok(known);
+        }
+        let reader = RecordReader::new(&self.open_base(base)?, base.identity, self.log.host());
+        Ok(self
+            .reader
+            .lock()
+            .insert(reader.with_hold(base.hold))
+            .clone())
+    }
+
+    /// The process may have a key only for the cluster's own archive.
+    pub(super) fn open_base(&self, base: &BaseArchive) -> Result<SharedStore, StoreError> {
+        let store = (self.open)(&base.url)?;
+        let keys = store.keys().filter(|_| base.is_encrypted).cloned();
+        Ok(store.with_keys(keys))
     }
 
     fn known_reader(&self, archive: Identity) -> Option<RecordReader> {
@@ -315,11 +346,18 @@ impl ArchiveReads {
             wait_ms: u32::MAX,
         };
 
-        if let Ok((ArchiveAnswer::Records { answers, next, .. }, _)) =
-            self.read_records(read.archive, query).await
-            && next > read.span.start
-            && !matches!(answers.last(), Some(ReadAnswer::Damaged(_)))
-        {
+        let is_over = match self.read_records(read.archive, query).await {
+            Ok((ArchiveAnswer::Records { answers, next, .. }, _)) => {
+                next > read.span.start && !matches!(answers.last(), Some(ReadAnswer::Damaged(_)))
+            }
+            // A base archive may have left the layout.
+            Ok(_) | Err(_) => self
+                .log
+                .layout()
+                .await
+                .is_ok_and(|known| known.layout.tier().is_none_or(|(it, _)| it != read.archive)),
+        };
+        if is_over {
             self.loss.lock().take_if(|it| it.chunk == read.chunk);
         }
     }

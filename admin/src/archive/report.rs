@@ -28,10 +28,14 @@ pub struct ArchiveReport {
     pub irreparable_chunks: u64,
     /// Spans of the past that cannot be restored, since the log trimmed records that it lacks.
     pub gaps: u64,
+    /// Chunks that it no longer needs, and that stay for restored clusters which read them.
+    pub held_chunks: u64,
     /// The time for which records stay after the log has trimmed them.
     pub keep_ms: Option<u64>,
     /// The reason why old records cannot leave the log units, if they cannot.
     pub offload_failure: Option<String>,
+    /// The reason why the holds of restored clusters cannot be read, so that no chunk is deleted.
+    pub hold_failure: Option<String>,
     /// A chunk with the only copy of records, which a read has found missing or damaged.
     pub unreadable: Option<String>,
     /// One for each layout server.
@@ -60,13 +64,10 @@ impl ArchiveReport {
     pub(super) fn from_answers(layout: &Layout, all: &[Option<ArchiverStatus>]) -> Option<Self> {
         let settings = layout.archive.as_ref()?;
         let progress = newest_progress(all);
-        let row = |(server, status): (&ServerEntry, &Option<ArchiverStatus>)| {
-            let machine = layout.machines.host_of(server);
-            ArchiverRow {
-                name: machine.map_or(&server.name, |it| &it.name).to_string(),
-                state: status.as_ref().map(|it| it.state),
-                failure: status.as_ref().and_then(|it| it.failure.clone()),
-            }
+        let row = |(server, status): (&ServerEntry, &Option<ArchiverStatus>)| ArchiverRow {
+            name: archiver_name(layout, server),
+            state: status.as_ref().map(|it| it.state),
+            failure: status.as_ref().and_then(|it| it.failure.clone()),
         };
 
         Some(Self {
@@ -79,11 +80,13 @@ impl ArchiveReport {
             bytes: progress.and_then(|it| it.bytes),
             irreparable_chunks: progress.map_or(0, |it| it.irreparable_chunks),
             gaps: progress.map_or(0, |it| it.gaps),
+            held_chunks: progress.map_or(0, |it| it.held_chunks),
             keep_ms: settings.keep_ms.or(progress.and_then(|it| it.keep_ms)),
             offload_failure: all
                 .iter()
                 .flatten()
                 .find_map(|it| it.offload_failure.clone()),
+            hold_failure: all.iter().flatten().find_map(|it| it.hold_failure.clone()),
             unreadable: all.iter().flatten().find_map(|it| it.unreadable.clone()),
             archivers: layout.layout_servers.iter().zip(all).map(row).collect(),
         })
@@ -97,17 +100,28 @@ impl ArchiveReport {
     }
 
     /// Each reason for a failure, after the names of the archivers that have it.
-    pub fn failures(&self) -> Vec<(String, &str)> {
-        let mut failures: Vec<(String, &str)> = vec![];
-        for row in &self.archivers {
-            let Some(why) = row.failure.as_deref() else {
-                continue;
-            };
-            match failures.iter_mut().find(|(_, known)| *known == why) {
-                Some((names, _)) => *names += &format!(", {}", row.name),
-                None => failures.push((row.name.clone(), why)),
-            }
-        }
-        failures
+    pub fn failures(&self) -> Vec<(String, String)> {
+        let rows = self.archivers.iter();
+        group_failures(rows.filter_map(|it| Some((it.name.clone(), it.failure.as_deref()?))))
     }
+}
+
+/// The name of the machine of a layout `server`, or else its own.
+pub(super) fn archiver_name(layout: &Layout, server: &ServerEntry) -> String {
+    let machine = layout.machines.host_of(server);
+    machine.map_or(&server.name, |it| &it.name).to_string()
+}
+
+/// Joins the names of the archivers that have the same reason for a failure.
+pub(super) fn group_failures<'a>(
+    all: impl Iterator<Item = (String, &'a str)>,
+) -> Vec<(String, String)> {
+    let mut failures: Vec<(String, String)> = vec![];
+    for (name, why) in all {
+        match failures.iter_mut().find(|(_, known)| known == why) {
+            Some((names, _)) => *names += &format!(", {name}"),
+            None => failures.push((name, why.to_owned())),
+        }
+    }
+    failures
 }

@@ -6,7 +6,7 @@ use milonga_client::control::caretaking;
 use milonga_client::control::transfer::{SavedEntries, SourceBatch, SourceReader, SourceTrims};
 use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, TrimTable, agreed_time};
 use milonga_host::clock::millis;
-use milonga_wire::{ArchiveSettings, EntryHead, Identity};
+use milonga_wire::{EntryHead, Identity};
 
 use super::checks::{check_mirror, check_same_log, check_same_streams};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
@@ -162,7 +162,7 @@ impl<'a> RoundCopy<'a> {
             // Tombstones may be of a stream that was deleted and forgotten after `trims` (GC-10).
             compares_streams = std::mem::take(&mut self.has_new_tombstones);
             if is_copied && !compares_streams {
-                self.finish(time_ms, &trims.table).await;
+                self.finish(time_ms, &trims).await;
                 return Ok(());
             }
         }
@@ -218,7 +218,7 @@ impl<'a> RoundCopy<'a> {
         Ok(())
     }
 
-    async fn finish(&mut self, time_ms: Option<u64>, source_trims: &TrimTable) {
+    async fn finish(&mut self, time_ms: Option<u64>, source: &SourceTrims) {
         self.note_lossy_repairs();
         let index = &mut self.draft.index;
         // The layout servers may not answer, or have dropped a name that a restore needs.
@@ -235,7 +235,12 @@ impl<'a> RoundCopy<'a> {
         index.head.clock.advance(writer_ms, time_ms, keep_ms);
         index.finish(time_ms.or(index.next_time_ms()).unwrap_or(writer_ms));
 
-        index.note_forgotten(source_trims);
+        if let Some((archive, points)) = &source.offloads
+            && *archive == index.head.identity
+        {
+            index.offloads.note(index.head.end, points);
+        }
+        index.note_forgotten(&source.table);
         index.expire(if self.options.drop_trimmed {
             0
         } else {
@@ -293,11 +298,7 @@ impl<'a> RoundCopy<'a> {
     /// Such a chunk stays: its other blocks can still be read, and an admin may bring it back.
     async fn has_only_copy(&self, span: Span) -> Result<bool, BackupError> {
         let newest = self.log.newest_layout().await?;
-        let tier = newest
-            .layout
-            .archive
-            .as_ref()
-            .and_then(ArchiveSettings::tier);
+        let tier = newest.layout.tier().map(|(identity, _)| identity);
         if tier != Some(self.draft.index.head.identity) {
             return Ok(false);
         }

@@ -23,11 +23,12 @@ use milonga_host::Random;
 use milonga_wire::{ClusterId, FeatureLevel, Identity, PositionHolder};
 
 use super::chunk::{ChunkBuilder, ChunkRef};
+use super::holds::HeldChunks;
 use super::index::{BackupIndex, IndexHead};
 use super::manifest::{Manifest, RowSet, is_whole};
 use super::object::{
-    self, INDEX, MANIFESTS, ObjectEncoder, ObjectFormat, ObjectRef, both_copies, manifest_name,
-    number_in, object_name,
+    self, CHUNKS, INDEX, MANIFESTS, ObjectEncoder, ObjectFormat, ObjectRef, both_copies,
+    manifest_name, number_in, object_name,
 };
 use super::outcome::StoreError;
 use super::store::{SharedStore, create_own};
@@ -64,6 +65,9 @@ pub(super) struct BackupDraft {
     replacements: Vec<ChunkRef>,
     /// All other chunks and layers that are known to exist.
     existing: BTreeSet<String>,
+    pub(super) holds: HeldChunks,
+    /// The number of unused chunks that the last commit has left for holds.
+    pub(super) held_chunks: usize,
 }
 
 impl BackupDraft {
@@ -111,6 +115,8 @@ impl BackupDraft {
             uncommitted: vec![],
             replacements: vec![],
             existing: listed.into_keys().collect(),
+            holds: HeldChunks::default(),
+            held_chunks: 0,
         })
     }
 
@@ -276,7 +282,22 @@ impl BackupDraft {
         }
         let unused = self.take_unused(&next);
         self.base = Some(next);
-        self.delete_all(&unused).await
+        self.delete_unless_held(unused).await
+    }
+
+    /// TIER-6. The next commit tries again for those that are held.
+    async fn delete_unless_held(&mut self, unused: Vec<String>) -> Result<(), StoreError> {
+        let is_chunk = |name: &String| name.starts_with(CHUNKS);
+        if unused.iter().any(is_chunk) || self.holds.failure.is_some() {
+            self.holds.refresh(&self.store).await;
+        }
+
+        let (held, free): (Vec<_>, Vec<_>) = unused
+            .into_iter()
+            .partition(|it| is_chunk(it) && self.holds.has(it));
+        self.held_chunks = held.len();
+        self.existing.extend(held);
+        self.delete_all(&free).await
     }
 
     /// TIER-2.

@@ -553,10 +553,14 @@ async fn an_interrupted_restore_is_continued_although_its_backup_has_grown() {
     let restore = async || {
         saved.append("k").await;
         saved.back_up(false).await;
-        let mut pending =
-            PendingRestore::open(&saved.store.client(), RestoreTarget::End, false, &|_, _| ())
-                .await
-                .unwrap();
+        let mut pending = PendingRestore::open(
+            &saved.store.client(),
+            RestoreTarget::End,
+            crate::restore::RestoreOptions::default(),
+            &|_, _| (),
+        )
+        .await
+        .unwrap();
         pending
             .run(&client(&cluster), &genesis, &Observer::silent())
             .await

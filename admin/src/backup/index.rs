@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
 use super::keys::KeyId;
+use super::offload_history::OffloadHistory;
 use super::outcome::OpenBackupError;
 use super::part::ChunkPart;
 use super::trims::{AgeClock, TrimHistory};
@@ -94,6 +95,8 @@ pub(super) struct BackupIndex {
     /// In order and without a gap. The first may begin below `head.from`.
     pub(super) chunks: Vec<ChunkRef>,
     pub(super) trims: TrimHistory,
+    /// Empty unless the log has offloaded records to this backup.
+    pub(super) offloads: OffloadHistory,
     pub(super) streams: BTreeMap<StreamId, CopiedStream>,
     /// The tails of streams with records that were trimmed before the backup began (H39).
     pub(super) earlier_streams: Vec<(StreamId, Backpointers)>,
@@ -126,6 +129,7 @@ impl BackupIndex {
             head,
             chunks: vec![],
             trims: TrimHistory::default(),
+            offloads: OffloadHistory::default(),
             streams: BTreeMap::new(),
             earlier_streams: vec![],
             forgotten: BTreeMap::new(),
@@ -303,6 +307,7 @@ impl BackupIndex {
             self.mark_for_pruning(self.unexpired_span(trim));
         }
         self.trims.expired.extend(expired.with_tails());
+        (self.offloads).expire(self.head.restorable_from, &self.trims.expired);
     }
 
     /// The positions that may have records which are dead by `trim`, but by no expired one.

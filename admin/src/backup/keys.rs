@@ -67,6 +67,13 @@ impl BackupKeys {
         self.0[0].0
     }
 
+    /// The same keys, of which that with `id` encrypts new objects, if it is among them.
+    pub(super) fn preferring(&self, id: Option<KeyId>) -> Self {
+        let mut keys = self.0.clone();
+        keys.sort_by_key(|(own, _)| Some(*own) != id);
+        Self(keys)
+    }
+
     pub(super) fn has(&self, id: KeyId) -> bool {
         self.0.iter().any(|(own, _)| *own == id)
     }

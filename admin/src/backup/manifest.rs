@@ -14,6 +14,7 @@ use super::chunk::ChunkRef;
 use super::index::{BackupIndex, CopiedStream, IndexHead};
 use super::keys::KeyId;
 use super::object::ObjectRef;
+use super::offload_history::RoundOffloads;
 use super::trims::{OpenRound, RoundTrims, TrimGap};
 
 /// One commit of a backup.
@@ -42,6 +43,8 @@ enum IndexRow {
     PackedChunk(ChunkRef, u32, Option<KeyId>),
     /// Only in archives, which have format 2.
     SkippedTo(Position),
+    /// Only in archives, too.
+    Offloads(RoundOffloads),
 }
 
 /// Encoded rows. As a change, it adds those that are absent, and removes those that are present.
@@ -54,6 +57,7 @@ impl RowSet {
             head: _,
             chunks,
             trims,
+            offloads,
             streams,
             earlier_streams,
             forgotten,
@@ -90,6 +94,7 @@ impl RowSet {
                     .map(|(trim, tail)| IndexRow::ExpiredTrim(trim, tail)),
             )
             .chain(trims.rounds.iter().cloned().map(IndexRow::Round))
+            .chain(offloads.0.iter().cloned().map(IndexRow::Offloads))
             .chain(trims.gaps.iter().cloned().map(IndexRow::Gap))
             .chain([IndexRow::OpenRound(trims.open.clone())]);
 
@@ -120,6 +125,7 @@ impl RowSet {
                 IndexRow::ExpiredTrim(trim, tail) => index.trims.expired.extend([(trim, tail)]),
                 IndexRow::Round(round) => index.trims.rounds.push(round),
                 IndexRow::OpenRound(round) => index.trims.open = round,
+                IndexRow::Offloads(round) => index.offloads.0.push(round),
                 IndexRow::Gap(gap) => index.trims.gaps.push(gap),
             }
         }
@@ -127,6 +133,7 @@ impl RowSet {
         index.chunks.sort_by_key(|it| it.span);
         index.trims.rounds.sort_by_key(|it| it.number);
         index.trims.gaps.sort_by_key(|it| it.number);
+        index.offloads.0.sort_by_key(|it| it.end);
         is_whole(&index).then_some(index)
     }
 

@@ -24,6 +24,8 @@ pub enum StoreFault {
     Overwrite,
     /// It lists only the first two objects, and claims to be complete.
     ShortListing,
+    /// It refuses to create an object.
+    ReadOnly,
 }
 
 type StoredObjects = BTreeMap<String, Bytes>;
@@ -94,13 +96,17 @@ impl MemoryStore {
 
 impl BackupStore for MemoryStore {
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Creation> {
-        self.call(move |objects, fault| {
+        let call = self.call(move |objects, fault| {
+            if fault == Some(StoreFault::ReadOnly) {
+                return Err(StoreError::Refused("access is denied".to_owned()));
+            }
             if objects.contains_key(name) && fault != Some(StoreFault::Overwrite) {
-                return Creation::Exists;
+                return Ok(Creation::Exists);
             }
             objects.insert(name.to_owned(), bytes.clone());
-            Creation::Created
-        })
+            Ok(Creation::Created)
+        });
+        Box::pin(async move { call.await? })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {

@@ -27,6 +27,8 @@ pub const MANIFESTS: &str = "manifests";
 pub const INDEX: &str = "index";
 /// The folder of the chunks.
 pub const CHUNKS: &str = "chunks";
+/// The folder of the holds.
+pub const HOLDS: &str = "holds";
 /// The size of the largest object, and of the largest layer after decompression. The index of 50 TB
 /// is smaller.
 pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
@@ -226,7 +228,7 @@ impl<T: DeserializeOwned> ObjectFront<T> {
         };
 
         let cipher = BackupKeys::stored_cipher(keys, encryption, name)?;
-        let bytes_max = if name.starts_with(INDEX) {
+        let bytes_max = if name.starts_with(INDEX) || name.starts_with(HOLDS) {
             OBJECT_BYTES_MAX
         } else {
             HEAD_BYTES_MAX

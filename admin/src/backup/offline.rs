@@ -44,9 +44,8 @@ pub async fn take(
     observer: &Observer<'_, OfflineBackupNotice>,
 ) -> Result<BackupSummary, OfflineBackupError> {
     // Also by an outdated layout, which `choose_units` drops.
-    let archive = stopped.layout.as_ref().and_then(|it| it.archive.as_ref());
-    if let Some(archive) = archive.filter(|it| it.is_tiered) {
-        let missing = MissingRecords::Offloaded(archive.url.clone());
+    if let Some((_, url)) = stopped.layout.as_ref().and_then(|it| it.tier()) {
+        let missing = MissingRecords::Offloaded(url.to_owned());
         if !loses_data {
             return Err(OfflineBackupError::Missing(missing));
         }

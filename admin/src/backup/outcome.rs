@@ -106,9 +106,9 @@ pub enum BackupError {
         "the earlier backup may have what the mirror lacks; repeat the backup without --drop-trimmed, or into an empty directory"
     )]
     MirrorLacksRecords,
-    /// All replicas have lost this position.
+    /// All replicas have lost this position, or the archive that had its only copy.
     #[error(
-        "no log unit can read position {0}; try `milonga cluster repair`, or `milonga cluster declare-lost`"
+        "position {0} cannot be read; if `milonga cluster status` names a lost object of an archive, put that back or delete its records; otherwise try `milonga cluster repair`, or `milonga cluster declare-lost`"
     )]
     Unreadable(Position),
 }

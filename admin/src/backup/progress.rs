@@ -1,7 +1,7 @@
 //! The moment up to which a backup has its log, for displays. It reads only the manifest.
 
 use milonga_client::Position;
-use milonga_wire::ClusterId;
+use milonga_wire::{ClusterId, Identity};
 
 use super::index::IndexHead;
 use super::outcome::StoreError;
@@ -13,6 +13,8 @@ use super::version::read_head;
 pub struct BackupProgress {
     /// The cluster that was backed up.
     pub cluster: ClusterId,
+    /// The identity of the backup.
+    pub identity: Identity,
     /// The first position above the backup.
     pub end: Position,
     /// The cluster's time at that end, in milliseconds since 1970.
@@ -23,6 +25,7 @@ impl BackupProgress {
     pub(super) fn of(head: IndexHead) -> Option<Self> {
         Some(Self {
             cluster: head.cluster,
+            identity: head.identity,
             end: head.end,
             taken_ms: head.taken_ms?,
         })

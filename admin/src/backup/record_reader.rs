@@ -20,10 +20,11 @@ use milonga_wire::{BatchSlice, Identity};
 use tokio::sync::Semaphore;
 
 use super::chunk::ChunkRef;
+use super::holds::{StoredHold, has_hold};
 use super::index::BackupIndex;
 use super::outcome::StoreError;
 use super::range_cache::{Pending, RangeCache};
-use super::selection::{ChunkSource, Selection};
+use super::selection::{ChunkSource, FetchRoute, Selection};
 use super::store::SharedStore;
 use super::verify::DamageReport;
 use super::version::{ATTEMPTS, BackupVersion};
@@ -49,6 +50,10 @@ pub(crate) enum ReadError {
     Store(#[from] StoreError),
     #[error("its place has no backup, or another one; check that it is mounted, and unchanged")]
     NotTheArchive,
+    #[error(
+        "its place lacks `holds/{0}`; check that it is mounted, or bring that object back from a second copy"
+    )]
+    NoHold(Identity),
     #[error(
         "it ends at position {0}, below records that only it had; bring its newest objects back"
     )]
@@ -91,6 +96,8 @@ type LossChecks = BTreeMap<(String, Option<StreamId>), LossCheck>;
 pub(crate) struct RecordReader {
     cache: Arc<RangeCache>,
     identity: Identity,
+    /// The hold whose index it reads in place of the manifests.
+    hold: Option<Identity>,
     newest: Arc<Mutex<Option<IndexRead>>>,
     loss_checks: Arc<Mutex<LossChecks>>,
     /// Limits the tasks that fetch ahead, which pile up while the store hangs.
@@ -103,10 +110,28 @@ impl RecordReader {
         Self {
             cache: RangeCache::new(store, host),
             identity,
+            hold: None,
             newest: Arc::default(),
             loss_checks: Arc::default(),
             walks: Arc::new(Semaphore::new(WALKS_MAX)),
         }
+    }
+
+    /// A reader of the records that the `hold` keeps, whatever the writers have done since.
+    pub(crate) fn with_hold(self, hold: Identity) -> Self {
+        let hold = Some(hold);
+        Self { hold, ..self }
+    }
+
+    /// Checks that its index can be read, and that its hold, if it has one, still exists.
+    pub(crate) async fn check_hold(&self) -> Result<(), ReadError> {
+        if let Some(hold) = self.hold
+            && !self.cache.call(has_hold(&self.cache.store, hold)).await?
+        {
+            return Err(ReadError::NoHold(hold));
+        }
+        let mut nothing = Span::new(Position::FIRST, Position::FIRST);
+        self.index_for(&mut nothing).await.map(drop)
     }
 
     pub(crate) fn identity(&self) -> Identity {
@@ -241,10 +266,7 @@ impl RecordReader {
                 return Ok(None);
             }
 
-            let source = ChunkSource {
-                is_fresh: true,
-                ..reader.source(chunk)
-            };
+            let source = reader.fresh_source(chunk);
             let records = reader.read_chunk(source, stream, span).await?;
             // A writer may have replaced it just now.
             let is_lost = records.is_none()
@@ -332,11 +354,7 @@ impl RecordReader {
         if wanted.is_empty() {
             return Ok((chunk, wanted, Some(vec![])));
         }
-        let source = ChunkSource {
-            is_fresh: true,
-            ..self.source(chunk)
-        };
-        let entries = source.read(&wanted).await?;
+        let entries = self.fresh_source(chunk).read(&wanted).await?;
         Ok((chunk, wanted, entries))
     }
 
@@ -407,11 +425,13 @@ impl RecordReader {
     }
 
     fn source(&self, chunk: ChunkRef) -> ChunkSource<'_> {
-        ChunkSource {
-            cache: &self.cache,
-            chunk,
-            is_fresh: false,
-        }
+        let route = FetchRoute::Cache(&self.cache);
+        ChunkSource { route, chunk }
+    }
+
+    fn fresh_source(&self, chunk: ChunkRef) -> ChunkSource<'_> {
+        let route = FetchRoute::PastCache(&self.cache);
+        ChunkSource { route, chunk }
     }
 
     /// An index that has `span` (TIER-5). If the backup has come back older, it shortens `span`,
@@ -435,7 +455,10 @@ impl RecordReader {
 
     /// The index of a manifest that was the newest at some moment during this call.
     async fn read_index(&self) -> Result<Arc<BackupIndex>, ReadError> {
-        self.try_read_index().await?.ok_or(ReadError::NotTheArchive)
+        let missing = self
+            .hold
+            .map_or(ReadError::NotTheArchive, ReadError::NoHold);
+        self.try_read_index().await?.ok_or(missing)
     }
 
     /// The same; `None` if the place has no backup, or another one.
@@ -463,6 +486,11 @@ impl RecordReader {
 
     async fn load_index(self) -> Result<Option<Arc<BackupIndex>>, StoreError> {
         let store = &self.cache.store;
+        if let Some(hold) = self.hold {
+            let hold = self.cache.call(StoredHold::read(store, hold)).await?;
+            return Ok(hold.and_then(|it| it.index()).map(Arc::new));
+        }
+
         let version = self
             .cache
             .call(BackupVersion::read(store, &[].into()))

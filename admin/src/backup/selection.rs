@@ -11,8 +11,10 @@ use milonga_client::{Span, StreamId};
 
 use super::blocks::{BlockContents, ChunkFront, blocks_of};
 use super::chunk::ChunkRef;
+use super::keys::BackupKeys;
 use super::outcome::StoreError;
 use super::range_cache::RangeCache;
+use super::store::SharedStore;
 
 /// Blocks share a request if less than this lies between them. So a chunk takes few requests,
 /// however many streams are read.
@@ -24,10 +26,17 @@ pub(super) type Selection = [(StreamId, Span)];
 /// A chunk, and the way in which its bytes are fetched.
 #[derive(Clone, Copy)]
 pub(super) struct ChunkSource<'a> {
-    pub(super) cache: &'a Arc<RangeCache>,
+    pub(super) route: FetchRoute<'a>,
     pub(super) chunk: ChunkRef,
-    /// Set if only the store counts, as it is now (TIER-1).
-    pub(super) is_fresh: bool,
+}
+
+/// The way to the bytes of a chunk.
+#[derive(Clone, Copy)]
+pub(super) enum FetchRoute<'a> {
+    Cache(&'a Arc<RangeCache>),
+    /// Within the limits of the cache, but only the store counts, as it is now (TIER-1).
+    PastCache(&'a RangeCache),
+    Store(&'a SharedStore),
 }
 
 impl ChunkSource<'_> {
@@ -39,7 +48,7 @@ impl ChunkSource<'_> {
     /// All entries; `None` if the chunk is missing or damaged.
     pub(super) async fn read_all(&self) -> Result<Option<Vec<SavedEntries>>, StoreError> {
         match self.fetch(0..self.chunk.object.bytes).await? {
-            Some(object) => self.chunk.decode(&object, self.cache.store.keys()),
+            Some(object) => self.chunk.decode(&object, self.keys()),
             None => Ok(None),
         }
     }
@@ -87,16 +96,19 @@ impl ChunkSource<'_> {
     /// `None` if it is damaged, or the chunk has format 1.
     pub(super) async fn read_front(&self) -> Result<Option<ChunkFront>, StoreError> {
         match self.fetch(self.first_range()).await? {
-            Some(bytes) => ChunkFront::decode(&self.chunk.name(), &bytes, self.cache.store.keys()),
+            Some(bytes) => ChunkFront::decode(&self.chunk.name(), &bytes, self.keys()),
             None => Ok(None),
         }
     }
 
-    /// The parts to fetch for `wanted`. They have all blocks of its streams, so that the next read
-    /// of a stream finds them in the cache.
+    /// The parts to fetch for `wanted`. Through the cache they have all blocks of its streams, so
+    /// that the next read of a stream finds them there.
     pub(super) fn ranges_of(&self, front: &ChunkFront, wanted: &Selection) -> Vec<Range<u64>> {
-        let all_of = |(stream, _): &(StreamId, Span)| blocks_of(front, *stream, self.chunk.span);
-        let numbers: BTreeSet<usize> = wanted.iter().flat_map(all_of).collect();
+        let blocks = |(stream, span): &(StreamId, Span)| match self.route {
+            FetchRoute::Cache(_) => blocks_of(front, *stream, self.chunk.span),
+            FetchRoute::PastCache(_) | FetchRoute::Store(_) => blocks_of(front, *stream, *span),
+        };
+        let numbers: BTreeSet<usize> = wanted.iter().flat_map(blocks).collect();
 
         let mut ranges: Vec<Range<u64>> = vec![];
         for next in numbers
@@ -149,10 +161,18 @@ impl ChunkSource<'_> {
 
     async fn fetch(&self, range: Range<u64>) -> Result<Option<Bytes>, StoreError> {
         let name = self.chunk.name();
-        if self.is_fresh {
-            self.cache.fetch_uncached(&name, range).await
-        } else {
-            self.cache.fetch(&name, range).await
+        match self.route {
+            FetchRoute::Cache(cache) => cache.fetch(&name, range).await,
+            FetchRoute::PastCache(cache) => cache.fetch_uncached(&name, range).await,
+            FetchRoute::Store(store) => store.read_range(&name, range).await,
+        }
+    }
+
+    fn keys(&self) -> Option<&BackupKeys> {
+        match self.route {
+            FetchRoute::Cache(cache) => cache.store.keys(),
+            FetchRoute::PastCache(cache) => cache.store.keys(),
+            FetchRoute::Store(store) => store.keys(),
         }
     }
 }

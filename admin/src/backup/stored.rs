@@ -4,17 +4,23 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
 use milonga_client::control::transfer::{RestoreError, SavedEntries, SavedLog};
-use milonga_client::{Backpointers, Position, Span, StreamId, TrimTable};
-use milonga_wire::{ClusterId, Identity};
+use milonga_client::{Backpointers, Log, Position, Span, StreamId, TrimTable};
+use milonga_wire::{BaseArchive, ClusterId, Identity};
 
 use super::chunk::ChunkRef;
+use super::holds::{StoredHold, create_hold, hold_name};
 use super::index::BackupIndex;
+use super::local_records::LocalRecords;
 use super::outcome::{OpenBackupError, StoreError};
 use super::store::{SharedStore, StoreFuture};
 use super::version::{ATTEMPTS, BackupVersion, TRANSFERS, list_objects, read_chunk};
 
 /// The lead over the cluster's clocks from which the time of a record counts as wrong.
 const AHEAD_MS_MAX: u64 = 600_000;
+/// Chunks that are read at once where most records stay in the archive.
+const SPARSE_TRANSFERS: usize = 32;
+/// Chunks without records whose tombstones go to the units together.
+const JOINED_CHUNKS_MAX: usize = 256;
 
 /// The moment at which a restored log ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -35,6 +41,8 @@ pub(super) struct ChunkReader {
     store: SharedStore,
     pub(super) index: Arc<BackupIndex>,
     rest: Span,
+    /// Set if it reads only these records.
+    local: Option<Arc<LocalRecords>>,
     /// The reads of the first chunks of `rest`.
     reads: FuturesOrdered<StoreFuture<'static, ChunkContent>>,
 }
@@ -55,6 +63,7 @@ impl ChunkReader {
             store: store.clone(),
             index: Arc::clone(index),
             rest: span,
+            local: None,
             reads: FuturesOrdered::new(),
         }
     }
@@ -62,11 +71,23 @@ impl ChunkReader {
     /// The next chunk. It skips positions that a writer has pruned from the start of the backup.
     pub(super) async fn next(&mut self) -> Result<Option<ChunkContent>, StoreError> {
         for _ in 0..ATTEMPTS {
-            let ahead = self.index.overlapping(self.rest).take(TRANSFERS);
+            let is_sparse =
+                (self.local.as_ref()).is_some_and(|it| self.rest.start < it.sparse_below);
+            let count = if is_sparse {
+                SPARSE_TRANSFERS
+            } else {
+                TRANSFERS
+            };
+            let ahead = self.index.overlapping(self.rest).take(count);
             for at in ahead.skip(self.reads.len()) {
                 let (store, chunk) = (self.store.clone(), self.index.chunks[at]);
+                let local = self.local.clone();
                 self.reads.push_back(Box::pin(async move {
-                    Ok((chunk, read_chunk(&store, chunk).await?))
+                    let entries = match local {
+                        Some(local) => local.read(&store, chunk).await?,
+                        None => read_chunk(&store, chunk).await?,
+                    };
+                    Ok((chunk, entries))
                 }));
             }
 
@@ -83,14 +104,14 @@ impl ChunkReader {
 
     /// Changes to the newest index, if that no longer has `chunk`.
     async fn replace_index(&mut self, chunk: ChunkRef) -> Result<bool, StoreError> {
-        let Some(version) = BackupVersion::read(&self.store, &[].into()).await? else {
+        let Some(index) = BackupVersion::read_index(&self.store).await? else {
             return Ok(false);
         };
-        let index = version.index(&self.store)?;
         let is_replaced =
             index.head.identity == self.index.head.identity && !index.has_chunk(chunk);
         if is_replaced {
-            *self = Self::new(&self.store, &Arc::new(index), self.rest);
+            self.index = Arc::new(index);
+            self.reads = FuturesOrdered::new();
         }
         Ok(is_replaced)
     }
@@ -116,6 +137,8 @@ pub(crate) struct StoredBackup {
     index: Arc<BackupIndex>,
     target: RestoreTarget,
     pub(crate) end: Position,
+    /// Set if the offloaded records stay in the archive.
+    local: Option<Arc<LocalRecords>>,
 }
 
 impl StoredBackup {
@@ -125,6 +148,25 @@ impl StoredBackup {
         target: RestoreTarget,
         progress: &(dyn Fn(u64, u64) + Send + Sync),
     ) -> Result<Self, OpenBackupError> {
+        let saved = Self::find(store, target).await?;
+        saved.check(progress).await?;
+        Ok(saved)
+    }
+
+    /// Like [`StoredBackup::open`], but reads none of the records that were offloaded at `target`.
+    /// If there are any, the restore needs a [hold](StoredBackup::hold).
+    pub(crate) async fn open_local(
+        store: &SharedStore,
+        target: RestoreTarget,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
+    ) -> Result<Self, OpenBackupError> {
+        let mut saved = Self::find(store, target).await?;
+        saved.local = saved.find_local().map(Arc::new);
+        saved.check(progress).await?;
+        Ok(saved)
+    }
+
+    async fn find(store: &SharedStore, target: RestoreTarget) -> Result<Self, OpenBackupError> {
         let index = ChunkReader::open(store)
             .await?
             .ok_or(OpenBackupError::Unfinished)?
@@ -134,6 +176,7 @@ impl StoredBackup {
             end: index.head.end,
             index,
             target,
+            local: None,
         };
 
         match target {
@@ -142,13 +185,85 @@ impl StoredBackup {
             RestoreTarget::Time(time_ms) => saved.end = saved.first_after(time_ms).await?,
         }
         saved.index.check_end(saved.end, saved.time_ms())?;
+        Ok(saved)
+    }
 
-        let mut reader = saved.reader(Span::new(saved.trimmed(), saved.end));
+    async fn check(
+        &self,
+        progress: &(dyn Fn(u64, u64) + Send + Sync),
+    ) -> Result<(), OpenBackupError> {
+        let mut reader = self.reader(self.span());
         let total = reader.rest.len();
-        while saved.read_next(&mut reader).await?.is_some() {
+        while self.read_next(&mut reader).await?.is_some() {
             progress(total - reader.rest.len(), total);
         }
-        Ok(saved)
+        Ok(())
+    }
+
+    fn span(&self) -> Span {
+        Span::new(self.trimmed(), self.end)
+    }
+
+    fn find_local(&self) -> Option<LocalRecords> {
+        let trims = self.index.trims.trims_at(self.end, self.time_ms());
+        LocalRecords::new(&self.index, trims, &self.index.offloads.points_at(self.end))
+    }
+
+    /// Holds the chunks for the new cluster of `log`, which will read them at `url`. Returns `None`
+    /// if no record would stay there.
+    pub(crate) async fn hold(
+        &self,
+        log: &Log,
+        url: &str,
+    ) -> Result<Option<BaseArchive>, StoreError> {
+        if self.local.is_none() {
+            return Ok(None);
+        }
+
+        for _ in 0..ATTEMPTS {
+            // The check has taken long enough for a writer to merge the newest chunks.
+            let newest = BackupVersion::read_index(&self.store).await?;
+            let is_same = |it: &BackupIndex| it.head.identity == self.identity();
+            let newest = newest.filter(|it| is_same(it) && self.is_served_by(it, self.span()));
+            let newest = newest.ok_or(StoreError::Superseded)?;
+
+            if let Some(hold) = create_hold(log, &self.store, newest, self.end).await? {
+                return Ok(Some(BaseArchive {
+                    url: url.to_owned(),
+                    is_encrypted: self.store.keys().is_some(),
+                    identity: self.identity(),
+                    hold,
+                }));
+            }
+        }
+        Err(StoreError::Superseded)
+    }
+
+    /// Goes on with the hold of the new cluster's `base` archive, or else copies all records.
+    ///
+    /// The hold makes each attempt of a restore leave out the same records. The units would skip
+    /// whole slices for the higher offload points of an earlier attempt.
+    pub(crate) async fn follow(&mut self, base: Option<&BaseArchive>) -> Result<(), StoreError> {
+        let Some(base) = base else {
+            self.local = None;
+            return Ok(());
+        };
+
+        let hold = StoredHold::read(&self.store, base.hold).await?;
+        let index = hold.and_then(|it| it.index());
+        let missing = || StoreError::DamagedIndex(hold_name(base.hold));
+        self.index = Arc::new(index.ok_or_else(missing)?);
+
+        // The earlier one knows the chunks that it can skip.
+        let local = self.find_local();
+        if local.as_ref().map(|it| &it.dropped) != self.local.as_ref().map(|it| &it.dropped) {
+            self.local = local.map(Arc::new);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn store(&self) -> &SharedStore {
+        &self.store
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {
@@ -162,6 +277,10 @@ impl StoredBackup {
             && self.index.check_end(end, None).is_ok();
         if is_possible {
             self.end = end;
+            self.local = self
+                .local
+                .take()
+                .and_then(|_| self.find_local().map(Arc::new));
         }
         is_possible
     }
@@ -174,7 +293,10 @@ impl StoredBackup {
     }
 
     fn reader(&self, span: Span) -> ChunkReader {
-        ChunkReader::new(&self.store, &self.index, span)
+        ChunkReader {
+            local: self.local.clone(),
+            ..ChunkReader::new(&self.store, &self.index, span)
+        }
     }
 
     /// The position of the first record after `time_ms`, or the end, if the times allow only one.
@@ -259,6 +381,25 @@ impl StoredBackup {
         }
     }
 
+    /// Like [`StoredBackup::read_next`], but goes on while it finds only tombstones.
+    async fn read_some(
+        &self,
+        reader: &mut ChunkReader,
+    ) -> Result<Option<Vec<SavedEntries>>, OpenBackupError> {
+        let mut entries = vec![];
+        for _ in 0..JOINED_CHUNKS_MAX {
+            let Some(next) = self.read_next(reader).await? else {
+                return Ok((!entries.is_empty()).then_some(entries));
+            };
+            let is_empty = matches!(next[..], [SavedEntries::Tombstones(_)]);
+            entries.extend(next);
+            if !is_empty {
+                break;
+            }
+        }
+        Ok(Some(entries))
+    }
+
     /// True if the chunks of a `later` index have all that this restore needs of `rest`.
     fn is_served_by(&self, later: &BackupIndex, rest: Span) -> bool {
         let own = self.stream_trims(self.end);
@@ -285,7 +426,7 @@ impl SavedLog for StoredBackup {
         Box::pin(stream::try_unfold(
             self.reader(span),
             move |mut reader| async move {
-                match self.read_next(&mut reader).await {
+                match self.read_some(&mut reader).await {
                     Ok(entries) => Ok(entries.map(|it| (it, reader))),
                     Err(OpenBackupError::Store(why)) => {
                         Err(RestoreError::BackupUnavailable(why.to_string()))
@@ -297,7 +438,11 @@ impl SavedLog for StoredBackup {
     }
 
     fn stream_trims(&self, end: Position) -> TrimTable {
-        self.index.trims.trims_at(end, self.time_ms())
+        let mut trims = self.index.trims.trims_at(end, self.time_ms());
+        if self.local.is_some() {
+            trims.extend(self.index.offloads.points_at(end).with_tails());
+        }
+        trims
     }
 
     fn stream_names(&self) -> Vec<String> {

@@ -89,7 +89,7 @@ impl SavedCluster {
     }
 }
 
-pub(super) fn blank_servers(cluster: &Cluster) -> Genesis {
+pub(crate) fn blank_servers(cluster: &Cluster) -> Genesis {
     cluster.wipe_layout_server("l-0");
     Genesis {
         layout_servers: vec![cluster.address()],
@@ -340,7 +340,10 @@ async fn keeps_histories_on_request(saved: SavedCluster) {
         let mut restore = PendingRestore::open(
             &saved.store.client(),
             RestoreTarget::End,
-            keeps_all,
+            crate::restore::RestoreOptions {
+                keeps_all,
+                base_url: None,
+            },
             &|_, _| (),
         )
         .await

@@ -251,11 +251,11 @@ impl TrimHistory {
 }
 
 /// True if rows with these numbers of trim points pass the limits.
-fn is_too_long(rows: impl ExactSizeIterator<Item = usize>) -> bool {
+pub(super) fn is_too_long(rows: impl ExactSizeIterator<Item = usize>) -> bool {
     rows.len() > ROUNDS_MAX || rows.len() > ROUNDS_MIN && rows.sum::<usize>() > TRIMS_MAX
 }
 
-fn merge_trims(
+pub(super) fn merge_trims(
     into: &mut Vec<(StreamTrim, Backpointers)>,
     more: impl IntoIterator<Item = (StreamTrim, Backpointers)>,
 ) {

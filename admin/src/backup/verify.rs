@@ -6,6 +6,7 @@ use milonga_client::Span;
 use serde::Serialize;
 
 use super::chunk::ChunkRef;
+use super::holds::{HoldSummary, list_holds};
 use super::index::{BackupSummary, RestorableRange};
 use super::outcome::{OpenBackupError, StoreError};
 use super::store::SharedStore;
@@ -34,6 +35,8 @@ pub struct BackupReport {
     /// Unreadable copies of the manifest or the index. Their other copies serve, and the next round
     /// replaces them. A writer that has not finished its commit leaves one, too.
     pub bad_copies: Vec<String>,
+    /// The restored clusters that read their old records here.
+    pub holds: Vec<HoldSummary>,
 }
 
 /// A chunk that cannot be read.
@@ -106,5 +109,6 @@ pub async fn verify(
         restorable: index.restorable(),
         damaged,
         bad_copies: version.bad_copies,
+        holds: list_holds(store).await?,
     })
 }

@@ -60,6 +60,12 @@ impl BackupVersion {
         Err(StoreError::Superseded)
     }
 
+    /// Reads the newest index, without a listing of the chunks.
+    pub(super) async fn read_index(store: &SharedStore) -> Result<Option<BackupIndex>, StoreError> {
+        let version = Self::read(store, &[].into()).await?;
+        version.map(|it| it.index(store)).transpose()
+    }
+
     async fn read_number(store: &SharedStore, number: u64) -> Result<Self, StoreError> {
         let mut bad_copies = vec![];
         let (manifest, format): (Manifest, _) =
@@ -125,7 +131,7 @@ pub(super) async fn read_head(store: &SharedStore) -> Result<Option<IndexHead>, 
 }
 
 /// Reads both copies of `name`. The second counts first: only a writer that has won creates it.
-async fn read_either<T: DeserializeOwned>(
+pub(super) async fn read_either<T: DeserializeOwned>(
     store: &SharedStore,
     name: &str,
     is_expected: impl Fn(&[u8]) -> bool,

@@ -152,6 +152,16 @@ impl BackupWriter {
         self.last = None;
     }
 
+    /// The number of chunks that only holds keep, as the last round has found it.
+    pub(crate) fn held_chunks(&self) -> Option<usize> {
+        self.last.as_ref().map(|it| it.draft.held_chunks)
+    }
+
+    /// The reason why the last round could not read all holds, and so has deleted no chunk.
+    pub(crate) fn hold_failure(&self) -> Option<&str> {
+        self.last.as_ref()?.draft.holds.failure.as_deref()
+    }
+
     async fn pause_after_conflict(&self) {
         let host = self.log.host();
         host.clock.sleep(host.random.jittered(CONFLICT_PAUSE)).await;

@@ -824,7 +824,7 @@ fn short_ranges(layout: &Layout) -> Vec<ClusterIssue> {
             let subject = format!("chain {number} of {span}");
             if chain.unreachable && pending_restore == Some(span) {
                 let text = "is being restored from a backup".to_owned();
-                let fix = "wait for `milonga cluster restore`, or repeat it if it was interrupted";
+                let fix = "wait for the restore, or repeat its command if it was interrupted";
                 issues.push(issue("restoring", subject, text, fix));
                 continue;
             }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    ArchiveSettings, ArchiverRequest, ArchiverStatus, DecidedLayout, FeatureLevel, Layout,
-    LayoutReply, LayoutRequest, ServerEntry,
+    ArchiveAnswer, ArchiveQuery, ArchiveSettings, ArchiverRequest, ArchiverStatus, BaseArchive,
+    BaseArchiveStatus, DecidedLayout, FeatureLevel, Layout, LayoutReply, LayoutRequest,
+    RestoreState, ServerEntry,
 };
 
 use crate::cluster::retry::Unavailable;
@@ -60,33 +61,66 @@ pub fn change_archive<'a>(
     edit: ArchiveEdit<'a>,
 ) -> BoxFuture<'a, Result<Arc<DecidedLayout>, ArchiveChangeError>> {
     Box::pin(async move {
-        let backoff = log.backoff();
-        loop {
-            let newest = log.newest_layout().await?;
-            let layout = &newest.layout;
-            let next = edit(layout)?;
-            if next == layout.archive {
-                return Ok(newest);
-            }
-            if layout.level < FeatureLevel::ARCHIVE {
-                return Err(ArchiveChangeError::LevelTooLow);
-            }
-
-            let change = LayoutEdit {
-                archive: Some(next.clone()),
-                ..LayoutEdit::default()
-            };
-            let error = match make_layout(log, layout.term, &change, why).await {
-                Ok(decided) if decided.layout.archive == next => return Ok(decided),
-                Ok(_) => ChangeError::Outranked,
-                Err(error) => error,
-            };
-            if backoff.is_over() {
-                return Err(error.into());
-            }
-            log.pause(RETRY_PAUSE).await;
-        }
+        let edit = |layout: &Layout| Ok((edit(layout)?, layout.restore.clone()));
+        change_fields(log, why, &edit).await
     })
+}
+
+/// Like [`change_archive`], for the state of the restore, which `edit` changes in place.
+///
+/// # Errors
+/// [`ArchiveChangeError`].
+pub fn change_restore<'a>(
+    log: &'a Log,
+    why: &'a str,
+    edit: &'a (dyn Fn(&mut RestoreState, &Layout) + Sync),
+) -> BoxFuture<'a, Result<Arc<DecidedLayout>, ArchiveChangeError>> {
+    Box::pin(async move {
+        let edit = |layout: &Layout| {
+            let mut restore = layout.restore.clone();
+            edit(&mut restore, layout);
+            Ok((layout.archive.clone(), restore))
+        };
+        change_fields(log, why, &edit).await
+    })
+}
+
+/// The fields of a layout that name archives.
+type ArchiveFields = (Option<ArchiveSettings>, RestoreState);
+
+async fn change_fields(
+    log: &Log,
+    why: &str,
+    edit: &(dyn Fn(&Layout) -> Result<ArchiveFields, ArchiveChangeError> + Sync),
+) -> Result<Arc<DecidedLayout>, ArchiveChangeError> {
+    let backoff = log.backoff();
+    loop {
+        let newest = log.newest_layout().await?;
+        let layout = &newest.layout;
+        let (archive, restore) = edit(layout)?;
+        let has_effect = |it: &Layout| it.archive == archive && it.restore == restore;
+        if has_effect(layout) {
+            return Ok(newest);
+        }
+        if layout.level < FeatureLevel::ARCHIVE {
+            return Err(ArchiveChangeError::LevelTooLow);
+        }
+
+        let change = LayoutEdit {
+            archive: Some(archive.clone()),
+            restore: Some(restore.clone()),
+            ..LayoutEdit::default()
+        };
+        let error = match make_layout(log, layout.term, &change, why).await {
+            Ok(decided) if has_effect(&decided.layout) => return Ok(decided),
+            Ok(_) => ChangeError::Outranked,
+            Err(error) => error,
+        };
+        if backoff.is_over() {
+            return Err(error.into());
+        }
+        log.pause(RETRY_PAUSE).await;
+    }
 }
 
 /// Sends `request` to the archiver beside `server`. Returns its status, unless that is missing, or
@@ -120,4 +154,22 @@ pub fn ask_archivers<'a>(
     Box::pin(join_all(
         servers.map(move |it| ask_archiver(log, layout, it, request)),
     ))
+}
+
+/// Asks the archivers of `layout`, in their order, about its `base` archive. One that does not
+/// answer in time has `None`.
+pub fn ask_about_base<'a>(
+    log: &'a Log,
+    layout: &'a Layout,
+    base: &'a BaseArchive,
+) -> BoxFuture<'a, Vec<Option<BaseArchiveStatus>>> {
+    let ask = move |server| async move {
+        let question = (base.identity, ArchiveQuery::BaseStatus);
+        let call = log.calls.archive(server, layout.term, question);
+        match log.host().clock.within(ANSWER_TIMEOUT, call).await {
+            Ok(Ok((ArchiveAnswer::BaseStatus(status), _))) => Some(status),
+            Ok(_) | Err(_) => None,
+        }
+    };
+    Box::pin(join_all(layout.layout_servers.iter().map(ask)))
 }

@@ -88,7 +88,8 @@ pub mod membership {
 /// in any release.
 pub mod transfer {
     pub use super::copy::backup::{
-        RestoreError, SavedLog, begin_restore, init_from_backup, is_restored, pending_restore,
+        RestoreError, SavedLog, begin_restore, copy_backup, init_from_backup, is_restored,
+        pending_restore,
     };
     pub use super::copy::mirror::{
         MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote,

@@ -114,7 +114,8 @@ impl Log {
         if !self.reads_archive {
             return None;
         }
-        self.shared.layouts.known()?.layout.archive.as_ref()?.tier()
+        let (identity, _) = self.shared.layouts.known()?.layout.tier()?;
+        Some(identity)
     }
 }
 

@@ -49,6 +49,15 @@ impl TrimTable {
         });
     }
 
+    /// The points of the streams that are `offloaded`, as far as the log has decided them.
+    pub(crate) fn offload_points(&self, offloaded: &BTreeMap<StreamId, Span>) -> Self {
+        let point = |(stream, span): (&StreamId, &Span)| {
+            let (to, tail) = self.0.get(stream)?;
+            (*to > span.start).then(|| (*stream, (span.end.min(*to), tail.clone())))
+        };
+        Self(offloaded.iter().filter_map(point).collect())
+    }
+
     /// The trim points, in the order of their streams' ids.
     pub fn points(&self) -> impl Iterator<Item = StreamTrim> + '_ {
         self.0

@@ -116,6 +116,7 @@ fn decided(term: Term) -> DecidedLayout {
         ejections: vec![],
         trust: std::sync::Arc::default(),
         archive: None,
+        restore: milonga_wire::RestoreState::default(),
         machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_admin::archive::{self, ArchiveError, ArchiveOptions, ArchiveReport};
+use milonga_admin::archive::{
+    self, ArchiveError, ArchiveOptions, ArchiveReport, BaseArchiveReport,
+};
+use milonga_admin::backup::release_hold;
 use milonga_buckets::BackupLocation;
 use milonga_client::Log;
 use milonga_wire::limits::TEXT_BYTES_MAX;
-use milonga_wire::{ArchiverState, Role};
+use milonga_wire::{ArchiverState, Identity, Role};
 
 use super::backup::parse_interval;
 use super::context::CommandContext;
@@ -64,22 +67,27 @@ pub(super) enum ArchiveCommand {
         #[arg(long)]
         now: bool,
     },
+    /// Deletes the hold of a restored cluster that was discarded. Needs no cluster.
+    ///
+    /// A restored cluster reads its old records in the archive of its original, which keeps them
+    /// for it. If that cluster still exists, it loses those records with its hold.
+    #[command(after_help = "Example:
+  milonga inspect s3://backups/milonga --quick      # lists the holds
+  milonga archive release s3://backups/milonga 0f3c5a1e9b7d4c2a8e6f1b3d5a7c9e0f --yes")]
+    Release {
+        /// The archive of the original: a folder, or `s3://BUCKET/PREFIX`.
+        #[arg(value_name = "URL", value_parser = path_or_bucket())]
+        location: BackupLocation,
+        /// The id of the hold.
+        hold: Identity,
+        /// Confirms that the cluster of this hold was discarded.
+        #[arg(long, required = true)]
+        yes: bool,
+    },
 }
 
 impl ArchiveCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let log = context.cluster.connect_passive(None)?;
-        let needed = match self {
-            Self::Status { wait: false } => Role::Reader,
-            Self::Status { wait: true } => Role::Trusted,
-            Self::Enable { .. } | Self::Verify | Self::Disable { .. } => Role::Admin,
-        };
-        if !log.caller().may(needed) {
-            let role = log.caller().role;
-            let text = format!("a {role} certificate may not do this; use one of role {needed}");
-            return Err(Failure::failed(text));
-        }
-
         match self {
             Self::Enable {
                 location,
@@ -87,6 +95,7 @@ impl ArchiveCommand {
                 keep,
                 interval,
             } => {
+                let log = connect_as(context, Role::Admin)?;
                 let url = location.absolute_url()?;
                 if url.len() > TEXT_BYTES_MAX {
                     let text =
@@ -101,11 +110,39 @@ impl ArchiveCommand {
                 };
                 enable(context, &log, &options).await
             }
-            Self::Status { wait } => status(context, &log, wait).await,
-            Self::Verify => verify(context, &log).await,
-            Self::Disable { now } => disable(context, &log, now).await,
+            Self::Status { wait } => {
+                let needed = if wait { Role::Trusted } else { Role::Reader };
+                status(context, &connect_as(context, needed)?, wait).await
+            }
+            Self::Verify => verify(context, &connect_as(context, Role::Admin)?).await,
+            Self::Disable { now } => {
+                disable(context, &connect_as(context, Role::Admin)?, now).await
+            }
+            Self::Release { location, hold, .. } => release(context, &location, hold).await,
         }
     }
+}
+
+fn connect_as(context: &CommandContext, needed: Role) -> Outcome<Log> {
+    let log = context.cluster.connect_passive(None)?;
+    if !log.caller().may(needed) {
+        let role = log.caller().role;
+        let text = format!("a {role} certificate may not do this; use one of role {needed}");
+        return Err(Failure::failed(text));
+    }
+    Ok(log)
+}
+
+async fn release(context: &CommandContext, location: &BackupLocation, hold: Identity) -> Outcome {
+    let released = release_hold(&location.open()?, hold).await;
+    if !released.map_err(|why| Failure::from(why).about(location))? {
+        return Err(Failure::not_found(format!(
+            "{location} has no hold {hold}; `milonga inspect {location} --quick` lists its holds"
+        )));
+    }
+    context.output.one(&printed! { hold }, || {
+        format!("the hold {hold} is deleted; the original removes the chunks that only it kept")
+    })
 }
 
 async fn enable(context: &CommandContext, log: &Log, options: &ArchiveOptions) -> Outcome {
@@ -129,6 +166,9 @@ async fn status(context: &CommandContext, log: &Log, wait: bool) -> Outcome {
         catch_up(log).await?
     } else {
         let newest = log.newest_layout().await?;
+        if let Some(base) = BaseArchiveReport::of(log, &newest.layout).await {
+            notice(base_summary(&base));
+        }
         let report = ArchiveReport::of(log, &newest.layout).await;
         report.ok_or(ArchiveError::Disabled)?
     };
@@ -259,10 +299,22 @@ pub(super) fn summary(report: &ArchiveReport) -> String {
         report.gaps,
         if report.encrypted { "" } else { "not " }
     );
+    if report.held_chunks > 0 {
+        line += &format!("   held chunks {}", report.held_chunks);
+    }
     if let Some((done, all)) = report.copying {
         line += &format!("   copying {done} of {all} positions");
     }
     line
+}
+
+/// One line about the base archive, for `cluster status`.
+pub(super) fn base_summary(report: &BaseArchiveReport) -> String {
+    let bytes = or_dash(report.bytes.map(BinaryBytes));
+    format!(
+        "base archive {}   only there {bytes}   hold {}",
+        report.url, report.hold
+    )
 }
 
 fn format_millis(time_ms: u64) -> String {

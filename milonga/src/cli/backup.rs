@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use milonga_admin::Observer;
 use milonga_admin::backup::{
-    self, BackupOptions, BackupReport, BackupSummary, BackupWriter, RestoreTarget, SharedStore,
-    VerifyDepth,
+    self, BackupOptions, BackupReport, BackupSummary, BackupWriter, SharedStore, VerifyDepth,
 };
 use milonga_admin::stopped_cluster::StoppedCluster;
 use milonga_buckets::BackupLocation;
@@ -15,9 +14,9 @@ use milonga_buckets::BackupLocation;
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::{counted, notice, progress, show_on, table};
+use crate::output::{counted, notice, or_dash, progress, show_on, table};
 use crate::serve::admin::{self, MetricsRegistry};
-use crate::serve::front_ends::restore::{open_restore, parse_target, restore_with_topics};
+use crate::serve::front_ends::restore::{RestoreFlags, check_base_archive, restore_with_topics};
 use crate::serve::local_path::{local_path, path_or_bucket};
 
 /// Time for the last round of a continuous backup, after a signal.
@@ -68,19 +67,8 @@ pub(super) struct RestoreArguments {
     /// The backup: a directory, or `s3://BUCKET/PREFIX`.
     #[arg(value_name = "BACKUP", value_parser = path_or_bucket())]
     location: BackupLocation,
-    /// Restores only the positions below this one, or the state of a time: in UTC, e.g.
-    /// `2026-11-23T12:00:00`, or how long ago, e.g. `2h`. `milonga inspect BACKUP` lists both.
-    #[arg(long, value_name = "POSITION|TIME", value_parser = parse_target)]
-    to: Option<RestoreTarget>,
-    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
-    /// Otherwise records that have become too old since the backup are deleted at once. No space is
-    /// freed until you delete the cursor `milonga/restore`.
-    #[arg(long)]
-    keep_all: bool,
-    /// Keeps the revisions and history of etcd's keys. Clients of the old cluster may then miss
-    /// changes without an error; otherwise the revision jumps, and their watches fail.
-    #[arg(long)]
-    keep_revisions: bool,
+    #[command(flatten)]
+    flags: RestoreFlags,
     #[command(flatten)]
     servers: InitialServers,
 }
@@ -262,6 +250,21 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
 
     let keys = report.summary.keys.join(", ");
     lines.extend((!keys.is_empty()).then(|| format!("its records need these keys: {keys}")));
+    if !report.holds.is_empty() {
+        let holds = report.holds.iter().map(|it| {
+            let (cluster, end) = (or_dash(it.cluster), or_dash(it.end));
+            vec![
+                it.id.to_string(),
+                cluster,
+                or_dash(it.created.as_ref()),
+                end,
+            ]
+        });
+        lines.push(table(
+            &["hold", "restored cluster", "since", "up to"],
+            holds,
+        ));
+    }
     lines.extend(report.bad_copies.iter().map(|name| {
         format!("{name} cannot be read; its other copy serves, and the next backup replaces it")
     }));
@@ -280,8 +283,7 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
 
 impl RestoreArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let mut restore =
-            open_restore(&self.location, self.to, self.keep_all, self.keep_revisions).await?;
+        let mut restore = self.flags.open(&self.location).await?;
         let log = context.cluster.connect()?;
 
         let bar = progress(Some(0), "positions");
@@ -293,6 +295,7 @@ impl RestoreArguments {
         let restored = restored.ok_or_else(|| Failure::conflict(
             "this backup was restored here before, so only the last steps were repeated; later records were kept; to return to the backup, use blank servers",
         ))?;
+        check_base_archive(&log).await?;
         print_layout(context, &restored.layout, "restored")
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use indicatif::BinaryBytes;
 use milonga_admin::status::{MachineRow, machine_rows};
 use milonga_client::control::membership::{MembershipError, MembershipPreview};
+use milonga_client::control::transfer::{is_restored, pending_restore};
 use milonga_client::control::{caretaking, membership};
 use milonga_client::{Log, ServerFailure};
 use milonga_host::join_all;
@@ -12,7 +13,7 @@ use milonga_node::JoinToken;
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
     Address, Layout, MachineEntry, MachineReply, MachineRequest, MachineState, Refusal, ServerName,
-    WriteMode,
+    Term, WriteMode,
 };
 
 use super::context::CommandContext;
@@ -20,7 +21,8 @@ use super::genesis::print_layout;
 use super::trust;
 use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::{Failure, Outcome};
-use crate::output::{counted, notice, or_dash, printed};
+use crate::output::{counted, notice, or_dash, printed, progress, show_on};
+use crate::serve::front_ends::restore::{BackupToRestore, check_base_archive, restore_on_machine};
 
 /// Pause between two polls of a change that caretakers carry out.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -71,11 +73,14 @@ pub(super) enum NodeCommand {
     /// All machines in the cluster file must run, with empty directories. If one of them has a
     /// cluster, nothing changes.
     #[command(after_help = "Example:
-  milonga node init --deadline 5m")]
+  milonga node init --deadline 5m
+  milonga node init --restore s3://backups/milonga")]
     Init {
         /// Order in which clients write to the units of a chain.
         #[arg(long, value_name = "MODE", value_parser = write_mode(), default_value_t = DEFAULT_WRITES)]
         writes: WriteMode,
+        #[command(flatten)]
+        backup: BackupToRestore,
     },
 }
 
@@ -125,7 +130,7 @@ impl NodeCommand {
                     format!("{name} takes its share again")
                 })
             }
-            Self::Init { writes } => init(context, &log, writes).await,
+            Self::Init { writes, backup } => Box::pin(init(context, &log, writes, &backup)).await,
         }
     }
 }
@@ -365,10 +370,49 @@ async fn print_plan(
     })
 }
 
-/// Begins the cluster at the first machine of the cluster file, once all answer as new ones: a
-/// silent one may have the cluster already (JOIN-2).
-async fn init(context: &CommandContext, log: &Log, writes: WriteMode) -> Outcome {
+/// Begins the cluster at the first machine of the cluster file, empty or with `backup`.
+async fn init(
+    context: &CommandContext,
+    log: &Log,
+    writes: WriteMode,
+    backup: &BackupToRestore,
+) -> Outcome {
     let addresses: Vec<Address> = context.cluster.config()?.layout;
+    let Some(first) = addresses.first() else {
+        return Err(Failure::usage("the cluster file names no machine"));
+    };
+
+    if let Some(name) = find_member(log, &addresses).await? {
+        if backup.is_given() {
+            check_repeated_restore(log, backup, &name).await?;
+        }
+        let text = || format!("{name} has a cluster already; nothing was changed");
+        return context.output.one(&printed! { exists: true }, text);
+    }
+
+    if let Some(mut plan) = backup.open().await? {
+        let bar = progress(Some(0), "positions");
+        let client = context.cluster.connect()?;
+        let restored = restore_on_machine(&mut plan, &client, first, writes, &show_on(&bar)).await;
+        bar.finish_and_clear();
+        restored?;
+        check_base_archive(log).await?;
+        return print_layout(context, &log.newest_layout().await?.layout, "restored");
+    }
+
+    let begun = membership::fetch_layout_hint(log, &addresses).await;
+    if begun.is_some_and(|it| it.layout.restore.is_unfinished) {
+        return Err(Failure::conflict(
+            "these machines have begun to restore a backup; pass `--restore` again, or empty their directories",
+        ));
+    }
+    let decided = membership::found_cluster(log, first, writes).await?;
+    print_layout(context, &decided.layout, "initialised")
+}
+
+/// The name of a machine that has a cluster; `None` once all answer as new ones. A silent one may
+/// have the cluster (JOIN-2).
+async fn find_member(log: &Log, addresses: &[Address]) -> Outcome<Option<ServerName>> {
     let clock = &log.host().clock;
     let began = clock.now();
     loop {
@@ -379,27 +423,40 @@ async fn init(context: &CommandContext, log: &Log, writes: WriteMode) -> Outcome
         for answer in join_all(asked).await {
             match answer {
                 Ok(MachineReply::Described(machine)) if !machine.is_new => {
-                    let name = machine.name;
-                    let text = || format!("{name} has a cluster already; nothing was changed");
-                    return context.output.one(&printed! { exists: true }, text);
+                    return Ok(Some(machine.name));
                 }
                 Ok(_) => {}
                 Err(failure) => silent = Some(failure),
             }
         }
 
-        match (silent, addresses.first()) {
-            (None, Some(first)) => {
-                let decided = membership::found_cluster(log, first, writes).await?;
-                return print_layout(context, &decided.layout, "initialised");
-            }
-            (Some(failure), _) if clock.now().since(began) >= log.options().deadline => {
-                return Err(
-                    Failure::from(failure).about("all machines of the cluster file must answer")
-                );
-            }
-            (None, None) => return Err(Failure::usage("the cluster file names no machine")),
-            (Some(_), _) => clock.sleep(POLL_PAUSE).await,
+        let Some(failure) = silent else {
+            return Ok(None);
+        };
+        if clock.now().since(began) >= log.options().deadline {
+            return Err(
+                Failure::from(failure).about("all machines of the cluster file must answer")
+            );
         }
+        clock.sleep(POLL_PAUSE).await;
     }
+}
+
+/// A job may repeat a restore that has succeeded, also after its backup was deleted. Any other
+/// restore to the cluster of the machine `name` must not seem to succeed.
+async fn check_repeated_restore(log: &Log, backup: &BackupToRestore, name: &ServerName) -> Outcome {
+    log.newest_layout().await?;
+    let first = log.layout_of(Term::GENESIS).await;
+    let restored = first.and_then(|it| pending_restore(&it.layout));
+
+    let beginning = match (restored, backup.identity().await) {
+        (None, _) => "without a backup",
+        (Some(span), Some(identity)) if !is_restored(log, identity, span.end).await => {
+            "with another backup"
+        }
+        (Some(_), _) => return check_base_archive(log).await,
+    };
+    Err(Failure::conflict(format!(
+        "{name} has a cluster already, which began {beginning}; restore to machines with empty directories"
+    )))
 }

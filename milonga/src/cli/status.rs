@@ -142,6 +142,9 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
     if let Some(archive) = &status.archive {
         line(&super::archive::summary(archive))?;
     }
+    if let Some(base) = &status.base_archive {
+        line(&super::archive::base_summary(base))?;
+    }
 
     for front_end in front_ends {
         let protocol = &front_end.protocol;

@@ -109,7 +109,7 @@ pub(super) async fn open_backup(
         || settings.outside_files().is_some()
     {
         return Err(Failure::usage(
-            "`--restore` begins a new cluster with an authority of its own; leave out `--join`, `--certs` and `--cert`",
+            "`--restore` begins a new cluster with an authority of its own; leave out `--join`, `--certs` and `--cert`, or start all machines with those certificates and run `milonga node init --restore`",
         ));
     } else if !is_restoring && directory.state().member.is_some() {
         return Err(Failure::conflict(format!(

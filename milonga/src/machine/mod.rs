@@ -42,7 +42,7 @@ use crate::output::{OutputFormat, ignore_closed_stdout, line};
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::endpoint::Endpoint;
 use crate::serve::front_ends::plan::PlannedFrontends;
-use crate::serve::front_ends::restore::{RestorePlan, restore_with_topics};
+use crate::serve::front_ends::restore::{RestorePlan, restore_on_machine};
 use crate::serve::front_ends::thread::{FrontendOwner, FrontendThread};
 use crate::serve::listening::ListeningNode;
 use crate::serve::platform::{NodeResources, ServerDirectories};
@@ -63,7 +63,7 @@ pub(crate) async fn run(mut settings: MachineSettings, output: OutputFormat) -> 
     MetricsRegistry::install()?;
 
     let mut directory = MachineDirectory::open(&settings.dir)?;
-    let backup = if set_aside::move_if_marked(&mut directory)? {
+    let mut backup = if set_aside::move_if_marked(&mut directory)? {
         // It has started itself again, perhaps with the `--restore` of its first start.
         None
     } else {
@@ -84,9 +84,11 @@ pub(crate) async fn run(mut settings: MachineSettings, output: OutputFormat) -> 
             tokio::select! {
                 biased;
                 panic = host.tasks.until_panic() => return Ok(Ending::Panic(panic)),
-                begun = begin_cluster(&machine, &address, writes, backup) => begun?,
+                begun = begin_cluster(&machine, &address, writes, backup.as_mut()) => begun?,
             }
         }
+        backup.take_if(|_| !settings.temporary);
+
         // A machine serves even if its output cannot be written.
         Ok(machine.node.run(&|| drop(line("ready"))).await?)
     };
@@ -103,6 +105,9 @@ pub(crate) async fn run(mut settings: MachineSettings, output: OutputFormat) -> 
 
     systemd::notify(&[NotifyState::Stopping]);
     machine.drain().await;
+    if let Some(plan) = backup.filter(|_| settings.temporary) {
+        plan.discard().await;
+    }
     outcome
 }
 
@@ -176,14 +181,13 @@ async fn begin_cluster(
     machine: &ListeningNode,
     address: &Address,
     writes: WriteMode,
-    backup: Option<RestorePlan>,
+    backup: Option<&mut RestorePlan>,
 ) -> Outcome {
     let Endpoint { host, caller, .. } = &machine.endpoint;
     let cluster = caller.cluster;
 
-    // No caretaker runs yet, so a restore makes the terms that it needs.
     let options = Options::default()
-        .with_reconfigure(backup.is_some())
+        .with_reconfigure(false)
         .with_maintain(false);
     let seeds = vec![MachineServer::Layout.address_on(address)];
     let log = Log::new(host.clone(), caller.clone(), seeds, options);
@@ -192,10 +196,9 @@ async fn begin_cluster(
         .node
         .layout_server()
         .and_then(|server| server.last_decided());
-    if let Some(mut backup) = backup {
-        let genesis = membership::prepare_first_machine(&log, address, writes).await?;
+    if let Some(backup) = backup {
         tracing::info!(%cluster, "restoring the backup into a new cluster");
-        Box::pin(restore_with_topics(&mut backup, &log, &genesis, &|_, _| {})).await?;
+        restore_on_machine(backup, &log, address, writes, &|_, _| {}).await?;
     } else if decided.is_none() {
         membership::found_cluster(&log, address, writes).await?;
         tracing::info!(%cluster, "began a new cluster");

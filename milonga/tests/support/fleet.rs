@@ -35,6 +35,41 @@ impl Fleet {
         fleet
     }
 
+    /// Machines 1 to 3 with certificates from outside, which wait for `node init`. The directory 0
+    /// has the cluster file of their admin.
+    pub(crate) fn certified_outside() -> Self {
+        let mut fleet = Self::new();
+        let certs = fleet.path("certs");
+        run(&["certs", "init", "--dir", &certs]).done();
+        for name in ["admin", "m1", "m2", "m3"] {
+            let role = if name == "admin" { name } else { "machine" };
+            run(&[
+                "certs", "issue", "--dir", &certs, "--role", role, "--name", name,
+            ])
+            .done();
+        }
+
+        let peers = [1, 2, 3].map(|number| fleet.address(number));
+        let file = format!(
+            "layout = {peers:?}\nca = \"../certs/ca.pem\"\ncert = \"../certs/admin.pem\"\nkey = \"../certs/admin.key\"\n"
+        );
+        std::fs::create_dir(fleet.dir(0)).unwrap();
+        std::fs::write(fleet.dir(0).join("milonga.toml"), file).unwrap();
+
+        (1..=3).for_each(|number| fleet.spawn_certified(number));
+        fleet
+    }
+
+    pub(crate) fn spawn_certified(&mut self, number: usize) {
+        let (certs, name) = (self.path("certs"), format!("m{number}"));
+        let peers = [1, 2, 3].map(|number| self.address(number)).join(",");
+        self.spawn(
+            number,
+            number,
+            &["--certs", &certs, "--name", &name, "--peers", &peers],
+        );
+    }
+
     pub(crate) fn path(&self, name: &str) -> String {
         self.home.path().join(name).to_str().unwrap().to_owned()
     }

@@ -9,7 +9,7 @@
 
 use futures_util::future::join_all;
 use milonga_host::BoxFuture;
-use milonga_wire::{ArchiveSettings, Identity, Position, Span, StreamId, StreamTrim};
+use milonga_wire::{Identity, Position, Span, StreamId, StreamTrim};
 
 use super::needs::CONCURRENCY;
 use super::survey::StreamSurvey;
@@ -121,11 +121,7 @@ impl RetentionPolicy {
     /// The archive that may have offloaded records, by the newest layout that this client knows.
     pub(super) async fn tier(&self) -> Result<Option<Identity>, PlayError> {
         let decided = self.log().layout().await?;
-        Ok(decided
-            .layout
-            .archive
-            .as_ref()
-            .and_then(ArchiveSettings::tier))
+        Ok(decided.layout.tier().map(|(identity, _)| identity))
     }
 
     /// Finds the records below `archived` that exceed a local retention. Appends nothing.

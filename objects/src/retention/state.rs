@@ -137,6 +137,14 @@ pub enum RetentionUpdate {
     },
     /// Ends all offloads to an archive, unless it has offloaded records (TIER-4).
     CloseArchive(ArchiveUse),
+    /// Makes the records that are offloaded to a base archive count as offloaded to the cluster's
+    /// own, too, without any check that this has them (TIER-9).
+    TakeOver {
+        /// The base archive.
+        base: Identity,
+        /// The archive from which they were read back.
+        archive: ArchiveUse,
+    },
 }
 
 /// State of retention.
@@ -442,6 +450,7 @@ impl Object for RetentionState {
                 }
             }
             RetentionUpdate::CloseArchive(archive) => self.tiers.close(archive),
+            RetentionUpdate::TakeOver { base, archive } => self.tiers.take_over(base, archive),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The part of the retention state that says which records only the archive has. Pure (O1).
 //!
 //! An offload point belongs to one archive. So a mirror or a restored log, which copies this state
-//! together with all records, drops none of them for it.
+//! together with all records, drops none of them for it, unless that is its base archive.
 //!
 //! - TIER-4 An archive is closed only while it has no offloaded record, and takes none after that.
 
@@ -91,6 +91,13 @@ impl OffloadedRecords {
         all.fold(0, u64::saturating_add)
     }
 
+    /// The bytes of which it is certain that none is trimmed.
+    pub fn bytes_min(&self) -> u64 {
+        let is_whole = self.start == Position::FIRST;
+        let whole = self.steps.iter().skip(usize::from(!is_whole));
+        whole.map(|it| it.bytes).fold(0, u64::saturating_add)
+    }
+
     /// A position from which they have at least `bytes`, and little more; or else their start.
     pub(super) fn start_of_last(&self, bytes: u64) -> Position {
         let mut later = 0_u64;
@@ -176,6 +183,17 @@ impl Tiers {
             }
             !streams.is_empty()
         });
+    }
+
+    /// A repeated update changes nothing, also after further offloads to `archive`.
+    pub(super) fn take_over(&mut self, base: Identity, archive: ArchiveUse) {
+        if self.closed.contains(&archive) {
+            return;
+        }
+        for (stream, records) in self.offloaded(base).clone() {
+            let own = self.offloaded.entry(archive.identity).or_default();
+            own.entry(stream).or_insert(records);
+        }
     }
 
     /// TIER-4.
@@ -310,6 +328,31 @@ mod tests {
         };
         offload(&mut state, enabled_again, 10, 20);
         assert_eq!(points(&state), Some([10, 20, 10]));
+    }
+
+    /// TIER-9, TIER-4.
+    #[test]
+    fn an_open_archive_takes_over_from_a_base_and_a_late_repetition_changes_nothing() {
+        let base = ArchiveUse {
+            identity: Identity([2; 16]),
+            ..ARCHIVE
+        };
+        let take_over = RetentionUpdate::TakeOver {
+            base: base.identity,
+            archive: ARCHIVE,
+        };
+        let mut state = tiered();
+        offload(&mut state, base, 0, 10);
+
+        let mut closed = state.clone();
+        closed.apply(NOW, RetentionUpdate::CloseArchive(ARCHIVE));
+        closed.apply(NOW, take_over.clone());
+        state.apply(NOW, take_over.clone());
+        offload(&mut state, ARCHIVE, 10, 20);
+        state.apply(NOW, take_over);
+
+        assert_eq!(points(&closed), None);
+        assert_eq!(points(&state), Some([0, 20, 20]));
     }
 
     #[test]

@@ -107,6 +107,7 @@ impl Cluster {
             ejections: vec![],
             trust: Arc::default(),
             archive: None,
+            restore: milonga_wire::RestoreState::default(),
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),

@@ -139,6 +139,7 @@ mod tests {
             ejections: vec![],
             trust: std::sync::Arc::default(),
             archive: None,
+            restore: milonga_wire::RestoreState::default(),
             machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),

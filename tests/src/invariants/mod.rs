@@ -47,6 +47,8 @@
 //! - I29 Replay that passes own writes changes no state and no outcome ([`lists`]).
 //! - I30 A reader of a tiered stream gets each acknowledged record that no client has trimmed, and
 //!   the units drop all that are due (`scenarios/tiered_streams.rs`).
+//! - I31 So does a reader of a cluster that was restored without the offloaded ones, whatever the
+//!   original deletes, and its own archive takes them over (`scenarios/tiered_streams/`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

@@ -13,7 +13,7 @@ use milonga_admin::backup::{
     self, BackupError, BackupOptions, BackupSummary, MemoryStore, OpenBackupError, RestoreTarget,
     SharedStore, StoreError, StoreFault, VerifyDepth,
 };
-use milonga_admin::restore::PendingRestore;
+use milonga_admin::restore::{PendingRestore, RestoreOptions};
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamTrim, Unavailable,
 };
@@ -198,7 +198,7 @@ impl<K: Sync> BackupOperator<K> {
                 && let Err(why) = PendingRestore::open(
                     &self.store.client(),
                     RestoreTarget::End,
-                    false,
+                    RestoreOptions::default(),
                     &|_, _| (),
                 )
                 .await
@@ -309,7 +309,7 @@ impl<K: Sync> BackupOperator<K> {
         PendingRestore::open(
             &self.store.client(),
             RestoreTarget::Position(Position(end)),
-            false,
+            RestoreOptions::default(),
             &|_, _| (),
         )
         .await

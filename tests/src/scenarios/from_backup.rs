@@ -24,7 +24,7 @@ use crate::sim::nemesis::{Nemesis, Targets};
 use crate::sim::{Profile, World};
 
 /// Maximum time for a restore once all processes run.
-const RECOVERY_MAX: Duration = Duration::from_secs(120);
+pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
 /// A backup in memory.
 struct Saved {

@@ -5,6 +5,8 @@
 //! Clients append, trim and read all the time. The archive prunes trimmed records within seconds,
 //! so an offload that is taken for a trim loses records (I30).
 
+mod restored_copy;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,18 +49,18 @@ impl SimulatedFrontend for NoFrontend {
     }
 }
 
-/// Runs the scenario. It has faults of its own, whatever the profile.
-pub fn play(world: World, _: Profile) -> BoxFuture<'static, ()> {
+/// Runs the scenario. It has faults of its own; `profile` has only those of the restore.
+pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         if world.level() == Level::Calls
-            && let Err(why) = Box::pin(run(&world)).await
+            && let Err(why) = Box::pin(run(&world, &profile)).await
         {
             world.violation(why);
         }
     })
 }
 
-async fn run(world: &World) -> Result<(), String> {
+async fn run(world: &World, profile: &Profile) -> Result<(), String> {
     let machines = ThreeMachines::<NoFrontend>::start(world).await;
     let clients = Clients::new(world);
     let (store, is_down) = (MemoryStore::default(), Arc::new(AtomicBool::new(false)));
@@ -97,7 +99,8 @@ async fn run(world: &World) -> Result<(), String> {
     for number in 0..3 {
         machines.restart(number).await;
     }
-    clients.check_in_the_end(&store).await
+    clients.check_in_the_end(&store).await?;
+    clients.check_restored_copy(&store, profile).await
 }
 
 fn faulty_client(world: &World, store: &MemoryStore, is_down: &Arc<AtomicBool>) -> SharedStore {
@@ -188,7 +191,7 @@ impl Clients {
     async fn read_on(&self) -> String {
         loop {
             self.pause(SECOND).await;
-            match self.check(*pick(&self.random, &STREAMS)).await {
+            match self.check(&self.log, *pick(&self.random, &STREAMS)).await {
                 Ok(Err(why)) => return why,
                 Err(Unavailable::Archive(_)) => self.world.count("archive not readable"),
                 Ok(Ok(())) | Err(_) => {}
@@ -197,8 +200,7 @@ impl Clients {
     }
 
     /// Reads all of `stream`, by its index or position by position (I30).
-    async fn check(&self, stream: StreamId) -> Result<Result<(), String>, Unavailable> {
-        let log = &self.log;
+    async fn check(&self, log: &Log, stream: StreamId) -> Result<Result<(), String>, Unavailable> {
         let own = (stream, Position::FIRST)..=(stream, Position(u64::MAX));
         let acknowledged = self.acknowledged.lock().clone();
         let span = Span::new(Position::FIRST, log.end().await?.counter);
@@ -251,13 +253,12 @@ impl Clients {
         Err("I30: the units keep records that are due".to_owned())
     }
 
-    /// Checks all streams, the archive, and a second backup.
-    async fn check_in_the_end(&self, store: &MemoryStore) -> Result<(), String> {
+    async fn check_streams(&self, log: &Log) -> Result<(), String> {
         for stream in STREAMS {
             // The store still loses a request now and then.
             let mut attempts = 0;
             loop {
-                match self.check(stream).await {
+                match self.check(log, stream).await {
                     Ok(checked) => break checked?,
                     Err(why) if attempts > 20 => return Err(format!("I30: {stream}: {why}")),
                     Err(_) => attempts += 1,
@@ -265,6 +266,12 @@ impl Clients {
                 self.pause(SECOND).await;
             }
         }
+        Ok(())
+    }
+
+    /// Checks all streams, the archive, and a second backup.
+    async fn check_in_the_end(&self, store: &MemoryStore) -> Result<(), String> {
+        self.check_streams(&self.log).await?;
 
         let second = MemoryStore::default();
         let (client, observer) = (second.client(), Observer::silent());

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Position, ReadAnswer, Span, StreamId};
+use crate::{BaseArchiveStatus, Position, ReadAnswer, Span, StreamId};
 
 /// A question about offloaded records, which any archiver answers.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -14,6 +14,8 @@ pub enum ArchiveQuery {
         /// The last stream of the page before.
         after: Option<StreamId>,
     },
+    /// Asks for the result of its last test of the base archive.
+    BaseStatus,
 }
 
 /// Selects offloaded records.
@@ -49,4 +51,6 @@ pub enum ArchiveAnswer {
     Streams(Vec<(StreamId, Span)>),
     /// The archiver cannot use the store, for this reason.
     StoreFailed(String),
+    /// Its access to the base archive.
+    BaseStatus(BaseArchiveStatus),
 }

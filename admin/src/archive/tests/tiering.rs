@@ -12,6 +12,8 @@ use miniature::Fault;
 
 use super::*;
 
+mod restores;
+
 const NOTHING: Retention = Retention {
     age_ms: None,
     bytes: Some(0),

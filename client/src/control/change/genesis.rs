@@ -85,26 +85,36 @@ pub(crate) fn init<'a>(
 ) -> BoxFuture<'a, Result<DecidedLayout, InitError>> {
     Box::pin(async move {
         for _ in 1..ATTEMPTS {
-            match init_with(log, genesis, |_| ()).await {
+            match init_once(log, genesis).await {
                 Err(InitError::Unfinished(error)) => tracing::debug!(%error, "not serving yet"),
                 done => return done,
             }
         }
-        init_with(log, genesis, |_| ()).await
+        init_once(log, genesis).await
     })
 }
 
-/// [`init`], with a first layout that `adjust` may change before it is written.
-pub(crate) async fn init_with(
+async fn init_once(log: &Log, genesis: &Genesis) -> Result<DecidedLayout, InitError> {
+    match resume_init(log, genesis).await? {
+        Some(decided) => Ok(decided),
+        None => decide_first_layout(log, plan_first_layout(log, genesis).await?).await,
+    }
+}
+
+/// Brings the first layout of an interrupted attempt into effect, if there is one.
+pub(crate) async fn resume_init(
     log: &Log,
     genesis: &Genesis,
-    adjust: impl FnOnce(&mut Layout) + Send,
-) -> Result<DecidedLayout, InitError> {
-    if let Some(decided) = find_interrupted(log, genesis).await {
-        activate(log, &decided, &BTreeSet::new()).await?;
-        return Ok(decided);
+) -> Result<Option<DecidedLayout>, InitError> {
+    let found = find_interrupted(log, genesis).await;
+    if let Some(decided) = &found {
+        activate(log, decided, &BTreeSet::new()).await?;
     }
+    Ok(found)
+}
 
+/// Checks that the servers of `genesis` are blank, and returns their layout. It changes nothing.
+pub(crate) async fn plan_first_layout(log: &Log, genesis: &Genesis) -> Result<Layout, InitError> {
     let mut servers: BTreeMap<Address, ServerEntry> = BTreeMap::new();
     let layout_servers = genesis.layout_servers.iter();
     let sequencers = std::iter::once(&genesis.sequencer).chain(&genesis.standbys);
@@ -146,11 +156,18 @@ pub(crate) async fn init_with(
         servers.insert(address.clone(), server);
     }
 
-    let mut layout = first_layout(log, genesis, &servers, level);
-    adjust(&mut layout);
+    let layout = first_layout(log, genesis, &servers, level);
     layout.validate()?;
     check_spread(&layout)?;
+    Ok(layout)
+}
 
+/// Writes `layout` as that of term 0, and brings it into effect.
+pub(crate) async fn decide_first_layout(
+    log: &Log,
+    layout: Layout,
+) -> Result<DecidedLayout, InitError> {
+    layout.validate()?;
     let decided = DecidedLayout {
         layout,
         acceptances: vec![],
@@ -305,6 +322,7 @@ fn first_layout(
         ejections: vec![],
         trust: std::sync::Arc::default(),
         archive: None,
+        restore: milonga_wire::RestoreState::default(),
         machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {

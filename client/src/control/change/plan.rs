@@ -40,9 +40,9 @@ use std::sync::Arc;
 use milonga_wire::limits::{EJECTIONS_MAX, REMOVED_MAX};
 use milonga_wire::{
     Address, ArchiveSettings, Chain, ClusterMode, ClusterSettings, Ejection, FeatureLevel,
-    Identity, Incarnation, Layout, LayoutOrigin, MachineState, MachineTable, Position, SealReply,
-    Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes, TermCause, TrustRecord,
-    WriteMode,
+    Identity, Incarnation, Layout, LayoutOrigin, MachineState, MachineTable, Position,
+    RestoreState, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes,
+    TermCause, TrustRecord, WriteMode,
 };
 
 use crate::chain::spans;
@@ -135,6 +135,8 @@ pub struct LayoutEdit {
     pub trust: Option<Arc<TrustRecord>>,
     /// The archive, or its end. Set it only for the term after the one that it was made from.
     pub archive: Option<Option<ArchiveSettings>>,
+    /// The state of the restore. Set it only for the term after the one that it was made from.
+    pub restore: Option<RestoreState>,
     /// The next entry of its site among the ejections.
     pub ejection: Option<Ejection>,
     /// Seconds for which a silent machine keeps its place.
@@ -355,6 +357,7 @@ pub(crate) fn next(
         machines: next_machines(old, change, &named),
         settings: next_settings(old, change),
         archive: change.archive.as_ref().unwrap_or(&old.archive).clone(),
+        restore: change.restore.as_ref().unwrap_or(&old.restore).clone(),
         origin,
         ..old.clone()
     };

@@ -25,6 +25,9 @@ pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
             None => "no archive".to_owned(),
         });
     }
+    if let (Some(base), None) = (&old.restore.base, &new.restore.base) {
+        words.push(format!("no records are read from {} any more", base.url));
+    }
     if words.is_empty() {
         words.push("same servers".to_owned());
     }

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Backpointers, Chain, ClusterId, DecidedLayout, EntryHead, Identity, Incarnation, Layout,
-    Position, Segment, ServerEntry, Span, StreamId, Term, WriteKind,
+    Backpointers, BaseArchive, Chain, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity,
+    Incarnation, Layout, Position, RestoreState, Segment, ServerEntry, Span, StreamId, Term,
+    WriteKind,
 };
 
 use crate::chain::tombstones::send_trims;
@@ -24,7 +25,9 @@ use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::finish::trim_unit;
-use crate::control::change::genesis::{Genesis, InitError, init, init_with};
+use crate::control::change::genesis::{
+    Genesis, InitError, decide_first_layout, init, plan_first_layout, resume_init,
+};
 use crate::control::change::plan::LayoutEdit;
 use crate::control::change::stream_tails::{reaches_below, send_streams, tail_below};
 use crate::control::copy::saved::{RestoreStep, SavedEntries};
@@ -54,8 +57,8 @@ pub trait SavedLog: Send + Sync {
     /// the limits of [`milonga_wire::BatchSlice::check`].
     fn read(&self, span: Span) -> BoxStream<'_, Result<Vec<SavedEntries>, RestoreError>>;
 
-    /// The trim points of a log that is restored up to `end`. They explain all tombstones below it,
-    /// and do not pass it.
+    /// The trim points of a log that is restored up to `end`, and the offload points of the records
+    /// that stay in the backup. They explain all tombstones below it, and do not pass it.
     fn stream_trims(&self, end: Position) -> TrimTable;
 
     /// The last positions of every stream.
@@ -136,6 +139,23 @@ impl BackupSegment {
         layout.units.extend(placeholders);
     }
 
+    async fn begin_cluster(
+        self,
+        log: &Log,
+        genesis: &Genesis,
+        hold: BoxFuture<'_, Result<Option<BaseArchive>, RestoreError>>,
+    ) -> Result<DecidedLayout, RestoreError> {
+        let mut layout = plan_first_layout(log, genesis).await?;
+        self.insert(&mut layout);
+        if layout.level >= FeatureLevel::ARCHIVE {
+            layout.restore = RestoreState {
+                is_unfinished: layout.has_machines(),
+                base: hold.await?,
+            };
+        }
+        Ok(decide_first_layout(log, layout).await?)
+    }
+
     /// True if `layout` still has a placeholder of this backup.
     fn is_awaited(self, layout: &Layout) -> bool {
         let chains = layout.segments[0].chains.len();
@@ -156,7 +176,12 @@ pub fn pending_restore(layout: &Layout) -> Option<Span> {
 }
 
 /// The first step of [`init_from_backup`], for callers that append before the restored entries can
-/// be read. `backup` is its identity, and `end` is above the first position. Idempotent.
+/// be read, or that leave records in the backup. `backup` is its identity, and `end` is above the
+/// first position. Idempotent.
+///
+/// `hold` is run only once the servers are known to be blank, and able to read a base archive. The
+/// result is the base archive of the cluster, which an earlier attempt may have chosen. A cluster
+/// of machines waits until [`RestoreState::is_unfinished`] is cleared.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -165,14 +190,18 @@ pub fn begin_restore<'a>(
     genesis: &'a Genesis,
     backup: Identity,
     end: Position,
-) -> BoxFuture<'a, Result<(), RestoreError>> {
+    hold: BoxFuture<'a, Result<Option<BaseArchive>, RestoreError>>,
+) -> BoxFuture<'a, Result<Option<BaseArchive>, RestoreError>> {
     Box::pin(async move {
         let restored = BackupSegment { backup, end };
         let known = match log.shared.layouts.read().await {
             Ok(known) => known.decided,
             // An interrupted attempt may have initialised some of the servers.
             Err(LayoutsError::Blank | LayoutsError::NoMajority { .. }) => {
-                init_with(log, genesis, |layout| restored.insert(layout)).await?
+                match resume_init(log, genesis).await? {
+                    Some(decided) => decided,
+                    None => restored.begin_cluster(log, genesis, hold).await?,
+                }
             }
             Err(error) => return Err(ChangeError::from(error).into()),
         };
@@ -182,7 +211,7 @@ pub fn begin_restore<'a>(
         }
         // This finishes a term that an interrupted attempt left unfinished.
         log.end().await?;
-        Ok(())
+        Ok(known.layout.restore.base)
     })
 }
 
@@ -217,7 +246,23 @@ pub fn init_from_backup<'a>(
             return Ok(Arc::new(init(log, genesis).await?));
         }
 
-        begin_restore(log, genesis, backup.identity(), end).await?;
+        let no_hold = Box::pin(async { Ok(None) });
+        begin_restore(log, genesis, backup.identity(), end, no_hold).await?;
+        copy_backup(log, backup, end, progress).await
+    })
+}
+
+/// The second step of [`init_from_backup`], after [`begin_restore`]. Idempotent.
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn copy_backup<'a>(
+    log: &'a Log,
+    backup: &'a dyn SavedLog,
+    end: Position,
+    progress: &'a (dyn Fn(u64, u64) + Send + Sync),
+) -> BoxFuture<'a, Result<Arc<DecidedLayout>, RestoreError>> {
+    Box::pin(async move {
         let restored = BackupSegment {
             backup: backup.identity(),
             end,

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::READ_BYTES_MAX;
 use milonga_wire::{
-    Backpointers, ClusterMode, Incarnation, Layout, Position, Span, StreamId, StreamTrim, Term,
+    Backpointers, ClusterMode, Identity, Incarnation, Layout, Position, Span, StreamId, StreamTrim,
+    Term,
 };
 
 use crate::chain::tombstones::{STEP_TOMBSTONES_MAX, fetch_trims};
@@ -31,6 +32,9 @@ pub struct SourceTrims {
     pub table: TrimTable,
     /// A copy that has these trim points is consistent once it has all positions below this one.
     pub end: Position,
+    /// The archive that has the log's offloaded records, and the offload points that the units
+    /// know. They were decided below `end`. Only [`SourceTrims::fetch`] sets it.
+    pub offloads: Option<(Identity, TrimTable)>,
 }
 
 impl SourceTrims {
@@ -51,10 +55,19 @@ impl SourceTrims {
             let mut untrimmed = copied.to_vec();
             untrimmed.retain(|(_, stream)| table.point_of(*stream) == Position::FIRST);
 
-            table.exclude_offloads(&offloaded_streams(source).await?);
+            let tier = source.tier();
+            let offloaded = offloaded_streams(source).await?;
+            let tier = tier.filter(|_| source.tier() == tier);
+            let offloads = tier.map(|it| (it, table.offload_points(&offloaded)));
+
+            table.exclude_offloads(&offloaded);
             table.extend(find_forgotten(source, &untrimmed).await?);
             let end = consistent_end(source).await?;
-            Ok(Self { table, end })
+            Ok(Self {
+                table,
+                end,
+                offloads,
+            })
         })
     }
 }
@@ -320,6 +333,7 @@ impl SourceReader {
         Ok(SourceTrims {
             table,
             end: self.end,
+            offloads: None,
         })
     }
 }

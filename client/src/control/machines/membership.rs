@@ -80,6 +80,11 @@ pub enum MembershipError {
         "{0} cannot leave: the copies need {1} other machines; add one with `milonga node token`, or accept fewer copies with `milonga cluster set replicas=N`"
     )]
     TooFewMachines(ServerName, usize),
+    /// The restore with which the cluster has begun has not finished. Nothing changed.
+    #[error(
+        "the cluster is being restored from a backup; if that command has ended early, repeat it"
+    )]
+    Restoring,
     /// The layout could not be read. Nothing changed.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
@@ -91,7 +96,10 @@ pub enum MembershipError {
 impl MembershipError {
     /// Checks whether the same request may succeed later.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::Change(_))
+        matches!(
+            self,
+            Self::Restoring | Self::Unavailable(_) | Self::Change(_)
+        )
     }
 }
 

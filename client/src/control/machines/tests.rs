@@ -52,6 +52,7 @@ impl Fleet {
             ejections: vec![],
             trust: std::sync::Arc::default(),
             archive: None,
+            restore: milonga_wire::RestoreState::default(),
             removed: vec![],
             machines: MachineTable::default(),
             settings: ClusterSettings::new(1),

@@ -4,47 +4,70 @@
 use std::sync::Arc;
 
 use milonga_admin::Observer;
-use milonga_admin::backup::{RestoreTarget, with_read_retries};
+use milonga_admin::archive::BaseArchiveReport;
+use milonga_admin::backup::{RestoreTarget, read_progress, with_read_retries};
 use milonga_admin::history::format_millis;
-use milonga_admin::restore::{PendingRestore, RestoreBackupError};
+use milonga_admin::restore::{PendingRestore, RestoreBackupError, RestoreOptions, admit_machines};
 use milonga_buckets::BackupLocation;
-use milonga_client::control::Genesis;
 use milonga_client::control::transfer::RestoreError;
+use milonga_client::control::{Genesis, membership};
 use milonga_client::{Log, Position, Unavailable};
 use milonga_host::Clock;
 use milonga_objects::Objects;
 use milonga_store::restored_keys;
 use milonga_store::topics::namespace_admin;
-use milonga_wire::{DecidedLayout, Refusal};
+use milonga_wire::limits::TEXT_BYTES_MAX;
+use milonga_wire::{Address, DecidedLayout, Identity, MachineServer, Refusal, WriteMode};
 
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, progress, show_on};
 use crate::serve::local_path::path_or_bucket;
 use crate::serve::time::parse_time;
 
+const HEADING: &str = "Starting from a backup";
+
 /// The flags with which a new cluster begins with a backup.
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_args(with_restore))]
 pub(crate) struct BackupToRestore {
     /// Starts a new cluster with the log of this backup: a directory, or `s3://BUCKET/PREFIX`.
     #[arg(long, value_name = "BACKUP", value_parser = path_or_bucket())]
-    #[arg(help_heading = "Starting from a backup")]
+    #[arg(help_heading = HEADING)]
     restore: Option<BackupLocation>,
+    #[command(flatten)]
+    flags: RestoreFlags,
+}
+
+/// The options of every restore.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RestoreFlags {
     /// Restores only the positions below this one, or the state of a time: in UTC, e.g.
     /// `2026-11-23T12:00:00`, or how long ago, e.g. `2h`. `milonga inspect BACKUP` lists both.
-    #[arg(long, value_name = "POSITION|TIME", value_parser = parse_target, requires = "restore")]
-    #[arg(help_heading = "Starting from a backup")]
+    #[arg(long, value_name = "POSITION|TIME", value_parser = parse_target)]
     to: Option<RestoreTarget>,
     /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
     /// Otherwise records that have become too old since the backup are deleted at once. No space is
     /// freed until you delete the cursor `milonga/restore`.
-    #[arg(long, requires = "restore")]
-    #[arg(help_heading = "Starting from a backup")]
+    #[arg(long)]
     keep_all: bool,
     /// Keeps the revisions and history of etcd's keys. Clients of the old cluster may then miss
     /// changes without an error; otherwise the revision jumps, and their watches fail.
-    #[arg(long, requires = "restore")]
-    #[arg(help_heading = "Starting from a backup")]
+    #[arg(long)]
     keep_revisions: bool,
+    /// Also copies the records that the original had only in its archive. Otherwise the new cluster
+    /// reads them there, so it starts sooner and needs less room, but depends on that archive.
+    #[arg(long)]
+    copy_all: bool,
+}
+
+/// Makes the [`RestoreFlags`] depend on `--restore`.
+fn with_restore(flag: clap::Arg) -> clap::Arg {
+    match flag.get_id().as_str() {
+        "to" | "keep_all" | "keep_revisions" | "copy_all" => {
+            flag.requires("restore").help_heading(HEADING)
+        }
+        _ => flag,
+    }
 }
 
 /// A checked backup, with the options for the data of front ends.
@@ -53,23 +76,69 @@ pub(crate) struct RestorePlan {
     keeps_revisions: bool,
 }
 
+impl RestorePlan {
+    /// Frees the old records that a cluster has needed, which is now being deleted.
+    pub(crate) async fn discard(self) {
+        if let Err(why) = self.pending.release_hold().await {
+            notice(format_args!(
+                "warning: the hold in the archive stays, so run `milonga archive release`: {why}"
+            ));
+        }
+    }
+}
+
 impl BackupToRestore {
     pub(crate) fn is_given(&self) -> bool {
         self.restore.is_some()
     }
 
+    /// The identity of the backup, if one is given and can be read.
+    pub(crate) async fn identity(&self) -> Option<Identity> {
+        let store = self.restore.as_ref()?.open().ok()?;
+        Some(read_progress(&store).await.ok()??.identity)
+    }
+
     /// Reads and checks the backup, if one is given.
     pub(crate) async fn open(&self) -> Outcome<Option<RestorePlan>> {
         match &self.restore {
-            Some(location) => open_restore(location, self.to, self.keep_all, self.keep_revisions)
-                .await
-                .map(Some),
+            Some(location) => self.flags.open(location).await.map(Some),
             None => Ok(None),
         }
     }
 }
 
-pub(crate) fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
+impl RestoreFlags {
+    /// Reads and checks the backup at `location`.
+    pub(crate) async fn open(&self, location: &BackupLocation) -> Outcome<RestorePlan> {
+        let store = with_read_retries(location.open()?, Clock::real());
+        let url = location.absolute_url().ok();
+        let options = RestoreOptions {
+            keeps_all: self.keep_all,
+            base_url: url.filter(|it| !self.copy_all && it.len() <= TEXT_BYTES_MAX),
+        };
+
+        let target = self.to.unwrap_or(RestoreTarget::End);
+        let bar = progress(Some(0), "positions checked");
+        let pending = PendingRestore::open(&store, target, options, &show_on(&bar)).await;
+        bar.finish_and_clear();
+        let pending = pending.map_err(|why| Failure::from(why).about(location))?;
+
+        if let RestoreTarget::Time(time_ms) = target {
+            // The position would also name the trims between that time and the next record.
+            notice(format_args!(
+                "restores the positions below {}; to repeat this restore, use `--to {}`",
+                pending.end(),
+                format_millis(time_ms)
+            ));
+        }
+        Ok(RestorePlan {
+            pending,
+            keeps_revisions: self.keep_revisions,
+        })
+    }
+}
+
+fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
     if let Ok(position) = text.parse() {
         return Ok(RestoreTarget::Position(Position(position)));
     }
@@ -79,31 +148,31 @@ pub(crate) fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
     ))
 }
 
-/// Reads and checks the backup at `location`.
-pub(crate) async fn open_restore(
-    location: &BackupLocation,
-    to: Option<RestoreTarget>,
-    keeps_all: bool,
-    keeps_revisions: bool,
-) -> Outcome<RestorePlan> {
-    let store = with_read_retries(location.open()?, Clock::real());
-    let target = to.unwrap_or(RestoreTarget::End);
-    let bar = progress(Some(0), "positions checked");
-    let pending = PendingRestore::open(&store, target, keeps_all, &show_on(&bar)).await;
-    bar.finish_and_clear();
-    let pending = pending.map_err(|why| Failure::from(why).about(location))?;
-    if let Some(RestoreTarget::Time(time_ms)) = to {
-        // The position would also name the trims between that time and the next record.
-        notice(format_args!(
-            "restores the positions below {}; to repeat this restore, use `--to {}`",
-            pending.end(),
-            format_millis(time_ms)
-        ));
-    }
-    Ok(RestorePlan {
-        pending,
-        keeps_revisions,
-    })
+/// Runs `plan` on the blank machine at `address`, with the certificate and the options of `client`.
+pub(crate) async fn restore_on_machine(
+    plan: &mut RestorePlan,
+    client: &Log,
+    address: &Address,
+    writes: WriteMode,
+    progress: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Outcome {
+    // No caretaker runs yet, so the restore makes the terms that it needs.
+    let options = client
+        .options()
+        .clone()
+        .with_reconfigure(true)
+        .with_maintain(false);
+    let seeds = vec![MachineServer::Layout.address_on(address)];
+    let log = Log::new(
+        client.host().clone(),
+        client.caller().clone(),
+        seeds,
+        options,
+    );
+
+    let genesis = membership::prepare_first_machine(&log, address, writes).await?;
+    Box::pin(restore_with_topics(plan, &log, &genesis, progress)).await?;
+    Ok(())
 }
 
 /// Runs `plan`, and prints its notices. Returns `None` if an earlier run had copied all records.
@@ -137,6 +206,8 @@ pub(crate) async fn restore_with_topics(
             why.about("etcd's revisions may not have been raised; repeat the command, with --keep-revisions if a keyspace stays unreadable")
         })?;
     }
+    admit_machines(log).await?;
+
     // A build without the feature `kafka` gets an error if there are topics.
     let may_have_topics = !kafka.is_ok_and(|parts| parts.is_empty());
     if restored.has_retention_limit || !pending.keeps_all() && may_have_topics {
@@ -145,6 +216,27 @@ pub(crate) async fn restore_with_topics(
         ));
     }
     Ok(restored.layout)
+}
+
+/// Fails if the servers of a restored cluster cannot read its base archive. They may lack the
+/// environment and the mounts of this command.
+pub(crate) async fn check_base_archive(log: &Log) -> Outcome {
+    let Some(report) = BaseArchiveReport::after_tests(log).await? else {
+        return Ok(());
+    };
+
+    let url = &report.url;
+    if let Some((names, why)) = report.failures.first() {
+        return Err(Failure::failed(format!(
+            "the log is restored, but {names} cannot read its old records in {url}: {why}; give the servers the environment and the mounts of this command, or restore to empty directories with --copy-all"
+        )));
+    }
+    if report.bytes.is_none() {
+        notice(format_args!(
+            "warning: no server has tested its access to {url} yet; see `milonga cluster status`"
+        ));
+    }
+    Ok(())
 }
 
 /// Makes the clients of all keyspaces notice that the log was set back (ETCD-16). Spares those that

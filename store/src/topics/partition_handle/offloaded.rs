@@ -81,7 +81,7 @@ impl PartitionHandle {
     pub async fn offload_point(&self) -> Result<Position, KafkaError> {
         let log = self.view.log();
         let decided = log.layout().await.map_err(PlayError::from)?;
-        if decided.layout.archive.is_none() {
+        if decided.layout.archive.is_none() && decided.layout.tier().is_none() {
             return Ok(Position::FIRST);
         }
 
