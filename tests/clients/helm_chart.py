@@ -1,5 +1,5 @@
 """The chart in deploy/helm under Kubernetes' API server, controllers and scheduler. Its pods run in namespaces,
-and must keep all keys and records through a rolling restart, the loss of a volume, and scaling. Needs root.
+and must keep all keys and records through a rolling restart, the loss of a volume, scaling, and a restore. Needs root.
 
     tests/clients/run.sh MILONGA helm_chart
 """
@@ -18,10 +18,12 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from harness import wait_until
+from harness.backups import SeaweedFs
 from harness.container import Hosts, Image
 from harness.kafka import FOREVER, Kafka, NumberedTopic, flush
 from harness.kubernetes import ControlPlane, Kubelet
 from harness.network import Network, require_namespaces
+from harness.tiering import await_offload
 
 HELM = Path(__file__).resolve().parents[2] / "deploy" / "helm"
 RELEASE, NAMESPACE = "log", "shop"
@@ -35,6 +37,10 @@ class Clients:
     """Clients of etcd and Kafka that know only the Service, and check the names in the machines' certificates."""
 
     def __init__(self, certs):
+        self.connect(certs)
+        self.topic, self.keys = NumberedTopic(self.kafka, "orders", 6, 1000, FOREVER), []
+
+    def connect(self, certs):
         authority, certificate, key = (str(certs / name) for name in ("ca.pem", "app.pem", "app.key"))
         self.tls = ssl.create_default_context(cafile=authority)
         self.tls.load_cert_chain(certificate, key)
@@ -47,8 +53,7 @@ class Clients:
         }
         self.settings = settings
         self.kafka = Kafka(SimpleNamespace(address=f"{SERVICE}:9092"), settings=settings)
-        self.topic = NumberedTopic(self.kafka, "orders", 6, 1000, FOREVER)
-        self.producer, self.keys = self.kafka.producer(), []
+        self.producer = self.kafka.producer()
 
     def call_etcd(self, method, **fields):
         connection = http.client.HTTPSConnection(SERVICE, 2379, context=self.tls, timeout=30)
@@ -72,7 +77,6 @@ class Clients:
 class Release:
     def __init__(self, control, kubelet, milonga):
         self.control, self.kubelet, self.milonga = control, kubelet, milonga
-        self.certs = control.home / "certs"
 
     def kubectl(self, *arguments, **options):
         return self.control.kubectl("--namespace", NAMESPACE, *arguments, **options)
@@ -82,6 +86,23 @@ class Release:
 
     def pod(self, number):
         return self.kubelet.pods[f"{RELEASE}-{number}"]
+
+    def create_authority(self, name):
+        self.certs = self.control.home / name
+        for command in ["init"], ["issue", "--role=admin", "--name=admin"], ["issue", "--role=writer", "--name=app"]:
+            self.control.machine.run([self.milonga, "certs", *command, "--dir", self.certs])
+        self.apply_secret(3)
+
+    def uninstall(self):
+        self.control.helm("uninstall", RELEASE, "--namespace", NAMESPACE)
+        wait_until(lambda: not self.kubelet.get("pods")["items"], WAIT_SECONDS, "the end of all pods")
+
+    def run(self, *arguments):
+        """Runs a command as the admin, whose key no pod has."""
+        machines = [f"{RELEASE}-{number}.{RELEASE}-peers.{NAMESPACE}.svc.cluster.local:7000" for number in range(3)]
+        file = self.certs / "milonga.toml"
+        file.write_text(f'layout = {json.dumps(machines)}\nca = "ca.pem"\ncert = "admin.pem"\nkey = "admin.key"\n')
+        return self.control.machine.run([self.milonga, "--cluster", file, *arguments])
 
     def apply_secret(self, replicas):
         command = [HELM / "secret.sh", RELEASE, NAMESPACE, replicas, self.certs]
@@ -113,9 +134,7 @@ def install(release):
     """`--wait` would never end if the Job that begins the cluster were a hook."""
     release.kubectl("create", "namespace", NAMESPACE)
     release.kubectl("label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
-    for command in ["init"], ["issue", "--role=admin", "--name=admin"], ["issue", "--role=writer", "--name=app"]:
-        release.control.machine.run([release.milonga, "certs", *command, "--dir", release.certs])
-    release.apply_secret(3)
+    release.create_authority("certs")
     for number in range(3):
         release.control.add_node(f"node-{number}")
     release.helm("install", *WAIT, "--wait-for-jobs")
@@ -175,8 +194,7 @@ def scale_down(release):
 
 def reinstall(release):
     """All machines stop at once, and come back at other addresses. The Job must leave their cluster alone."""
-    release.control.helm("uninstall", RELEASE, "--namespace", NAMESPACE)
-    wait_until(lambda: not release.kubelet.get("pods")["items"], WAIT_SECONDS, "the end of all pods")
+    release.uninstall()
     release.helm("install", *WAIT, "--wait-for-jobs")
     release.check_machines(3)
 
@@ -196,6 +214,31 @@ def serve_outside(release, clients):
     clients.write_and_check("serve_outside")
 
 
+def restore(release, clients):
+    """All volumes are lost. A new installation begins with an encrypted archive, and reads the old records there."""
+    variables = [f"--from-literal={name}={value}" for name, value in os.environ.items() if name.startswith("AWS_")]
+    release.kubectl("create", "secret", "generic", "s3", *variables)
+    release.kubectl("create", "secret", "generic", "key", f"--from-literal=key={'A' * 43}=")
+    secrets = "--set=archive.secretName=s3,archive.keySecretName=key"
+    release.helm("upgrade", "--reuse-values", secrets)
+    release.kubectl("rollout", "status", f"statefulset/{RELEASE}", f"--timeout={WAIT_SECONDS * 2}s")
+
+    release.run("archive", "enable", "s3://backups/a", "--encrypt", "--interval=1s")
+    release.run("topic", "set", "orders", "remote.storage.enable=true", "local.retention.ms=1")
+    await_offload(release, "orders", clients.topic.sent_bytes)
+    release.run("archive", "status", "--wait")
+
+    release.uninstall()
+    release.kubectl("delete", "pvc", "--all")
+    release.create_authority("new-certs")
+    release.helm("install", secrets, "--set=restore.url=s3://backups/a", *WAIT, "--wait-for-jobs")
+    release.check_machines(3)
+
+    assert json.loads(release.run("cluster", "status", "-o", "json"))["base_archive"]
+    clients.connect(release.certs)
+    clients.write_and_check("restore")
+
+
 def run_steps(release):
     clients = None
     for step in install, restart_in_turn, evict_one_of_two, replace_volume, scale_up, scale_down, reinstall:
@@ -205,12 +248,15 @@ def run_steps(release):
         clients.write_and_check(step.__name__)
         print(f"{step.__name__}: {time.monotonic() - began:.0f} s", flush=True)
     serve_outside(release, clients)
+    control = release.control
+    with SeaweedFs(control.programs, control.home, control.machine.host):
+        restore(release, clients)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("milonga", type=Path)
-    parser.add_argument("programs", type=Path, help="folder with helm, kubectl and Kubernetes' servers")
+    parser.add_argument("programs", type=Path, help="folder with helm, kubectl, Kubernetes' servers and weed")
     arguments = parser.parse_args()
     require_namespaces()
     os.umask(0o022)

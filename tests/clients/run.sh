@@ -9,7 +9,7 @@
 # the comparison with etcd Go 1.26, that with Kafka Java 17 and Maven;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
-# the Helm chart these, micromamba and openssl.
+# the Helm chart these, micromamba, openssl and curl.
 # Flink, Spark and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go and kafka-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
@@ -232,8 +232,8 @@ backups_packages() {
 }
 
 helm_chart_packages() {
-    openssl version && harness_packages || return
-    conda_packages helm kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0
+    openssl version && curl --version && harness_packages || return
+    conda_packages helm kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 seaweedfs=4.18
 }
 
 rust_program() {
@@ -401,7 +401,7 @@ transact_lines=${TRANSACT_LINES:-${CARGO_TARGET_DIR:-$here/../../target}/debug/e
 limit_seconds=900 try_client bank "$python $here/bank.py $MILONGA $transact_lines $history_seconds" bank_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
-try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
+limit_seconds=600 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
 for writes in parallel chain; do
     try_client "scaling_$writes" "$python $here/scaling.py $MILONGA --writes $writes" harness_packages
 done

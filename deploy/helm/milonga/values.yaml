@@ -44,6 +44,13 @@ archive:
   # A Secret whose entry `key` has the key for `--encrypt`.
   keySecretName: ""
 
+# Begins the cluster with a backup or an archive, which is read with the Secrets above: see docs/backups.md.
+restore:
+  # s3://BUCKET/PREFIX. Empty for a cluster without records.
+  url: ""
+  # Further flags of `milonga node init`, such as ["--to=2026-11-23T12:00:00", "--keep-all"].
+  flags: []
+
 # The Secret from deploy/helm/secret.sh. Empty for RELEASE-certs.
 secretName: ""
 

@@ -24,8 +24,8 @@ PARTITIONS = 70
 class Process:
     """Runs within a `with` block, and can be started again."""
 
-    def __init__(self, log, command, port):
-        self.log, self.command, self.port = log, command, port
+    def __init__(self, log, command, port, host="127.0.0.1"):
+        self.log, self.command, self.port, self.host = log, command, port, host
 
     def __enter__(self):
         self.start()
@@ -40,7 +40,7 @@ class Process:
     def start(self):
         with open(self.log, "a") as log:
             self.process = spawn(self.command, stdout=log, stderr=log, cwd=self.log.parent)
-        wait_until(lambda: self.check_alive() or is_open(self.port), 120, self.log.name)
+        wait_until(lambda: self.check_alive() or is_open(self.port, self.host), 120, self.log.name)
 
     def check_alive(self):
         assert self.process.poll() is None, f"{self.log.name} ended by itself: {self.log.read_text()[-1500:]}"
@@ -54,7 +54,7 @@ class Process:
 class SeaweedFs(Process):
     """An S3 server with the bucket `backups`. Within the `with` block, new processes have its variables."""
 
-    def __init__(self, tools, home):
+    def __init__(self, tools, home, host="127.0.0.1"):
         rights = {"writer": ["Admin", "Read", "List", "Write"], "reader": ["Read", "List"]}
         users = [
             {"name": name, "credentials": [{"accessKey": name, "secretKey": SECRET}], "actions": actions}
@@ -67,8 +67,8 @@ class SeaweedFs(Process):
             tools / "weed",
             "server",
             "-dir=.",
-            "-ip=127.0.0.1",
-            "-ip.bind=127.0.0.1",
+            f"-ip={host}",
+            f"-ip.bind={host}",
             "-s3",
             "-s3.port.iceberg=0",
         ]
@@ -78,10 +78,9 @@ class SeaweedFs(Process):
             "-volume.max=100",
             "-master.raftHashicorp",
         ]
-        super().__init__(
-            home / "weed.log", command + [f"-{name}={port}" for name, port in ports.items()], ports["s3.port"]
-        )
-        self.url = f"http://127.0.0.1:{self.port}"
+        command += [f"-{name}={port}" for name, port in ports.items()]
+        super().__init__(home / "weed.log", command, ports["s3.port"], host)
+        self.url = f"http://{host}:{self.port}"
 
     def __enter__(self):
         super().__enter__()

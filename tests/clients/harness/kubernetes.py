@@ -188,6 +188,9 @@ class Pod:
         (self.container,) = self.spec["containers"]
         self.user, self.group = (self.spec["securityContext"][key] for key in ("runAsUser", "fsGroup"))
         self.environment = {}
+        for source in self.container.get("envFrom", []):
+            encoded = kubelet.get(f"secrets/{source['secretRef']['name']}")["data"]
+            self.environment |= {name: base64.b64decode(text).decode() for name, text in encoded.items()}
         for variable in self.container.get("env", []):
             field = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
             self.environment[variable["name"]] = {None: variable.get("value"), "metadata.name": self.name}[field]

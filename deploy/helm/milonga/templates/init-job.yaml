@@ -20,10 +20,31 @@ spec:
       containers:
         - name: init
           {{- include "milonga.container" . | nindent 10 }}
-          args: [--cluster=/config/milonga.toml, node, init, --deadline=10m]
+          args:
+            - --cluster=/config/milonga.toml
+            - node
+            - init
+            - --deadline=10m
+            {{- with (.Values.restore).url }}
+            - {{ printf "--restore=%s" . | quote }}
+            {{- end }}
+            {{- range (.Values.restore).flags }}
+            - {{ quote . }}
+            {{- end }}
+          {{- if (.Values.archive).keySecretName }}
+          env:
+            - {name: MILONGA_BACKUP_KEY_FILE, value: /archive/key}
+          {{- end }}
+          {{- with (.Values.archive).secretName }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           resources:
-            requests: {cpu: 50m, memory: 64Mi}
+            requests: {cpu: 50m, memory: {{ if (.Values.restore).url }}512Mi{{ else }}64Mi{{ end }}}
           volumeMounts:
             - {name: certs, mountPath: /certs, readOnly: true}
             - {name: config, mountPath: /config, readOnly: true}
+            {{- if (.Values.archive).keySecretName }}
+            - {name: archive, mountPath: /archive, readOnly: true}
+            {{- end }}
 {{- end }}
