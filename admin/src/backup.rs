@@ -39,6 +39,7 @@ mod part;
 mod pin;
 mod progress;
 mod range_cache;
+mod read_ahead;
 mod record_reader;
 mod retry;
 mod selection;

@@ -51,6 +51,8 @@ struct CacheState {
     calls: usize,
     /// The time since which calls have waited without any answer.
     silent_since: Option<Moment>,
+    /// The error of the last call that has ended. Its readers may have stopped waiting by then.
+    failure: Option<StoreError>,
 }
 
 impl RangeCache {
@@ -65,6 +67,7 @@ impl RangeCache {
                 pending: BTreeMap::new(),
                 calls: 0,
                 silent_since: None,
+                failure: None,
             }),
         })
     }
@@ -120,17 +123,18 @@ impl RangeCache {
 
         let mut state = self.state.lock();
         state.silent_since = (state.calls > 1).then(|| self.clock.now());
+        state.failure = answer.as_ref().err().cloned();
         answer
     }
 
-    /// Fails while calls wait for a store that has not answered any for a long time.
+    /// Fails if the last call has failed, or calls wait for a store that has long been silent.
     pub(super) fn check_answers(&self) -> Result<(), StoreError> {
         let state = self.state.lock();
         let silent = state.silent_since.map(|it| self.clock.now().since(it));
         if state.calls > 0 && silent >= Some(STALL_TIME) {
             return Err(silence(STALL_TIME));
         }
-        Ok(())
+        state.failure.clone().map_or(Ok(()), Err)
     }
 
     /// Runs `work` to its end, whether or not anything waits for it.
@@ -141,13 +145,6 @@ impl RangeCache {
         let pending = work.boxed().shared();
         self.tasks.spawn(pending.clone().map(drop));
         pending
-    }
-
-    /// True if these bytes were fetched lately, or are on their way.
-    pub(super) fn has(&self, name: &str, range: Range<u64>) -> bool {
-        let key = (Arc::from(name), range.start, range.end);
-        let mut state = self.state.lock();
-        state.fetched.get(&key).is_some() || state.pending.contains_key(&key)
     }
 
     /// False while so much is being fetched that nothing should be read ahead.
@@ -181,5 +178,35 @@ impl<'a> OpenCall<'a> {
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         self.0.state.lock().calls -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::backup::tests::client;
+    use crate::backup::{MemoryStore, StoreFault};
+
+    /// An S3 client gives up after seconds, when the read that has asked it no longer waits. A dead
+    /// store then seemed to be only slow.
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_is_reported_to_later_reads_until_the_store_answers() {
+        let is_first = AtomicBool::new(true);
+        let store = MemoryStore::default().faulty_client(move || {
+            let fails = is_first.swap(false, Ordering::Relaxed);
+            Box::pin(async move { fails.then_some(StoreFault::LostRequest) })
+        });
+        let log = client(&Cluster::with_writes(1, 1, 1, 3, true));
+        let cache = RangeCache::new(&store, log.host());
+
+        cache.fetch("chunks/a", 0..1).await.unwrap_err();
+        assert!(cache.check_answers().is_err());
+
+        cache.fetch("chunks/a", 0..1).await.unwrap();
+        assert!(cache.check_answers().is_ok());
     }
 }

@@ -24,6 +24,7 @@ use super::holds::{StoredHold, has_hold};
 use super::index::BackupIndex;
 use super::outcome::StoreError;
 use super::range_cache::{Pending, RangeCache};
+use super::read_ahead::{FinishedRead, ReadAhead};
 use super::selection::{ChunkSource, FetchRoute, Selection};
 use super::store::SharedStore;
 use super::verify::DamageReport;
@@ -100,6 +101,7 @@ pub(crate) struct RecordReader {
     hold: Option<Identity>,
     newest: Arc<Mutex<Option<IndexRead>>>,
     loss_checks: Arc<Mutex<LossChecks>>,
+    scans: Arc<Mutex<ReadAhead>>,
     /// Limits the tasks that fetch ahead, which pile up while the store hangs.
     walks: Arc<Semaphore>,
 }
@@ -113,6 +115,7 @@ impl RecordReader {
             hold: None,
             newest: Arc::default(),
             loss_checks: Arc::default(),
+            scans: Arc::default(),
             walks: Arc::new(Semaphore::new(WALKS_MAX)),
         }
     }
@@ -138,7 +141,7 @@ impl RecordReader {
         self.identity
     }
 
-    /// Fails while reads wait for a store that has long been silent.
+    /// Fails if the store has failed last, or has long been silent.
     pub(crate) fn check_answers(&self) -> Result<(), StoreError> {
         self.cache.check_answers()
     }
@@ -160,7 +163,7 @@ impl RecordReader {
         };
         let mut rest = Span::new(first.start, last.end);
         let mut index = self.index_for(&mut rest).await?;
-        let mut ahead = ReadAhead::behind(self, &index, stream, rest.start);
+        let (start, mut bytes) = (rest.start, 0);
 
         let mut attempts = 0;
         loop {
@@ -185,9 +188,10 @@ impl RecordReader {
                 };
 
                 (rest.start, attempts) = (span.end, 0);
-                ahead.note(chunk);
+                bytes += records.iter().map(|(_, it)| it.len() as u64).sum::<u64>();
                 if !receive(ReadStep::Records(records, span.end)) {
-                    ahead.fetch(self, &index, ahead_to);
+                    let read = Span::new(start, rest.start);
+                    self.continue_scan(&index, stream, (read, bytes), ahead_to);
                     return Ok(());
                 }
             }
@@ -195,7 +199,8 @@ impl RecordReader {
             let Some(failed) = failed else {
                 if chunks.len() < CHUNKS_AHEAD_MAX {
                     receive(ReadStep::Records(vec![], rest.end));
-                    ahead.fetch(self, &index, ahead_to);
+                    let read = Span::new(start, rest.start);
+                    self.continue_scan(&index, stream, (read, bytes), ahead_to);
                     return Ok(());
                 }
                 continue;
@@ -379,6 +384,34 @@ impl RecordReader {
         Ok(entries.map(|it| it.into_iter().filter_map(select).collect()))
     }
 
+    /// Fetches ahead, below `to`, after a read of so many bytes.
+    fn continue_scan(
+        &self,
+        index: &BackupIndex,
+        stream: Option<StreamId>,
+        (span, bytes): (Span, u64),
+        to: Position,
+    ) {
+        let below = index.chunks.partition_point(|it| it.span.end <= span.start);
+        let earliest = index.chunks.get(below.saturating_sub(CHUNKS_AHEAD_MAX));
+        let read = FinishedRead {
+            stream,
+            span,
+            bytes,
+            follows_from: earliest.map_or(span.start, |it| it.span.start),
+        };
+        let window = self.scans.lock().note(&read, self.cache.clock.now());
+
+        // A lone chunk is read for a search, for example.
+        let passed = index.overlapping(window.span).len();
+        let rest = Span::new(span.end, to.min(index.head.end).max(span.end));
+        if passed > 1 {
+            let mut chunks = chunks_of(index, stream, &[rest], rest);
+            chunks.truncate(CHUNKS_AHEAD_MIN.max(2 * passed));
+            self.fetch_ahead(chunks, stream, (CHUNKS_AHEAD_MIN, window.bytes));
+        }
+    }
+
     /// Begins to fetch the blocks of `stream` in `chunks`: in at least so many of those, and then
     /// until they have so many bytes.
     fn fetch_ahead(&self, chunks: Vec<ChunkRef>, stream: Option<StreamId>, enough: (usize, u64)) {
@@ -523,51 +556,6 @@ impl Verification {
                     }
                 }
             }
-        }
-    }
-}
-
-/// Decides how much is fetched for the next read of a stream.
-struct ReadAhead {
-    stream: Option<StreamId>,
-    /// The chunks that were read, with one for an earlier read of the chunk before them.
-    chunks: usize,
-    end: Position,
-}
-
-impl ReadAhead {
-    fn behind(
-        reader: &RecordReader,
-        index: &BackupIndex,
-        stream: Option<StreamId>,
-        start: Position,
-    ) -> Self {
-        let below = index.chunks.partition_point(|it| it.span.end <= start);
-        let was_read = index.chunks[..below].last().is_some_and(|chunk| {
-            let first = stream.map_or(0..chunk.object.bytes, |_| {
-                reader.source(*chunk).first_range()
-            });
-            reader.cache.has(&chunk.name(), first)
-        });
-        Self {
-            stream,
-            chunks: usize::from(was_read),
-            end: start,
-        }
-    }
-
-    fn note(&mut self, chunk: ChunkRef) {
-        self.chunks += 1;
-        self.end = chunk.span.end;
-    }
-
-    /// Fetches twice as many chunks as were read, unless that was a lone one, as for a search.
-    fn fetch(&self, reader: &RecordReader, index: &BackupIndex, to: Position) {
-        if self.chunks > 1 {
-            let rest = Span::new(self.end, to.min(index.head.end));
-            let mut chunks = chunks_of(index, self.stream, &[rest], rest);
-            chunks.truncate(CHUNKS_AHEAD_MIN.max(2 * self.chunks));
-            reader.fetch_ahead(chunks, self.stream, (usize::MAX, 0));
         }
     }
 }

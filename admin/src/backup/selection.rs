@@ -41,7 +41,7 @@ pub(super) enum FetchRoute<'a> {
 
 impl ChunkSource<'_> {
     /// The part that has to be fetched first: the front, or all of a chunk of format 1.
-    pub(super) fn first_range(&self) -> Range<u64> {
+    fn first_range(&self) -> Range<u64> {
         0..(self.chunk.front_bytes).map_or(self.chunk.object.bytes, u64::from)
     }
 
