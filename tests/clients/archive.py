@@ -57,7 +57,7 @@ def kill_store(store, cluster, load):
     wait_until(lambda: issues(cluster) == {"archive-failing"}, 120, "the issue of a failing archive")
     steps = len(load.steps)
     wait_until(lambda: len(load.steps) > steps + 5, 120, "writes without the store")
-    assert min(metric(cluster, "lag_seconds")) > 3
+    wait_until(lambda: min(metric(cluster, "lag_seconds")) > 3, 60, "a lag in the metrics of all machines")
     expect(3, "--now", cluster.command("archive", "disable"))
 
     store.start()
