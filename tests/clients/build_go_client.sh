@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a client, or franz-go's own tests, as FOLDER/CLIENT:
-# build_go_client.sh FOLDER sarama|kafka_go|franz_go|franz_login|franz_share|etcd_logins
+# build_go_client.sh FOLDER sarama|kafka_go|franz_go|franz_login|franz_share|etcd_logins|etcd_robustness
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -30,6 +30,11 @@ etcd_logins) # Also etcd, etcdctl and etcdutl.
     go build -o etcd_logins etcd_logins.go
     go build -o etcd go.etcd.io/etcd/server/v3
     for tool in etcdctl etcdutl; do go build -o "$tool" "go.etcd.io/etcd/$tool/v3"; done
+    ;;
+etcd_robustness)
+    cp "$here/etcd_robustness.go" .
+    go get go.etcd.io/etcd/tests/v3/robustness/{traffic,validate}@v3.7.4 github.com/anishathalye/porcupine@v1.3.1
+    go build -o etcd_robustness etcd_robustness.go
     ;;
 franz_login)
     cp "$here/kafka_logins/franz.go" .

@@ -10,9 +10,10 @@ import contextlib
 import os
 import time
 
-from harness import MB, runner, wait_until
+from harness import MB, wait_until
 from harness.disk import require_disks
 from harness.etcd import Etcd, grpc, prefix_range
+from harness.machine_faults import own_disks
 from harness.machines import front_ends
 from scaling import run_on_machines
 
@@ -21,12 +22,8 @@ VALUES, VALUE_BYTES = 720, 100_000
 
 
 def own_copy(cluster, machines):
-    with contextlib.ExitStack() as mounts:
-        *founders, small = machines
-        for machine in machines:
-            disk = cluster.directory(machine)
-            runner("disk", disk, "create", SMALL_DISK_BYTES if machine is small else DISK_BYTES)
-            mounts.callback(runner, "disk", disk, "unmount")
+    *founders, small = machines
+    with own_disks(cluster, founders, DISK_BYTES), own_disks(cluster, [small], SMALL_DISK_BYTES):
         cluster.form(founders)
         cluster.wait_until_healthy()
         overlap_failures(cluster, *founders)

@@ -9,6 +9,7 @@
 # the comparison with etcd Go 1.26, that with Kafka Java 17 and Maven;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
+# etcd's robustness tests these, e2fsprogs and Go 1.26;
 # the Helm chart these, micromamba, openssl and curl.
 # Flink, Spark and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go and kafka-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
@@ -176,6 +177,10 @@ schema_records_packages() {
 
 etcd_logins_packages() {
     build_go_client.sh "$WORK/etcd_logins" etcd_logins && harness_packages
+}
+
+etcd_robustness_packages() {
+    build_go_client.sh "$WORK/etcd_robustness" etcd_robustness && harness_packages
 }
 
 kafka_streams_packages() {
@@ -349,6 +354,8 @@ try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 servers=none
 try_client etcd_logins "$python $here/etcd_logins.py $MILONGA $WORK/etcd_logins" etcd_logins_packages
 try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/etcd/etcd" etcd_differential_packages
+limit_seconds=1800 try_client etcd_robustness \
+    "$python $here/etcd_robustness.py $MILONGA $WORK/etcd_robustness/etcd_robustness" etcd_robustness_packages
 try_client kafka_java_checks "python3 $here/kafka_java_checks.py" true
 limit_seconds=600 try_client kafka_java_history \
     "$python $here/kafka_java_history.py $MILONGA $WORK/maven/kafka-clients $history_seconds" kafka_java_history_packages

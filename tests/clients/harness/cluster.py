@@ -29,7 +29,8 @@ open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
 
 def spawn(command, **options):
     """Starts a process that dies with the calling thread."""
-    return subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *map(str, command)], stdin=subprocess.DEVNULL, **options)
+    options.setdefault("stdin", subprocess.DEVNULL)
+    return subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *map(str, command)], **options)
 
 
 def is_open(port, host="127.0.0.1"):
@@ -48,6 +49,16 @@ def memory_bytes(pid, field="VmRSS"):
     if not found:
         raise ProcessLookupError(pid)
     return int(found[1]) * 1024
+
+
+def stored_bytes(directory, with_spares=False):
+    """Returns the disk space of a server's directory, with the preallocated part."""
+    total = 0
+    for file in directory.rglob("*"):
+        if with_spares or file.suffix != ".spare":
+            with contextlib.suppress(FileNotFoundError):
+                total += file.stat().st_blocks * 512
+    return total
 
 
 @contextlib.contextmanager
@@ -288,13 +299,8 @@ class Cluster(RunnerHandle):
         return int(re.search(r"^write_bytes: (\d+)", counts, re.MULTILINE)[1])
 
     def stored_bytes(self, name=None, *, with_spares=False):
-        """Returns the disk space of a member or the first log unit, with the preallocated part."""
-        total = 0
-        for file in self.directory(name or self.servers("logunit")[0]).rglob("*"):
-            if with_spares or file.suffix != ".spare":
-                with contextlib.suppress(FileNotFoundError):
-                    total += file.stat().st_blocks * 512
-        return total
+        """Returns the disk space of a member or the first log unit."""
+        return stored_bytes(self.directory(name or self.servers("logunit")[0]), with_spares)
 
 
 class FrontEnd:

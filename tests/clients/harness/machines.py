@@ -25,10 +25,20 @@ class MachineCluster(RunnerHandle):
     `commands` lists all that an operator would have typed so far. Commands that only observe are not among them.
     """
 
-    def __init__(self, program, home, writes=None):
-        self.program, self.home, self.writes = program, home, writes
+    def __init__(self, program, home, writes=None, flags=("--plaintext",)):
+        self.program, self.home, self.writes, self.flags = program, home, writes, flags
         self.members, self.started, self.commands = [], set(), []
         home.mkdir(exist_ok=True)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        """Ends the machines before their disks."""
+        for machine in self.members:
+            machine.cut_power()
+        self.runner.kill()
+        self.runner.wait()
 
     def form(self, machines):
         first, *others = machines
@@ -75,7 +85,7 @@ class MachineCluster(RunnerHandle):
         return self.ask(request, machine.number, timeout=seconds)
 
     def launch(self, machine, *flags):
-        flags += "--name", self.name(machine), "--plaintext"
+        flags += "--name", self.name(machine), *self.flags
         flags += "--etcd", address(machine, "etcd"), "--kafka", address(machine, "kafka")
         self.commands.append([self.program, "start", *flags])
         self.ask("launch", machine.number, "--program", self.program, "--", *flags)
