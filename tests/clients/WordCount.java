@@ -1,5 +1,5 @@
-// The application of kafka_streams.py: WordCount.java SERVERS STATE_FOLDER GROUP_PROTOCOL. Counts
-// the values of the topic `words` exactly once, and writes every new count to `counts`.
+// The application of kafka_streams.py: WordCount.java SERVERS STATE_FOLDER GROUP_PROTOCOL [NAME=VALUE...]
+// Counts the values of the topic `words` exactly once, and writes every new count to `counts`.
 
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -24,6 +24,10 @@ public class WordCount {
         settings.put("commit.interval.ms", 1000);
         // The group waits this long for a killed member.
         if (arguments[2].equals("classic")) settings.put("session.timeout.ms", 10_000);
+        for (int at = 3; at < arguments.length; at++) {
+            var setting = arguments[at].split("=", 2);
+            settings.put(setting[0], setting[1]);
+        }
 
         var builder = new StreamsBuilder();
         builder.<String, String>stream("words")

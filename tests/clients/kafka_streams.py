@@ -29,6 +29,15 @@ def note_count(counted, record):
     counted[word] = count
 
 
+def start_word_count(jars, kafka, home, protocol, *settings):
+    # With SASL, the client looks up the name of each address, and no name server answers in a namespace.
+    java = ["java", "-XX:TieredStopAtLevel=1", "-Djdk.net.hosts.file=/etc/hosts"]
+    java += ["-cp", f"{jars}/*", Path(__file__).parent / "WordCount.java"]
+    arguments = [kafka.settings["bootstrap.servers"], home / "application", protocol, *settings]
+    with open(home / "application.log", "a") as log:
+        return spawn(java + arguments, stdout=log, stderr=log)
+
+
 class WordCount:
     def __init__(self, cluster, kafka):
         self.cluster, self.kafka = cluster, kafka
@@ -45,10 +54,7 @@ class WordCount:
         assert "The cluster does not support the STREAMS group protocol" in log, log[-3000:]
 
     def start(self, protocol="classic"):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{sys.argv[2]}/*", Path(__file__).parent / "WordCount.java"]
-        arguments = [self.kafka.settings["bootstrap.servers"], self.cluster.home / "application", protocol]
-        with open(self.cluster.home / "application.log", "a") as log:
-            self.application = spawn(java + arguments, stdout=log, stderr=log)
+        self.application = start_word_count(sys.argv[2], self.kafka, self.cluster.home, protocol)
 
     def kill(self):
         self.application.kill()
@@ -74,7 +80,7 @@ class WordCount:
         time.sleep(random.random())
 
 
-with Cluster(sys.argv[1], kafka=2) as cluster:
+def count_through_outages(cluster):
     kafka = Kafka(*cluster.front_ends)
     for topic in "words", "counts":
         kafka.create(topic, PARTITIONS)
@@ -95,3 +101,8 @@ with Cluster(sys.argv[1], kafka=2) as cluster:
         note_count(stored, record)
     assert stored == job.counted == job.sent, f"counted too often: {stored - job.sent}"
     print(f"sound: {stored.total()} words")
+
+
+if __name__ == "__main__":
+    with Cluster(sys.argv[1], kafka=2) as cluster:
+        count_through_outages(cluster)

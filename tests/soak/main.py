@@ -1,7 +1,7 @@
 """Runs etcd, Kafka and native load on small disks, with kills and power cuts.
 
-Fails if a client sees a wrong answer, a disk fills up, disk space or memory grows, the cluster does not recover by
-itself, or the disks were written over less often than demanded.
+Fails if a client sees a wrong answer, a disk fills up, disk space, memory or descriptors grow, the cluster does not
+recover by itself, or the disks were written over less often than demanded.
 """
 
 import argparse
@@ -18,15 +18,13 @@ from harness.disk import require_disks
 from harness.etcd import Etcd
 from harness.kafka import Kafka
 from kafka_load import KafkaLoad
-from levels import Levels
+from levels import Levels, measure_process
 from native_load import NativeLoad
 from workers import Workers
 
 SHARES = {EtcdLoad: 0.1, KafkaLoad: 0.6, NativeLoad: 0.3}
 # Clients aim this much higher than demanded, since they write nothing during an outage.
 RATE_MARGIN = 1.2
-# In a shorter run, the middle third begins before retention and collection have reached their balance.
-LEVEL_SECONDS_MIN = 900
 
 
 def parse_arguments():
@@ -42,6 +40,13 @@ def parse_arguments():
     return parser.parse_args()
 
 
+def measure_processes(cluster):
+    protocols = {it.name: it.protocol for it in cluster.front_ends}
+    for name, pid, role, _ in cluster.processes().values():
+        kind = protocols[name] if role == "front-end" else role
+        yield from measure_process(kind, pid, cluster.directory(name) if name in cluster.disks else None)
+
+
 def soak(cluster, arguments):
     capacity = arguments.chains * arguments.disk * MIB
     rate = RATE_MARGIN * arguments.overwrites * capacity / 3600
@@ -53,10 +58,7 @@ def soak(cluster, arguments):
         NativeLoad: cluster,
     }
     loads = [load(targets[load], workers, share * rate) for load, share in SHARES.items()]
-    faults, levels = Faults(cluster, workers, arguments.seed), Levels(cluster, workers)
-    levels.sample()
-    workers.repeat(3, levels.sample)
-    workers.repeat(60, levels.show)
+    faults, levels = Faults(cluster, workers, arguments.seed), Levels(lambda: measure_processes(cluster), workers)
     for load in loads:
         load.start()
 
@@ -77,18 +79,11 @@ def soak(cluster, arguments):
     cluster.verify()
     cluster.check_alive()
 
-    overwrites = workers.counts.pop("bytes") / capacity
-    for event, count in sorted(workers.counts.items()):
-        print(f"{count:10,}  {event}")
+    workers.show_counts(loads)
+    overwrites = workers.counts["bytes"] / capacity
     workers.say(f"the histories are sound; acknowledged records were {overwrites:.1f} times the size of the disks")
     assert overwrites >= arguments.overwrites * arguments.seconds / 3600, "too little was written"
-    missing = [event for load in loads for event in load.EVENTS if not workers.counts[event]]
-    assert not missing, f"the run had none of these: {missing}"
-    if arguments.seconds < LEVEL_SECONDS_MIN:
-        workers.say(f"disk space and memory were not judged: that takes {LEVEL_SECONDS_MIN} s")
-    else:
-        assert not grown, f"not level: {grown}"
-        workers.say("disk space and memory stayed level")
+    levels.judge(grown, arguments.seconds)
 
 
 def main():

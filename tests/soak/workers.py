@@ -15,9 +15,13 @@ BACKLOG_SECONDS_MAX = 30
 
 class Workers:
     def __init__(self):
-        self.since = time.monotonic()
+        self.begin()
         self.stopping, self.failures, self.threads = threading.Event(), queue.SimpleQueue(), []
         self.counts, self.lock = collections.Counter(), threading.Lock()
+        self.seconds_with_writes = collections.defaultdict(set)
+
+    def begin(self):
+        self.since = time.monotonic()
 
     def elapsed(self):
         return time.monotonic() - self.since
@@ -28,6 +32,26 @@ class Workers:
     def count(self, event, amount=1):
         with self.lock:
             self.counts[event] += amount
+
+    def count_write(self, event):
+        self.count(event)
+        with self.lock:
+            self.seconds_with_writes[event].add(int(self.elapsed()))
+
+    def show_availability(self, seconds):
+        print("\n| | seconds with a write | longest gap |\n|---|---|---|")
+        with self.lock:
+            for event, found in sorted(self.seconds_with_writes.items()):
+                good = sorted(it for it in found if it < seconds)
+                gap = max(later - earlier - 1 for earlier, later in zip([-1, *good], [*good, seconds]))
+                print(f"| {event} | {len(good) / seconds:.1%} | {gap} s |")
+
+    def show_counts(self, loads):
+        """Fails if one of the `EVENTS` of a load has never occurred."""
+        for event, count in sorted(self.counts.items()):
+            print(f"{count:14,}  {event}")
+        missing = [event for load in loads for event in load.EVENTS if not self.counts[event]]
+        assert not missing, f"the run had none of these: {missing}"
 
     def repeat(self, seconds, step, *, catch_up=False):
         """Calls `step` at this interval in a new thread. With `catch_up`, missed calls follow at twice the rate."""

@@ -16,8 +16,14 @@ def prefix_range(prefix):
 
 
 class Etcd:
-    def __init__(self, front_end, timeout=120):
-        channel = grpc.insecure_channel(front_end.address, list(OPTIONS.items()))
+    def __init__(self, front_end, timeout=120, tls_files=None):
+        """`tls_files` are the paths of the authority, a certificate and its key."""
+        if tls_files:
+            authority, certificate, key = (it.read_bytes() for it in tls_files)
+            credentials = grpc.ssl_channel_credentials(authority, key, certificate)
+            channel = grpc.secure_channel(front_end.address, credentials, list(OPTIONS.items()))
+        else:
+            channel = grpc.insecure_channel(front_end.address, list(OPTIONS.items()))
         self.kv, self.leases, self.watches = rpc.KVStub(channel), rpc.LeaseStub(channel), rpc.WatchStub(channel)
         self.timeout, self.channel = timeout, channel
 

@@ -13,6 +13,11 @@ SHORT_TIMEOUTS = {"socket.timeout.ms": 10_000, "socket.connection.setup.timeout.
 TIMEOUT_SECONDS = 240
 
 
+def login_settings(authority, user, password):
+    tls = {"security.protocol": "sasl_ssl", "ssl.ca.location": str(authority)}
+    return tls | {"sasl.mechanism": "SCRAM-SHA-256", "sasl.username": user, "sasl.password": password}
+
+
 class Kafka:
     def __init__(self, *front_ends, settings=None):
         servers = ",".join(front_end.address for front_end in front_ends)
@@ -100,10 +105,10 @@ class NumberedTopic:
     def sent_bytes(self):
         return self.sent * self.record_bytes
 
-    def produce(self, producer, records):
+    def produce(self, producer, records, on_delivery=check_delivery):
         for number in range(self.sent, self.sent + records):
             value = payload(self.name, number, self.record_bytes)
-            send(producer, self.name, value, partition=number % self.partitions, on_delivery=check_delivery)
+            send(producer, self.name, value, partition=number % self.partitions, on_delivery=on_delivery)
         self.sent += records
 
     def grow_to(self, producer, size):

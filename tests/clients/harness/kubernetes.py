@@ -30,26 +30,26 @@ ROUND_SECONDS = 0.5
 RESTART_SECONDS = 10
 
 
-class ControlPlane:
-    """Runs on `machine`, where its callers must be, too. Its etcd is a Milonga of one machine."""
+class ApiServer:
+    """Runs on `machine`, where its callers must be, too."""
 
-    def __init__(self, machine, programs, milonga, home):
+    def __init__(self, machine, programs, home):
         self.machine, self.programs, self.home = machine, programs, home
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(home), "KUBECONFIG": str(home / "config")}
         self.tls = ssl._create_unverified_context()
-        key = home / "accounts.key"
-        subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
+        self.key = home / "accounts.key"
+        subprocess.run(["openssl", "genrsa", "-out", self.key, "2048"], check=True, capture_output=True)
         (home / "tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
         self.kubectl("config", "set-cluster", "test", "--server", SERVER, "--insecure-skip-tls-verify")
         self.kubectl("config", "set-credentials", "admin", "--token", TOKEN)
         self.kubectl("config", "set-context", "test", "--cluster", "test", "--user", "admin")
         self.kubectl("config", "use-context", "test")
 
-        self.start(milonga, "start", f"--dir={home}/store", "--listen=127.0.0.1:7000", f"--etcd={STORE}")
-        wait_until(lambda: "ready" in (home / f"{milonga.name}.log").read_text().split("\n"), 60, "the store")
+    def serve(self, *etcd_flags):
+        home, key = self.home, self.key
         self.start(
-            programs / "kube-apiserver",
-            f"--etcd-servers=http://{STORE}",
+            self.programs / "kube-apiserver",
+            *etcd_flags,
             "--bind-address=127.0.0.1",
             "--endpoint-reconciler-type=none",
             f"--cert-dir={home}/server",
@@ -61,9 +61,6 @@ class ControlPlane:
             "--disable-admission-plugins=TaintNodesByCondition",
         )
         wait_until(self.is_ready, 120, "the API server")
-        flags = [f"--kubeconfig={home}/config", "--leader-elect=false", "--secure-port=0"]
-        self.start(programs / "kube-controller-manager", *flags, f"--controllers={CONTROLLERS}")
-        self.start(programs / "kube-scheduler", *flags)
 
     def start(self, program, *arguments):
         with open(self.home / f"{program.name}.log", "w") as log:
@@ -74,16 +71,33 @@ class ControlPlane:
             return self.call("GET", "/readyz", parse=bytes) == b"ok"
 
     def call(self, method, path, body=None, parse=json.loads):
+        return parse(self.open(method, path, body).read())
+
+    def open(self, method, path, body=None):
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": kind}
         request = urllib.request.Request(SERVER + path, body and json.dumps(body).encode(), headers, method=method)
         opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=self.tls)
         )
-        return parse(opener.open(request, timeout=60).read())
+        return opener.open(request, timeout=60)
 
     def kubectl(self, *arguments, stdin=None):
         return self.machine.run([self.programs / "kubectl", *arguments], env=self.environment, input=stdin)
+
+
+class ControlPlane(ApiServer):
+    """Adds controllers and the scheduler. Its etcd is a Milonga of one machine."""
+
+    def __init__(self, machine, programs, milonga, home):
+        super().__init__(machine, programs, home)
+        self.start(milonga, "start", f"--dir={home}/store", "--listen=127.0.0.1:7000", f"--etcd={STORE}")
+        wait_until(lambda: "ready" in (home / f"{milonga.name}.log").read_text().split("\n"), 60, "the store")
+        self.serve(f"--etcd-servers=http://{STORE}")
+
+        flags = [f"--kubeconfig={home}/config", "--leader-elect=false", "--secure-port=0"]
+        self.start(programs / "kube-controller-manager", *flags, f"--controllers={CONTROLLERS}")
+        self.start(programs / "kube-scheduler", *flags)
 
     def helm(self, *arguments):
         return self.machine.run([self.programs / "helm", *arguments], env=self.environment)
