@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 import generator
+import plot
 import systems
 
 WORKLOADS = {"etcd": "put-retried", "kafka": "produce-paced"}
@@ -74,12 +75,12 @@ class Trial:
 
 
 FAULTS = {
-    "none": Trial.none,
-    "slow-disk": Trial.slow_disk,
-    "stutter": Trial.stutter,
-    "silent": Trial.silent,
-    "killed": Trial.killed,
-    "two-return": Trial.two_return,
+    "none": (Trial.none, "no fault"),
+    "slow-disk": (Trial.slow_disk, "its syncs take 50 ms longer"),
+    "stutter": (Trial.stutter, "it stalls for 100 ms in 300"),
+    "silent": (Trial.silent, "it falls silent"),
+    "killed": (Trial.killed, "it is killed"),
+    "two-return": (Trial.two_return, "all are killed, and two return"),
 }
 
 
@@ -90,7 +91,7 @@ def measure(options, name, fault, victim):
         time.sleep(4)  # An open port does not mean that the nodes have found each other.
 
         with generator.load(options.load, WORKLOADS[options.peer], address, options.seconds) as result:
-            FAULTS[fault](trial)
+            FAULTS[fault][0](trial)
         return result
 
 
@@ -103,6 +104,7 @@ def parse_options():
     add("--nodes", nargs="+", type=int, choices=systems.NODES, default=systems.NODES, help="those that fail")
     add("--seconds", type=int, default=6, help="for each run, from the beginning of the fault (default: 6)")
     add("--writes", choices=["parallel", "chain"], default="parallel")
+    add("--plot", type=Path, metavar="FILE", help="also draws the results as SVG")
     add("--cache", type=lambda it: Path(it).resolve(), default=systems.CACHE, help="as for compare.sh")
     return parser.parse_args()
 
@@ -113,11 +115,16 @@ def main():
     options.load = generator.build(options.cache)
 
     print("| fault | system | p50, ms | p99, ms | longest, ms |\n|---|---|--:|--:|--:|")
+    results = {}
     for fault in options.faults:
-        for name in options.peer, "milonga":
+        rows = results[FAULTS[fault][1]] = {}
+        for name in "milonga", options.peer:
             runs = [measure(options, name, fault, victim) for victim in options.nodes]
-            p50, p99, longest = (max(run[key] for run in runs) for key in ("p50", "p99", "max"))
-            print(f"| `{fault}` | {name} | {p50:,.1f} | {p99:,.0f} | {longest:,.0f} |", flush=True)
+            row = rows[name] = {key: max(run[key] for run in runs) for key in ("p50", "p99", "max")}
+            print(f"| `{fault}` | {name} | {row['p50']:,.1f} | {row['p99']:,.0f} | {row['max']:,.0f} |", flush=True)
+
+    if options.plot:
+        options.plot.write_text(plot.draw_faults("One writer, while one of three machines fails", results))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Draws latency against load as SVG: one panel for p50 and one for p99, with logarithmic axes."""
+"""Draws latencies as SVG, against load or for each fault. A picture has two panels, with logarithmic axes."""
 
 import math
 
@@ -11,7 +11,7 @@ STYLES = {
     "etcd": ("etcd", "#0072b2", "none"),
     "postgres": ("PostgreSQL, inserts", "#009e73", "7 4"),
 }
-TOP, BOTTOM, PANEL_WIDTH = 90, 350, 350
+TOP, BOTTOM, PANEL_WIDTH, FAULT_PANEL_WIDTH = 90, 350, 350, 265
 
 
 class Axis:
@@ -53,20 +53,47 @@ def panel(curves, key, left):
         yield from (f'<circle cx="{cx}" cy="{cy}" r="3.5" fill="{colour}"/>' for cx, cy in points)
 
 
+def fault_panel(faults, key, title, left):
+    values = [row[key] for rows in faults.values() for row in rows.values()]
+    x, step = Axis(values, left, left + FAULT_PANEL_WIDTH), (BOTTOM - TOP) / len(faults)
+    yield text(left, TOP - 12, title, style='font-weight="bold"')
+    for tick in [it for it in x.ticks if len(x.ticks) < 8 or math.log10(it).is_integer()]:
+        yield line([(x.place(tick), TOP), (x.place(tick), BOTTOM)])
+        yield text(x.place(tick), BOTTOM + 20, f"{tick:,g}", "middle")
+
+    for number, rows in enumerate(faults.values()):
+        for index, (name, row) in enumerate(rows.items()):
+            y, end = round(TOP + step * (number + 0.5) + 14 * index - 7), x.place(row[key])
+            yield line([(left, y), (end, y)], STYLES[name][1], width=11)
+            yield text(end + 5, y + 4, f"{row[key]:,.{int(row[key] < 10)}f}")
+
+
 def draw(title, curves):
     """`curves` has a row for each system and number of clients."""
     counts = ", ".join(map(str, next(iter(curves.values()))))
+    remark = f"Points: {counts} clients, each with one operation in flight. Lower and further right is better."
+    return picture(title, remark, [*panel(curves, "p50", 60), *panel(curves, "p99", 490)], curves)
+
+
+def draw_faults(title, faults):
+    """`faults` has a row for each description of a fault and each system."""
+    step = (BOTTOM - TOP) / len(faults)
+    parts = [text(220, round(TOP + step * (number + 0.5) + 4), it, "end") for number, it in enumerate(faults)]
+    parts += fault_panel(faults, "p50", "median latency in ms", 230)
+    parts += fault_panel(faults, "max", "longest wait in ms", 550)
+    remark = "Each fault hits each machine in turn, and the worst of these runs counts. Shorter is better."
+    return picture(title, remark, parts, next(iter(faults.values())))
+
+
+def picture(title, remark, panels, systems):
     parts = [
         '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 870 440" font-family="sans-serif" font-size="13" fill="#222">',
         f'<title>{title}</title><rect width="870" height="440" fill="white"/>',
         text(60, 28, title, style='font-size="17" font-weight="bold"'),
-        text(
-            60, 49, f"Points: {counts} clients, each with one operation in flight. Lower and further right is better."
-        ),
-        *panel(curves, "p50", 60),
-        *panel(curves, "p99", 490),
+        text(60, 49, remark),
+        *panels,
     ]
-    for index, (label, colour, dashes) in enumerate(STYLES[name] for name in STYLES if name in curves):
+    for index, (label, colour, dashes) in enumerate(STYLES[name] for name in STYLES if name in systems):
         left = 60 + 200 * index
         parts += [line([(left, 416), (left + 29, 416)], colour, dashes, 2), text(left + 36, 420, label)]
     return "\n".join([*parts, "</svg>\n"])
