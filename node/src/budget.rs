@@ -26,8 +26,8 @@ pub struct ProcessLimits {
 pub struct FrontendBudget {
     /// Connections of clients, including those in a TLS handshake.
     pub descriptors: usize,
-    /// Large messages in flight: the requests of etcd and HTTP, the responses of Kafka and of the
-    /// console.
+    /// Large messages in flight: the requests of etcd, HTTP and Kafka, the responses of Kafka and
+    /// of the console.
     pub message_bytes: usize,
 }
 

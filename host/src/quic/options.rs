@@ -38,11 +38,11 @@ pub struct TransportOptions {
     /// Same for a connection with pending calls, or eight round trips if they take longer (QUIC-4).
     /// Detects a dead server long before the calls' deadlines.
     pub pending_silence_max: Duration,
-    /// Connections beyond which a server refuses readers and writers. A few more are reserved for
-    /// others.
+    /// Connections beyond which a server refuses clients below the control role. A few more are
+    /// reserved for others.
     pub connections_max: usize,
-    /// Maximum connections per client name that a server accepts. Applies to readers and writers;
-    /// control clients, admins and servers have no limit.
+    /// Maximum connections per client name that a server accepts. Control clients, admins and
+    /// servers have no limit.
     pub connections_per_client_max: usize,
     /// Maximum bytes of requests in progress and unwritten replies per connection, on the server
     /// (FLOW-2).
