@@ -74,6 +74,8 @@ pub enum EpochEnd {
     Due,
     /// The transaction has ended in that way. The entry has the producer's next name.
     Repeated,
+    /// The request is a commit that comes after an abort, as after a timeout.
+    TooLate,
 }
 
 /// A transaction that is decided, and whose markers may be missing.
@@ -134,14 +136,15 @@ impl ProducerTransaction {
     ///
     /// # Errors
     /// [`KafkaError::InvalidProducerEpoch`] or [`KafkaError::UnknownProducer`] for another
-    /// producer; [`KafkaError::InvalidTransactionState`] if the transaction has ended otherwise, or
-    /// there is none to commit.
+    /// producer; [`KafkaError::InvalidTransactionState`] for the abort of a committed transaction,
+    /// or if there is none to commit.
     pub fn check_epoch_end(
         &self,
         producer: ProducerName,
         committed: bool,
     ) -> Result<EpochEnd, KafkaError> {
         let (end, is_valid) = match self.committed {
+            Some(false) if committed && self.before == Some(producer) => (EpochEnd::TooLate, true),
             Some(outcome) if self.before == Some(producer) => {
                 (EpochEnd::Repeated, outcome == committed)
             }

@@ -146,6 +146,13 @@ KNOWN = [
         lambda it: values(0, codes.INVALID_TXN_STATE)(it) and it.version < 5 and not it.request["Committed"],
     ),
     Known(
+        "commit after an abort",
+        "EndTxn/ErrorCode",
+        lambda it: (
+            values(codes.PRODUCER_FENCED, codes.INVALID_TXN_STATE)(it) and it.version >= 5 and it.request["Committed"]
+        ),
+    ),
+    Known(
         "topic of the offsets", "DescribeTransactions/.*/Topics", lambda it: it.path.endswith("[__consumer_offsets]")
     ),
     Known(

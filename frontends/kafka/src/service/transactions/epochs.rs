@@ -159,6 +159,11 @@ impl Transactions {
                     self.finish(id, found.ending).await?;
                     return Ok(found.producer);
                 }
+                EpochEnd::TooLate if self.is_refused(id) => {
+                    return Err(KafkaError::TransactionAbortable);
+                }
+                // Kafka Streams recovers from being fenced, but ends at an invalid state.
+                EpochEnd::TooLate => return Err(KafkaError::InvalidProducerEpoch),
                 EpochEnd::Due => {
                     let next = producer.next(self.fresh_producer_id());
                     let end = TransactionUpdate::End {

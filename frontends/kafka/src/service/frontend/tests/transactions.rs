@@ -186,7 +186,7 @@ async fn a_producer_goes_on_after_a_timeout_unless_another_has_replaced_it() {
     leader.namespace().clock().sleep(SECOND * 15).await;
 
     assert_eq!(stable_offset(&leader).await, 2);
-    assert_eq!(end(&coordinator, 5, first, true).await, Err(48));
+    assert_eq!(end(&coordinator, 5, first, true).await, Err(90));
     assert_eq!(end(&coordinator, 4, first, true).await, Err(90));
     assert_eq!(end(&coordinator, 5, first, false).await, Ok(first.next(0)));
     assert_eq!(renew(&coordinator, 4, first).await, (0, 1));
