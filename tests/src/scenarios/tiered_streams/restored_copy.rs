@@ -106,6 +106,11 @@ impl Clients {
         let pending = PendingRestore::open(&client, RestoreTarget::End, options, &|_, _| ()).await;
         let pending = pending.map_err(|why| format!("I31: {why}"))?;
 
+        // A new unit whose first sync has lied counts as one that has lost records.
+        let profile = &Profile {
+            lying: false,
+            ..profile.clone()
+        };
         let (world, shape) = (&self.world, Shape::draw(&self.random));
         let (cluster, genesis) = Cluster::blank_as(MIRROR, world, profile, &shape).await?;
         let mut state = (pending, genesis);
