@@ -314,7 +314,7 @@ pub struct Layout {
     pub trust: Arc<TrustRecord>,
     /// The backup that the cluster keeps by itself. None below [`FeatureLevel::ARCHIVE`].
     pub archive: Option<ArchiveSettings>,
-    /// What a restore has left to later terms. Empty below [`FeatureLevel::ARCHIVE`].
+    /// The state that a restore has left to later terms. Empty below [`FeatureLevel::ARCHIVE`].
     pub restore: crate::RestoreState,
 }
 

@@ -67,9 +67,9 @@ pub(super) struct StreamSurvey {
     pub(super) holds: StreamHolds,
     /// Objects by the stream of their updates.
     pub(super) objects: BTreeMap<StreamId, SurveyedObject>,
-    /// What the units have. It lists each stream of `offloaded`, too.
+    /// The usage on the units. It lists each stream of `offloaded`, too.
     pub(super) usage: BTreeMap<StreamId, StreamUsage>,
-    /// What only the archive has. It was read after `usage`, so no record is missing in both.
+    /// The records that only the archive has. They were read after `usage`, so none is in neither.
     pub(super) offloaded: BTreeMap<StreamId, OffloadedRecords>,
 }
 
