@@ -1,8 +1,10 @@
 //! Clock, randomness and tasks of the node, in the types that quinn takes.
 
-use std::io;
+use std::io::{self, IoSliceMut};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ring::hmac;
@@ -71,10 +73,53 @@ impl quinn::Runtime for NodeRuntime {
         &self,
         socket: std::net::UdpSocket,
     ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        quinn::TokioRuntime.wrap_udp_socket(socket)
+        let socket = quinn::TokioRuntime.wrap_udp_socket(socket)?;
+        Ok(Arc::new(SystemSocket(socket)))
     }
 
     fn now(&self) -> std::time::Instant {
         quinn::TokioRuntime.now()
+    }
+}
+
+/// A UDP socket of the system, for which quinn allocates 2 MiB of receive buffers, not 128 MiB.
+///
+/// quinn 0.11 has 32 buffers, each for 64 of the largest datagrams, since Linux joins up to 64 in
+/// one read (GRO). But joined datagrams have 64 KiB in all, so room for one of ours is enough.
+#[derive(Debug)]
+struct SystemSocket(Arc<dyn quinn::AsyncUdpSocket>);
+
+impl quinn::AsyncUdpSocket for SystemSocket {
+    fn max_receive_segments(&self) -> usize {
+        1
+    }
+
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn quinn::UdpPoller>> {
+        Arc::clone(&self.0).create_io_poller()
+    }
+
+    fn try_send(&self, transmit: &quinn::udp::Transmit<'_>) -> io::Result<()> {
+        self.0.try_send(transmit)
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [quinn::udp::RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        self.0.poll_recv(context, buffers, meta)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.0.max_transmit_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.0.may_fragment()
     }
 }

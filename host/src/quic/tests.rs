@@ -1350,3 +1350,21 @@ fn the_whole_stack_runs_over_a_simulated_socket_and_repeats() {
     assert!(first.len() > 20, "{} datagrams", first.len());
     assert_eq!(first, simulated(&cluster));
 }
+
+/// An allocator that reuses memory must clear it, so buffers count even if nothing fills them.
+#[test]
+fn the_sockets_of_a_server_take_a_few_mebibytes() {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+
+    let allocated = allocation_counter::measure(|| {
+        runtime.block_on(async {
+            let server = Cluster::new(1).node(Role::Server, "s");
+            drop(server.serve(Arc::new(Echo)).await);
+        });
+    });
+
+    assert!(allocated.bytes_max < 8 << 20, "{allocated:?}");
+}

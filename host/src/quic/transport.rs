@@ -63,7 +63,7 @@ impl Transport {
             .or_else(|_| bind_udp((Ipv4Addr::UNSPECIFIED, 0).into()))
             .map_err(BindError::Network)?;
         enlarge_buffers(&socket);
-        let socket = quinn::TokioRuntime
+        let socket = NodeRuntime(tasks.downgrade())
             .wrap_udp_socket(socket)
             .map_err(BindError::Network)?;
         Self::over(
