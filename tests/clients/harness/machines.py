@@ -1,6 +1,7 @@
 """An operator's steps on the machines of `network.py`, each of which has both front ends."""
 
 import json
+import threading
 from types import SimpleNamespace
 
 from . import wait_until
@@ -28,6 +29,7 @@ class MachineCluster(RunnerHandle):
     def __init__(self, program, home, writes=None, flags=("--plaintext",)):
         self.program, self.home, self.writes, self.flags = program, home, writes, flags
         self.members, self.started, self.commands = [], set(), []
+        self.power_cut_lock = threading.Lock()
         home.mkdir(exist_ok=True)
 
     def __enter__(self):
@@ -76,8 +78,14 @@ class MachineCluster(RunnerHandle):
         self.end("terminate", machine)
 
     def cut_power(self, machine):
-        machine.cut_power()
-        self.end("wait", machine)
+        with self.power_cut_lock:
+            machine.cut_power()
+            self.end("wait", machine)
+
+    def processes(self):
+        """Until the runner is told of a power cut, it would report that the machine has ended by itself."""
+        with self.power_cut_lock:
+            return super().processes()
 
     def end(self, request, machine, seconds=120):
         """Returns the runner's answer to `kill`, `terminate` or `wait`."""
