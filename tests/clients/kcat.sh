@@ -57,6 +57,22 @@ seq 111 120 | kcat -P -t kcat
 wait_for.sh 30 "the third member" grep -q 120 member_3
 seq 111 120 | cmp - member_3
 
+echo "new readers during an outage" # Whichever of the two has the higher id, it is down once.
+"$MILONGA" --cluster "$WORK/cluster/milonga.toml" topic create kcat-wide --partitions 12
+seq 100 | sed 's/.*/&:&/' | kcat -P -t kcat-wide -K:
+reads_all() { # A reader may be lucky, and get its metadata from another front end.
+    for _ in $(seq 15); do
+        [ "$(timeout 10 kcat -b "$1" -C -t kcat-wide -e -q | sort -n)" = "$(seq 100)" ] || return
+    done
+}
+export -f reads_all
+for down in 3 4; do
+    other=KAFKA_$((5 - down))
+    front_end.sh kill "$down"
+    wait_for.sh 40 "all records through ${!other}" bash -c "reads_all ${!other}"
+    front_end.sh start "$down"
+done
+
 echo losses
 numbers() { for number in $(seq 3000); do echo "$number" && sleep 0.003; done; }
 echo 0 | kcat -P -t kcat-losses # A reader ends if the topic does not exist.

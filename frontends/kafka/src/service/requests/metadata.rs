@@ -159,19 +159,23 @@ async fn create_on_use(context: RequestContext<'_>, name: String) -> TopicLookup
 
 fn list_brokers(
     context: RequestContext<'_>,
-    mut brokers: BTreeMap<i32, ListedBroker>,
+    brokers: BTreeMap<i32, ListedBroker>,
 ) -> Vec<MetadataBroker> {
+    // A new address makes librdkafka close its connection to a machine without power, and send the
+    // requests in flight again. It may hang if the id disappears instead.
     let membership = &context.services.membership;
-    if context.is_librdkafka {
-        // A new address makes librdkafka close its connection to a machine without power, and send
-        // the requests in flight again. It may hang if the id disappears instead.
-        let running = brokers.get(&controller_of(membership, &brokers)).cloned();
-        if let Some(running) = running {
-            for id in membership.stopped_brokers() {
-                brokers.entry(id).or_insert_with(|| running.clone());
-            }
-        }
+    let mut listed = vec![];
+    if context.is_librdkafka
+        && let Some(running) = brokers.get(&controller_of(membership, &brokers))
+    {
+        let mut stopped = membership.stopped_brokers();
+        stopped.retain(|id| !brokers.contains_key(id));
+        listed.extend(stopped.into_iter().map(|id| (id, running.clone())));
     }
+
+    // These come last: before 2.10, librdkafka gives an address the last id that it reads with it,
+    // and then finds no leader for the partitions of any other.
+    listed.extend(brokers);
 
     let describe = |(node_id, ListedBroker { address, rack })| MetadataBroker {
         node_id,
@@ -179,7 +183,7 @@ fn list_brokers(
         port: address.port.into(),
         rack,
     };
-    brokers.into_iter().map(describe).collect()
+    listed.into_iter().map(describe).collect()
 }
 
 /// Describes topics in the order of their names, up to a number of partitions (KIP-966).

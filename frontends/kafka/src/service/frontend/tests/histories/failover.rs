@@ -4,7 +4,7 @@ use super::super::client::{exchange_over, write_request};
 use super::super::*;
 use super::reading::read_topic;
 use super::world::{Route, World};
-use crate::protocol::messages::cluster::ApiVersionsRequest;
+use crate::protocol::messages::cluster::{ApiVersionsRequest, MetadataRequest};
 
 /// Its heartbeats time out after seven seconds at the earliest.
 const DROPPED_WITHIN: Duration = Duration::from_secs(4);
@@ -109,6 +109,30 @@ fn one_answer_gives_librdkafka_another_address_for_a_silent_machine() {
 
         assert_eq!(write().await, (own, vec![(silent, 1), (own, 1)]));
         assert_eq!(write().await, (-1, vec![]));
+    });
+}
+
+/// Regression: kcat 1.7.1 read nothing through a machine while one with a higher id was down.
+#[test]
+fn librdkafka_gets_the_ids_of_running_front_ends_after_those_of_stopped_ones() {
+    World::simulate(4, SECOND, async |world| {
+        let id_at = |port| world.front_end(port).unwrap().membership().broker_id();
+        let mut ports = [0, 1, 2];
+        ports.sort_by_key(|port| id_at(*port));
+        let [asked, other, killed] = ports.map(|port| (id_at(port), i32::from(port)));
+        world.idle(1_000).await;
+
+        world.machines.kill(ports[2].into(), false);
+        world.clock.sleep(DROPPED_WITHIN).await;
+        let mut connection = world.connect(ports[0]).unwrap();
+        let greeting = greeting_of("librdkafka");
+        exchange_over(&mut connection, 3, &greeting).await.unwrap();
+        let request = MetadataRequest::default();
+        let response = exchange_over(&mut connection, 4, &request).await.unwrap();
+
+        let brokers = response.brokers.iter().map(|it| (it.node_id, it.port));
+        let stand_in = (killed.0, asked.1);
+        assert_eq!(brokers.collect::<Vec<_>>(), [stand_in, asked, other]);
     });
 }
 
