@@ -98,7 +98,8 @@ async function acrossLosses() {
   const losses = spawn('kafka_losses.sh', { stdio: 'inherit' });
   let total = 0;
   for (; losses.exitCode === null; total += 2) {
-    await producer.send({ topic, messages: [0, 1].map(partition => ({ value: `${total + partition}`, partition })) });
+    // With several partitions in one call, KafkaJS 2.2.4 loses or repeats records when a leader changes, also with Kafka.
+    for (const partition of [0, 1]) await producer.send({ topic, messages: [{ value: `${total + partition}`, partition }] });
   }
   await waitUntil(() => reader.records.size === total, 'the last record');
   // Offsets are dense, so nothing came twice or out of order.
