@@ -595,7 +595,7 @@ pub(super) fn unemptied_unit(unit: &ServerEntry, holds: &str) -> ClusterIssue {
         unit.name.as_str(),
         format!("was removed, and {holds}"),
         format!(
-            "`milonga cluster reset-unit {address} --append` appends them again, `--force-lose-data` instead discards them; then the unit can come back"
+            "after a power cut these are usually writes that were never acknowledged, which `milonga cluster reset-unit {address} --force-lose-data` discards; if another unit has lost data or runs on an older copy, `--append` instead appends them again; then the unit can come back"
         ),
     )
 }

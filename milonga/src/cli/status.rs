@@ -94,9 +94,11 @@ fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
                 .unwrap_or_default();
             Err(Failure::unavailable(format!("no layout was read: {why}")))
         }
-        (Some(_), health) if waited && health != ClusterHealth::Ok => Err(Failure::unavailable(
-            format!("cluster health is {health}, expected ok; try a longer --deadline"),
-        )),
+        (Some(_), health) if waited && health != ClusterHealth::Ok => {
+            Err(Failure::unavailable(format!(
+                "cluster health is {health}, expected ok; each issue in the output names its fix, and if that is to wait, try a longer --deadline"
+            )))
+        }
         (Some(_), ClusterHealth::Unavailable) => Err(Failure::unavailable(
             "cluster health is unavailable; each issue in the output names its fix",
         )),
