@@ -5,6 +5,7 @@ python orders.py ship            counts the orders in /shipped/ARTICLE, in the g
 """
 
 import asyncio
+import contextlib
 import os
 import sys
 
@@ -96,4 +97,5 @@ async def read_number(etcd, key):
     return (int(found.value), found.mod_revision) if found else (0, 0)
 
 
-asyncio.run(main())
+with contextlib.suppress(KeyboardInterrupt):
+    asyncio.run(main())
