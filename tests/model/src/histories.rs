@@ -258,12 +258,12 @@ impl HistoryModel {
             return Some(());
         }
 
-        let votes = |machine: &UnitId| {
+        let accepts = |machine: &UnitId| {
             let own = &state.of(*machine).layouts;
             state.layouts.starts_with(own)
                 || own.len() <= term && !self.guards.hold(Guard::LayoutsAreChained)
         };
-        let voters: Bits = answering.iter().filter(votes).collect();
+        let voters: Bits = answering.iter().filter(accepts).collect();
         require(term < self.scope.terms && voters.len() >= NEEDED)?;
         require(
             voters

@@ -42,6 +42,7 @@ impl Writes {
 
 /// The bounds of one exploration.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each allows a kind of step")]
 pub struct Scope {
     /// Units in the chain of term 0.
     pub chain: u8,

@@ -143,10 +143,10 @@ impl Model for SnapshotModel {
                 }
             }
             SnapshotAction::TrimUpdates(index) => {
-                next.updates_from = last.updates_from.max(last.manifests[index].as_of)
+                next.updates_from = last.updates_from.max(last.manifests[index].as_of);
             }
             SnapshotAction::TrimParts(index) => {
-                next.parts_from = last.parts_from.max(last.manifests[index].lowest_part)
+                next.parts_from = last.parts_from.max(last.manifests[index].lowest_part);
             }
             SnapshotAction::TrimManifests(index) => drop(next.manifests.drain(..index)),
         }

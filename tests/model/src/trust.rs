@@ -261,10 +261,10 @@ impl TrustModel {
 
     fn receive_key(&self, state: &mut TrustState, own: usize) -> Option<()> {
         let (giver, checked) = state.machines[own].granted.take()?;
-        let given = state.machines[usize::from(giver)].held;
-        if given == checked || !self.guards.hold(Guard::GivenKeyWasChecked) {
+        let key = state.machines[usize::from(giver)].held;
+        if key == checked || !self.guards.hold(Guard::GivenKeyWasChecked) {
             let held = &mut state.machines[own].held;
-            *held = given.max(*held);
+            *held = key.max(*held);
         }
         Some(())
     }

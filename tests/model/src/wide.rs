@@ -95,14 +95,14 @@ impl Model for WideModel {
                 || !self.guards.hold(Guard::HoldsPrecedeCommit);
             match stage {
                 VoterStage::Waiting if is_at_hold => {
-                    actions.extend([ReadShare(client), Vote(client)])
+                    actions.extend([ReadShare(client), Vote(client)]);
                 }
                 // The writer of a snapshot of the home votes without a hold, too.
                 VoterStage::Waiting if client != WRITER || may_commit => actions.push(Vote(client)),
                 VoterStage::Voted => actions.push(ReadVotes(client)),
                 VoterStage::FoundHomeTrimmed if is_at_hold => actions.push(ReadShare(client)),
                 VoterStage::Decided(_) => {
-                    actions.extend((0..GROUPS).map(|group| Share(client, group)))
+                    actions.extend((0..GROUPS).map(|group| Share(client, group)));
                 }
                 VoterStage::Waiting | VoterStage::FoundHomeTrimmed => {}
             }
@@ -126,7 +126,7 @@ impl Model for WideModel {
                 next.clients[client] = VoterStage::Voted;
             }
             WideAction::ReadVotes(client) => {
-                next.clients[client] = self.read_votes(last, client)?
+                next.clients[client] = self.read_votes(last, client)?;
             }
             WideAction::ReadShare(group) => {
                 let outcome = match last.groups[group].outcome {

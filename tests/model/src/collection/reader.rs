@@ -106,7 +106,7 @@ impl CollectionModel {
             (SlotContent::Unwritten | SlotContent::Unknown, _)
                 if read.doubt.is_none() || self.guards.hold(Guard::LackingUnitExplainsNothing) => {}
             (SlotContent::Tombstone | SlotContent::Unwritten | SlotContent::Unknown, _) => {
-                read.doubt = Some(TombstoneDoubt::ConfirmedBy(unit))
+                read.doubt = Some(TombstoneDoubt::ConfirmedBy(unit));
             }
         }
         StreamRead::Running(read)
