@@ -86,6 +86,8 @@ impl RangeCache {
         let (cache, own_key) = (Arc::clone(self), key.clone());
         let pending = self.in_background(async move {
             let fetched = cache.fetch_uncached(&own_key.0, range).await;
+            let fetched = fetched.map(|found| found.map(in_own_buffer));
+
             let mut state = cache.state.lock();
             state.pending.remove(&own_key);
             if let Ok(Some(bytes)) = &fetched {
@@ -158,6 +160,12 @@ impl RangeCache {
     }
 }
 
+/// A short answer is a slice of its connection's buffer, all of which would stay in memory with it.
+/// Bytes that fill a buffer of their own are not copied.
+fn in_own_buffer(bytes: Bytes) -> Bytes {
+    Vec::from(bytes).into_boxed_slice().into()
+}
+
 fn silence(time: Duration) -> StoreError {
     let seconds = time.as_secs();
     StoreError::Unavailable(format!("the store has not answered for {seconds} s"))
@@ -208,5 +216,21 @@ mod tests {
 
         cache.fetch("chunks/a", 0..1).await.unwrap();
         assert!(cache.check_answers().is_ok());
+    }
+
+    /// The limit counts only the fetched bytes.
+    #[tokio::test(start_paused = true)]
+    async fn a_cached_range_does_not_keep_the_buffer_in_which_it_came() {
+        let store = SharedStore::new(MemoryStore::default());
+        let buffer = Bytes::from(vec![7; 1_000]);
+        store.create("chunks/a", buffer.clone()).await.unwrap();
+        let log = client(&Cluster::with_writes(1, 1, 1, 3, true));
+        let cache = RangeCache::new(&store, log.host());
+
+        let fetched = cache.fetch("chunks/a", 0..2).await.unwrap();
+        store.delete("chunks/a").await.unwrap();
+
+        assert_eq!(fetched.unwrap()[..], [7, 7]);
+        assert!(buffer.is_unique());
     }
 }
