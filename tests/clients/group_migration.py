@@ -8,6 +8,7 @@ group_migration.py MILONGA JAR_FOLDER
 """
 
 import collections
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -87,8 +88,16 @@ class Group:
             return spawn(command, stdout=events, stderr=log)
 
     def stop(self, slot):
-        self.members[slot].terminate()
-        self.members[slot].wait(90)
+        member = self.members[slot]
+        member.terminate()
+        assert member.wait(90) in (0, 128 + signal.SIGTERM), f"a consumer of {self.name} has failed"
+
+        # librdkafka 2.16 has once closed without a revocation, and left its partitions to the timeout of its session.
+        self.audit.catch_up()
+        with open(self.audit.path, "a") as events:
+            for partition, holder in self.audit.holders.items():
+                if holder == member.pid:
+                    print(holder, "ended", partition, file=events, flush=True)
 
     def restart(self, slot, protocol):
         self.stop(slot)
