@@ -595,7 +595,7 @@ pub(super) fn unemptied_unit(unit: &ServerEntry, holds: &str) -> ClusterIssue {
         unit.name.as_str(),
         format!("was removed, and {holds}"),
         format!(
-            "after a power cut these are usually writes that were never acknowledged, which `milonga cluster reset-unit {address} --force-lose-data` discards; if another unit has lost data or runs on an older copy, `--append` instead appends them again; then the unit can come back"
+            "if a power cut is all that has happened, these are usually writes that were never acknowledged, which `milonga cluster reset-unit {address} --force-lose-data` discards; after a loss of data, a restored disk or another history, `--append` instead appends them again; then the unit can come back"
         ),
     )
 }
