@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 use prost::Message;
@@ -70,7 +71,12 @@ impl Watchers {
         // The list is searched for each event, and a client may repeat its entries.
         let known = [FilterType::Noput as i32, FilterType::Nodelete as i32].into_iter();
         request.filters = known.filter(|it| request.filters.contains(it)).collect();
-        let first = bytes::Bytes::from_static(&[0]);
+
+        // As slices, the keys would keep the whole message in memory, which no limit counts.
+        request.key = Bytes::copy_from_slice(&request.key);
+        request.range_end = Bytes::copy_from_slice(&request.range_end);
+
+        let first = Bytes::from_static(&[0]);
         let key = if request.key.is_empty() {
             &first
         } else {
@@ -367,7 +373,6 @@ impl Watcher {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use bytes::Bytes;
     use milonga_objects::Object;
     use milonga_store::keys::keyspace::KeyspaceUpdate;
     use milonga_wire::Position;
@@ -407,6 +412,21 @@ pub(crate) mod tests {
             .iter()
             .map(|response| (response.watch_id, events(response)))
             .collect()
+    }
+
+    #[test]
+    fn a_watcher_does_not_keep_the_buffer_of_its_request() {
+        let buffer = Bytes::from(b"az, and other requests".to_vec());
+        let request = WatchCreateRequest {
+            key: buffer.slice(0..1),
+            range_end: buffer.slice(1..2),
+            ..WatchCreateRequest::default()
+        };
+        let mut watchers = Watchers::default();
+
+        assert!(!watchers.create(request, 1).canceled);
+
+        assert!(buffer.is_unique());
     }
 
     #[test]

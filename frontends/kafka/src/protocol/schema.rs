@@ -143,6 +143,20 @@ impl<P: Field> Field for TopicPartitions<P> {
     }
 }
 
+/// Bytes that share the memory of their request, and keep all of it alive. Null reads as empty.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct SharedBytes(pub(crate) Bytes);
+
+impl Field for SharedBytes {
+    fn read(from: &mut Reader, _: i16) -> Result<Self, Malformed> {
+        from.bytes().map(Self)
+    }
+
+    fn write(&self, to: &mut Writer, _: i16) {
+        to.bytes(&self.0);
+    }
+}
+
 /// Bytes in several parts, of which a response copies only the small ones.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ByteParts(pub(crate) Vec<Bytes>);
@@ -203,10 +217,11 @@ impl Field for Option<String> {
     }
 }
 
-/// Bytes share the memory of their request. Null reads as empty.
+/// Bytes are copied, so that a member of a group can keep them without the rest of their request.
+/// Null reads as empty.
 impl Field for Bytes {
     fn read(from: &mut Reader, _: i16) -> Result<Self, Malformed> {
-        from.bytes()
+        Ok(Self::copy_from_slice(&from.bytes()?))
     }
 
     fn write(&self, to: &mut Writer, _: i16) {
@@ -297,12 +312,15 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_not_copied_out_of_their_request() {
-        let request = Bytes::from_static(b"\0\0\0\x05batch");
+    fn only_shared_bytes_keep_their_request_in_memory() {
+        let request = Bytes::from(b"\0\0\0\x05batch".to_vec());
 
-        let batch: Bytes = decode(request.clone(), 0).unwrap();
+        let copy: Bytes = decode(request.clone(), 0).unwrap();
+        assert_eq!(copy, "batch");
+        assert!(request.is_unique());
 
-        assert_eq!(batch.as_ptr(), request[4..].as_ptr());
+        let SharedBytes(slice) = decode(request.clone(), 0).unwrap();
+        assert_eq!(slice.as_ptr(), request[4..].as_ptr());
     }
 
     /// KAFKA-1. Regression: each partition got a copy of its topic's name, however long.

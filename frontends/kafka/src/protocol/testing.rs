@@ -4,7 +4,7 @@ use bytes::Bytes;
 use milonga_store::topics::names::{TopicId, TopicPartitions};
 
 use crate::protocol::messages::cluster::PartitionCursor;
-use crate::protocol::schema::Implied;
+use crate::protocol::schema::{Implied, SharedBytes};
 use crate::protocol::topic_id::KeyedPartitions;
 
 /// The encoding of a field in one version. Tagged fields are left out.
@@ -46,6 +46,7 @@ shapes! {
     String => Shape::Text,
     Option<String> => Shape::Text,
     Bytes => Shape::Bytes,
+    SharedBytes => Shape::Bytes,
     TopicId => Shape::TopicId,
 }
 

@@ -2,10 +2,9 @@
 //!
 //! Tagged fields that only brokers send to each other are skipped.
 
-use bytes::Bytes;
 use milonga_store::topics::names::ByTopic;
 
-use crate::protocol::schema::{ByteParts, Implied, messages};
+use crate::protocol::schema::{ByteParts, Implied, SharedBytes, messages};
 use crate::protocol::topic_id::KeyedPartitions;
 
 /// The value of `acks` that asks for all replicas.
@@ -70,7 +69,7 @@ messages! {
     struct ProducePartition {
         partition: i32,
         /// One batch, undecoded.
-        records: Bytes,
+        records: SharedBytes,
     }
 
     struct ProduceResponse {

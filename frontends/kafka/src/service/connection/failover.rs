@@ -72,7 +72,7 @@ impl FailoverNotice {
         self.kind.take_if(|kind| {
             *kind == NoticeKind::Close
                 && !batches
-                    .all(|it| BatchHeader::parse(&it.records).is_some_and(|it| it.producer >= 0))
+                    .all(|it| BatchHeader::parse(&it.records.0).is_some_and(|it| it.producer >= 0))
         });
     }
 

@@ -90,7 +90,7 @@ pub(crate) async fn produce(
         topic
             .partitions
             .iter()
-            .try_for_each(|(_, it)| guard.producer(&it.records))
+            .try_for_each(|(_, it)| guard.producer(&it.records.0))
     })
     .await;
     let context = RequestContext { access, ..context };
@@ -106,7 +106,7 @@ pub(crate) async fn produce(
         Some(_) | None => Ok(QueuedBegins::default()),
     };
 
-    let batches = || named_entries(&topics).map(|(_, it)| it.records.len());
+    let batches = || named_entries(&topics).map(|(_, it)| it.records.0.len());
     let demand = Demand::of_records(batches().count(), batches().sum());
     let admitted = context.admit(demand).await;
     let over_limit = admitted.as_ref().err();
@@ -119,7 +119,7 @@ pub(crate) async fn produce(
         is_transactional: request.transactional_id.is_some(),
     };
     let enqueue = |topic: &str, (target, ProducePartition { partition, records })| {
-        let name = (topic.to_owned(), partition);
+        let (name, records) = ((topic.to_owned(), partition), records.0);
         let order = sequences.note(&name, &records);
         async move {
             (
@@ -194,7 +194,7 @@ async fn add_partitions(
         return Err(KafkaError::NotWritten);
     }
     let batches = named_entries(topics).filter_map(|(topic, it)| {
-        let header = BatchHeader::parse(&it.records)?;
+        let header = BatchHeader::parse(&it.records.0)?;
         Some(((topic.to_owned(), it.partition), header))
     });
     let batches = batches.collect();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::messages::records::{ProducePartition, ProduceRequest};
 use crate::protocol::request::Request;
-use crate::protocol::schema::Field;
+use crate::protocol::schema::{Field, SharedBytes};
 use crate::protocol::topic_id::KeyedPartitions;
 
 /// Sends a request in a version, and decodes its response.
@@ -56,6 +56,7 @@ pub(super) fn write_request(
     partition: i32,
     records: Bytes,
 ) -> ProduceRequest {
+    let records = SharedBytes(records);
     ProduceRequest {
         transactional_id: id.map(str::to_owned),
         acks: -1,

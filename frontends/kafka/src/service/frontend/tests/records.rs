@@ -13,6 +13,7 @@ use crate::protocol::messages::records::{
     FetchPartition, FetchRequest, FetchResponse, FetchedPartition, ListOffsetsPartition,
     ListOffsetsRequest, ProducePartition, ProduceRequest, ProducedPartition,
 };
+use crate::protocol::schema::SharedBytes;
 use crate::protocol::topic_id::KeyedPartitions;
 use crate::service::partitions::WRITING_PARTITIONS_MAX;
 use crate::service::requests::topic_keys::TopicTarget;
@@ -50,7 +51,7 @@ async fn produce_to(front: &Frontend, topic: &TopicKey, records: Bytes) -> Produ
             topic,
             ProducePartition {
                 partition: 0,
-                records,
+                records: SharedBytes(records),
             },
         )],
         ..Default::default()

@@ -10,6 +10,7 @@ use crate::protocol::messages::transactions::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
     TxnOffsetCommitPartition, TxnOffsetCommitRequest,
 };
+use crate::protocol::schema::SharedBytes;
 use crate::protocol::topic_id::KeyedPartitions;
 
 pub(super) async fn begin(front: &Frontend, id: &str) -> ProducerName {
@@ -113,7 +114,7 @@ async fn a_write_adds_its_partition_only_from_version_12() {
     let produce = async |version| {
         let partitions = vec![ProducePartition {
             partition: 0,
-            records: transactional((producer.id, producer.epoch, 0), &["a"]),
+            records: SharedBytes(transactional((producer.id, producer.epoch, 0), &["a"])),
         }];
         let topic = TopicKey::Name("t".into());
         let request = ProduceRequest {
