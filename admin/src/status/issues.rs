@@ -595,7 +595,7 @@ pub(super) fn unemptied_unit(unit: &ServerEntry, holds: &str) -> ClusterIssue {
         unit.name.as_str(),
         format!("was removed, and {holds}"),
         format!(
-            "if a power cut is all that has happened, these are usually writes that were never acknowledged, which `milonga cluster reset-unit {address} --force-lose-data` discards; after a loss of data, a restored disk or another history, `--append` instead appends them again; then the unit can come back"
+            "`milonga cluster reset-unit {address} --plan` shows their positions; after a mere power cut they are usually writes that were never acknowledged: keep a copy of the unit's directory, and discard them with `--force-lose-data`; after a loss of data, a restored disk or another history, `--append` appends them again; then the unit can come back"
         ),
     )
 }
