@@ -126,7 +126,7 @@ impl SuspectProber {
             } else if let Some(why) = &trouble {
                 tracing::info!(%name, %of, why, "suspect failed the probe");
             } else {
-                tracing::info!(%name, %of, "suspect is healthy");
+                tracing::debug!(%name, %of, "suspect is healthy");
             }
 
             let served = self.rounds.lock().end(probe);
