@@ -33,25 +33,35 @@ class PutProbe:
 
     def __init__(self, site):
         self.workers, self.clients = site.workers, itertools.cycle(site.etcd_clients("probe", timeout=0.5))
-        self.client, self.revision = next(self.clients), 0
+        self.client, self.numbers = next(self.clients), itertools.count(1)
+        self.acknowledged = 0
+        retry(lambda: self.client.put({b"/probe": b"%09d" % 0}), grpc.RpcError)
 
     def start(self):
         self.workers.repeat(WRITE_SECONDS / 2, self.put)
 
     def put(self):
+        """Each put must replace the last acknowledged one, or a later one whose answer was lost."""
+        number = next(self.numbers)
+        unless_overtaken = {"key": b"/probe", "target": "VALUE", "result": "LESS", "value": b"%09d" % number}
+        put = {"request_put": {"key": b"/probe", "value": b"%09d" % number, "prev_kv": True}}
         try:
-            revision = self.client.put({b"/probe": b""})
+            request = rpc.TxnRequest(compare=[unless_overtaken], success=[put])
+            answer = self.client.kv.Txn(request, self.client.timeout)
         except grpc.RpcError:
             self.client = next(self.clients)
             return
-        assert revision > self.revision, f"a put got revision {revision} after {self.revision}"
-        self.revision = revision
+
+        assert answer.succeeded, f"put {number} has found itself, or a later one"
+        replaced = int(answer.responses[0].response_put.prev_kv.value)
+        assert replaced >= self.acknowledged, f"put {number} has replaced {replaced}, after {self.acknowledged}"
+        self.acknowledged = number
         self.workers.count_write("etcd: puts")
 
     def check(self):
         """Each put has checked that the one before is there."""
-        revision = self.revision
-        wait_until(lambda: self.put() or self.revision > revision, 60, "a last put")
+        before = self.acknowledged
+        wait_until(lambda: self.put() or self.acknowledged > before, 60, "a last put")
 
 
 class History:
@@ -218,7 +228,7 @@ class Orders:
         self.clients, self.home = site.etcd_clients("shop", timeout=5), site.folder("orders")
         self.kafka.create("orders", self.PARTITIONS)
         self.clients[0].put({b"/stock/" + it: b"%d" % self.STOCK for it in self.ARTICLES})
-        self.placed, self.unknown, self.lock = 0, 0, threading.Lock()
+        self.placed, self.unknown, self.lock = set(), 0, threading.Lock()
         self.consumers = [self.run("ship") for _ in range(2)]
 
     def run(self, command, **options):
@@ -245,7 +255,9 @@ class Orders:
         assert answer.startswith(("ordered", "failed")), f"the order service has printed {answer!r}"
         with self.lock:
             if answer.startswith("ordered"):
-                self.placed += 1
+                # It names the article and the stock that is left, which only a lost order can repeat.
+                assert answer not in self.placed, f"the order service has printed {answer!r} twice"
+                self.placed.add(answer)
                 self.workers.count_write("orders: placed")
             else:
                 self.unknown += 1
@@ -259,7 +271,7 @@ class Orders:
 
         offsets = [{"key": b"milonga:offset/orders/%d/shipping" % it} for it in range(self.PARTITIONS)]
         reads = [{"request_range": it} for it in [prefix_range(b"/stock/"), prefix_range(b"/shipped/"), *offsets]]
-        placed = self.placed
+        placed = len(self.placed)
         answer = retry(lambda: random.choice(self.clients).kv.Txn(rpc.TxnRequest(success=reads), 5), grpc.RpcError)
         stock, shipped, *offsets = [sum(int(pair.value) for pair in it.response_range.kvs) for it in answer.responses]
 
@@ -273,4 +285,10 @@ class Orders:
         wait_until(lambda: len(set(self.audit())) == 1, OUTAGE_SECONDS_MAX, "the last shipments")
         sold, _ = self.audit()
         records = sum(1 for _ in self.kafka.read("orders", self.PARTITIONS))
-        assert records == sold <= self.placed + self.unknown, f"{sold} articles were sold with {records} records"
+        assert records == sold <= len(self.placed) + self.unknown, f"{sold} articles were sold with {records} records"
+
+        # An order that was lost in the last power cut has left more in stock than its answer said.
+        stock = dict(self.clients[0].scan(b"/stock/"))
+        for answer in self.placed:
+            _, article, left, _ = answer.replace(",", "").split()
+            assert int(stock[f"/stock/{article}".encode()]) <= int(left), f"{answer!r} is lost: {stock}"

@@ -11,6 +11,8 @@ RETENTION_SECONDS = 30
 OUTAGE_SECONDS_MAX = 240
 # After an outage, a writer makes up for at most this time.
 BACKLOG_SECONDS_MAX = 30
+# Gaps between writes are printed from this length on, so they appear beside the faults that caused them.
+REPORTED_GAP_SECONDS = 5
 
 
 class Workers:
@@ -18,7 +20,7 @@ class Workers:
         self.begin()
         self.stopping, self.failures, self.threads = threading.Event(), queue.SimpleQueue(), []
         self.counts, self.lock = collections.Counter(), threading.Lock()
-        self.seconds_with_writes = collections.defaultdict(set)
+        self.seconds_with_writes, self.last_write = collections.defaultdict(set), {}
 
     def begin(self):
         self.since = time.monotonic()
@@ -36,15 +38,23 @@ class Workers:
     def count_write(self, event):
         self.count(event)
         with self.lock:
-            self.seconds_with_writes[event].add(int(self.elapsed()))
+            now = self.elapsed()
+            gap = now - self.last_write.get(event, now)
+            self.last_write[event] = now
+            self.seconds_with_writes[event].add(int(now))
+
+        if gap >= REPORTED_GAP_SECONDS:
+            self.say(f"{event} again, after {gap:.0f} s")
 
     def show_availability(self, seconds):
+        """Fails if a writer has had no success for `OUTAGE_SECONDS_MAX`."""
         print("\n| | seconds with a write | longest gap |\n|---|---|---|")
         with self.lock:
             for event, found in sorted(self.seconds_with_writes.items()):
                 good = sorted(it for it in found if it < seconds)
                 gap = max(later - earlier - 1 for earlier, later in zip([-1, *good], [*good, seconds]))
                 print(f"| {event} | {len(good) / seconds:.1%} | {gap} s |")
+                assert gap < OUTAGE_SECONDS_MAX, f"{event}: none for {gap} s"
 
     def show_counts(self, loads):
         """Fails if one of the `EVENTS` of a load has never occurred."""
