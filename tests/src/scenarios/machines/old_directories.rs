@@ -4,10 +4,12 @@
 //! A machine that starts from a copy is cut off for a while, and a client there appends, trims and
 //! makes terms as far as it can. No other client may ever see an effect of that.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_client::control::caretaking::{self, LayoutEdit};
 use milonga_host::BoxFuture;
+use milonga_wire::Identity;
 
 use super::Operator;
 
@@ -79,6 +81,7 @@ impl Operator {
         self.machines[2].start().await;
         self.started = 3;
         self.recover().await?;
+        let units = self.units_of_others().await?;
 
         let first = &self.machines[0];
         let set_links = |change: fn(&World, NodeId, NodeId)| {
@@ -99,8 +102,34 @@ impl Operator {
             let _ = caretaking::change(&log, &LayoutEdit::default(), "alone").await;
         }
         self.pause(2_000).await;
+        let own = log
+            .newest_layout()
+            .await
+            .map_err(|error| error.to_string())?;
+        if own.layout.removed.is_empty() {
+            return Err("the first machine has removed no unit".to_owned());
+        }
+
+        // Its caretaker would mostly be set aside before it tries to take the unit back.
         set_links(World::unblock);
-        self.recover().await
+        let _ = log.control().heal("its unit answers").await;
+        self.recover().await?;
+
+        // The cluster recovers from the loss of a unit, too, so that alone shows nothing.
+        let remaining = self.units_of_others().await?;
+        if remaining != units {
+            return Err(format!("H78: {units:?} have become {remaining:?}"));
+        }
+        Ok(())
+    }
+
+    /// The identities of the listed units that are not on the first machine.
+    async fn units_of_others(&self) -> Result<BTreeSet<Identity>, String> {
+        let newest = self.log.newest_layout().await;
+        let newest = newest.map_err(|error| error.to_string())?;
+        let units = newest.layout.units.iter();
+        let others = units.filter(|it| !it.name.is_on(&self.machines[0].name));
+        Ok(others.map(|it| it.identity).collect())
     }
 
     async fn play_old_directories(&mut self, clients: &[NodeId]) -> Result<(), String> {
