@@ -37,6 +37,7 @@ import (
 
 const (
 	judgeTimeout = 5 * time.Minute
+	watchTimeout = 2 * time.Minute
 	lastKey      = "the end"
 )
 
@@ -114,6 +115,18 @@ func (run *testRun) record(logger *zap.Logger, plant bool) {
 		Logger:     logger,
 	}))
 	watcher.Go(run.watchAll)
+
+	// The watches of the traffic are short. These stay at their machine through all its faults.
+	lastRevision := make(chan int64, 1)
+	watcher.Go(func() {
+		check(client.CollectClusterWatchEvents(ctx, client.CollectClusterWatchEventsParam{
+			Lg:              logger,
+			Endpoints:       run.endpoints,
+			MaxRevisionChan: lastRevision,
+			ClientSet:       run.clients,
+		}))
+	})
+
 	writers.Go(run.compact)
 	if plant {
 		writers.Go(run.readStale)
@@ -124,8 +137,10 @@ func (run *testRun) record(logger *zap.Logger, plant bool) {
 	close(run.finish)
 	writers.Wait()
 
-	must(must(run.clients.NewClient(run.endpoints)).Put(ctx, lastKey, "1"))
+	lastRevision <- must(must(run.clients.NewClient(run.endpoints)).Put(ctx, lastKey, "1")).Header.Revision
+	stalled := time.AfterFunc(watchTimeout, func() { log.Fatal("a watch has not reached the last revision") })
 	watcher.Wait()
+	stalled.Stop()
 }
 
 // watchAll collects the events up to that of lastKey. It leaves an endpoint that falls silent.
