@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
@@ -90,6 +91,7 @@ enum VersionedLayout {
     V2 {
         #[serde(with = "LayoutV1")]
         layout: Layout,
+        #[serde(deserialize_with = "decode_later_level")]
         level: FeatureLevel,
         previous: Option<ContentDigest>,
         incomplete_below: Vec<(Identity, Position)>,
@@ -98,6 +100,15 @@ enum VersionedLayout {
         archive: Option<ArchiveSettings>,
         restore: Box<RestoreState>,
     },
+}
+
+/// Refuses the first level. Its layouts are encoded as `V1`, so the digest and the copy on disk
+/// would lack the fields of `V2`.
+fn decode_later_level<'de, D: Deserializer<'de>>(from: D) -> Result<FeatureLevel, D::Error> {
+    match FeatureLevel::deserialize(from)? {
+        FeatureLevel::FIRST => Err(D::Error::custom("the first feature level has no `V2`")),
+        level => Ok(level),
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -231,6 +242,25 @@ impl From<VersionedDescription> for ServerDescription {
 mod tests {
     use super::*;
     use crate::layout::tests::{layout, server};
+
+    /// W1: such a layout changed when it was encoded again.
+    #[test]
+    fn a_layout_of_the_first_level_is_refused_in_a_later_encoding() {
+        let is_decoded = |claimed| {
+            let mut versioned = VersionedLayout::from(Layout {
+                level: FeatureLevel::NEWEST,
+                ..layout()
+            });
+            if let VersionedLayout::V2 { level, .. } = &mut versioned {
+                *level = claimed;
+            }
+            let bytes = postcard::to_stdvec(&versioned).unwrap();
+            postcard::from_bytes::<Layout>(&bytes).is_ok()
+        };
+
+        assert!(is_decoded(FeatureLevel::NEWEST));
+        assert!(!is_decoded(FeatureLevel::FIRST));
+    }
 
     /// W3: a version that this program does not know is an error, never other values.
     #[test]
