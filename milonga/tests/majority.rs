@@ -101,10 +101,17 @@ async fn a_late_machine_keeps_the_records_that_the_majority_lacks() {
     );
 }
 
-#[test]
-fn a_damaged_layout_server_is_replaced_and_votes_again() {
+#[tokio::test]
+async fn a_damaged_layout_server_is_replaced_and_votes_again() {
     let mut fleet = Fleet::of(3);
     fleet.check(1);
+    // It notes its peers once a second, and keeps its layout server unless it knows of two.
+    Wait::until("the first machine knows the third", || {
+        let file = std::fs::read_to_string(fleet.dir(1).join("milonga.toml"));
+        file.unwrap().contains(&fleet.address(3))
+    })
+    .await;
+
     fleet.stop(1, Signal::KILL);
     for file in std::fs::read_dir(fleet.dir(1).join("layout")).unwrap() {
         let path = file.unwrap().path();
