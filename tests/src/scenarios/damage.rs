@@ -71,6 +71,23 @@ pub(super) async fn damage_disk(
     }
 }
 
+/// True if a position is damaged on a unit, and no other holds it. It may never have been
+/// acknowledged, but only an operator may give it up (3.4), and no copy passes it before.
+pub(super) async fn has_lost_position(log: &Log) -> bool {
+    let Ok(found) = verify(log, &VerifyOptions::default(), &|_, _| {}).await else {
+        return false;
+    };
+
+    for damage in &found.damaged {
+        let unit: ServerName = damage.unit.parse().expect("a server name");
+        let repaired = log.control().repair(&unit).await;
+        if repaired.is_ok_and(|it| !it.lost.is_empty()) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Follows the advice of `cluster verify`, as an operator would: repairs units, and declares lost
 /// what no unit can produce. The audit fails if any of that was acknowledged. Returns the last
 /// damage found.

@@ -14,6 +14,7 @@ use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerState};
 
 use super::caretaker::take_care;
 use super::cluster::{Cluster, log};
+use super::damage::has_lost_position;
 use super::records;
 use super::workload::{Client, Workload};
 use crate::sim::World;
@@ -107,6 +108,9 @@ pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster, wi
         };
         let Some(why) = lacking else { return };
         if world.clock().now().since(began) > within {
+            if has_lost_position(&connect(workload, cluster, Role::Control).1).await {
+                return world.count("a lost position waits for an operator");
+            }
             return world.violation(format!("I19: still under-replicated: {why}"));
         }
         world.clock().sleep(Duration::from_secs(2)).await;
