@@ -20,6 +20,10 @@ use crate::sim::{Profile, World};
 /// top.
 const SERVES_WITHIN: Duration = Duration::from_secs(12);
 const MESSAGE_DELAYS: u32 = 300;
+/// Share of the requests that break their connection, from which five machines get twice that time.
+/// The three that are left need each other's answers to hundreds of calls for a term, so most
+/// attempts then fail.
+const FREQUENT_BREAKS_PPM: u64 = 5_000;
 
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
@@ -65,10 +69,11 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         writers(&world, &workload, &profile, &random).await;
 
         let delay = Duration::from_micros(profile.network.latency_us_max);
+        let is_lossy = names.len() == 5 && profile.network.break_ppm >= FREQUENT_BREAKS_PPM;
         let run = MajorityRun {
             operator: &operator,
             workload: &workload,
-            limit: SERVES_WITHIN + delay * MESSAGE_DELAYS,
+            limit: (SERVES_WITHIN + delay * MESSAGE_DELAYS) * if is_lossy { 2 } else { 1 },
         };
         for _ in 0..2 {
             if let Err(why) = run.play_fault().await {
