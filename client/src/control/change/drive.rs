@@ -177,9 +177,8 @@ async fn survey_cluster(
     suspect: Option<&ServerName>,
 ) -> Result<(DecidedLayout, HealthSurvey), ChangeError> {
     let known = log.shared.layouts.read().await?;
-    let accepted = known.progress.iter().any(|next| next.accepted.is_some());
     let mut survey = HealthSurvey::collect(log, &known.decided, suspect, &BTreeSet::new()).await;
-    survey.unfinished_term |= accepted;
+    survey.unfinished_term |= has_accepted(&known);
     Ok((known.decided, survey))
 }
 
@@ -257,8 +256,12 @@ async fn make_layout_with(
             }
         }
 
+        // An accepted layout has stopped service already. It is finished also by a client that
+        // could not make one, for example since it has no spare to offer.
         survey.adapt_to(log, change).await;
-        survey.check_change(old, change)?;
+        if !has_accepted(&known) {
+            survey.check_change(old, change)?;
+        }
         is_newest?;
 
         own = Some(rank);
@@ -318,6 +321,11 @@ async fn await_rivals(
         }
         log.pause(LAYOUT_POLL).await;
     }
+}
+
+/// True if a layout server has accepted a layout for the next term.
+fn has_accepted(known: &MajorityAnswer) -> bool {
+    known.progress.iter().any(|next| next.accepted.is_some())
 }
 
 /// The highest rank that a layout server has promised for the next term.
@@ -408,7 +416,11 @@ fn seal_and_plan<'a>(
     why: &'a str,
 ) -> BoxFuture<'a, Result<Layout, ProposalError>> {
     Box::pin(async move {
+        // The check before the promises is left out if a layout was accepted, but this majority may
+        // have missed that one.
         let old = &previous.layout;
+        survey.check_change(old, change)?;
+
         let is_down = |server: &&ServerEntry| survey.down.contains(&server.identity);
         let listed = old.units.iter().chain(&old.spares);
         let is_new =

@@ -290,6 +290,21 @@ async fn rewind(
     }
 }
 
+/// Puts those of the removed `units` last that would return to a chain which takes appends without
+/// them. Each return takes a term, and the appends of the other chains would wait for it.
+pub(crate) async fn sort_by_need(log: &Log, layout: &Layout, units: &mut [&ServerEntry]) {
+    // Any order will do in the end.
+    let Ok(history) = recent_layouts(log, layout).await else {
+        return;
+    };
+
+    let chains = &layout.open_segment().chains;
+    units.sort_by_key(|unit| {
+        let vacancy = Vacancy::find(&history, unit.identity);
+        vacancy.is_some_and(|it| layout.shortfall_of(&chains[it.chain]) == 0)
+    });
+}
+
 /// The place that a removed unit has left in a chain, and that no other has taken.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct Vacancy {

@@ -27,7 +27,7 @@ use crate::control::change::drive;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{CopyScope, has_short_chain, heal_scope, needs_healing};
 use crate::control::copy::reset::{ResetError, reset_unit};
-use crate::control::copy::rewind::{ReturnError, rewind_and_list};
+use crate::control::copy::rewind::{ReturnError, rewind_and_list, sort_by_need};
 use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
 use crate::control::health::other_histories::is_on_other_history;
@@ -62,6 +62,10 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 /// The cause of the last term in which this client has tried to take a unit back at once.
 type OwnReturn = Mutex<Option<TermCause>>;
 
+/// Locked while units return to a stopped chain. The other tasks begin nothing meanwhile: each of
+/// their terms would void a comparison for which appends are waiting.
+type RefillLock = tokio::sync::Mutex<()>;
+
 /// True if [`maintain`] has something to do.
 pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
     needs_healing(layout) || !layout.removed.is_empty()
@@ -71,23 +75,25 @@ pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
 pub(crate) async fn maintain(log: &Log) {
     // Appends must not wait for a copy, which may take hours.
     let own_return = Mutex::new(None);
+    let refilling = RefillLock::new(());
     tokio::select! {
         biased;
-        () = heal_and_return(log, &own_return) => {}
-        () = refill_stopped_chains(log) => {}
-        () = Box::pin(return_restarted(log, &own_return)) => {}
+        () = heal_and_return(log, &own_return, &refilling) => {}
+        () = refill_stopped_chains(log, &refilling) => {}
+        () = Box::pin(return_restarted(log, &own_return, &refilling)) => {}
     }
 }
 
 /// Gives removed units their places back as soon as they have restarted, or their machine serves.
 /// Never ends.
-async fn return_restarted(log: &Log, own_return: &OwnReturn) {
+async fn return_restarted(log: &Log, own_return: &OwnReturn, refilling: &RefillLock) {
     // Units that were tried, and are left to the ordinary return while they keep this identity.
     let mut waiting = BTreeMap::new();
     // The first of the rounds in a row that have found each unit in its present incarnation.
     let mut answering_since = BTreeMap::new();
     loop {
         log.pause(PAUSE_MIN).await;
+        drop(refilling.lock().await);
         let Some(known) = log.shared.layouts.known() else {
             continue;
         };
@@ -190,14 +196,19 @@ async fn return_at_once(
 }
 
 /// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
-async fn refill_stopped_chains(log: &Log) {
+async fn refill_stopped_chains(log: &Log, refilling: &RefillLock) {
     loop {
         if let Some(known) = log.shared.layouts.known()
             && known.layout.replica_shortfall() > 0
         {
             let began = log.host().clock.now();
+            let lock = refilling.lock().await;
             relist_spares(log, &known.layout).await;
-            if !return_removed_while(log, |layout| layout.replica_shortfall() > 0).await {
+            let is_stopped = |layout: &Layout| layout.replica_shortfall() > 0;
+            let has_returned = return_removed_while(log, is_stopped).await;
+            drop(lock);
+
+            if !has_returned {
                 // A comparison with the log may have been long, and is not repeated at once.
                 log.pause(log.host().clock.now().since(began)).await;
             }
@@ -233,7 +244,7 @@ fn scope_of(log: &Log, layout: &Layout, own_return: &OwnReturn) -> CopyScope {
 }
 
 /// The only task of a maintenance that copies.
-async fn heal_and_return(log: &Log, own_return: &OwnReturn) {
+async fn heal_and_return(log: &Log, own_return: &OwnReturn, refilling: &RefillLock) {
     let known_term = || {
         log.shared
             .layouts
@@ -250,6 +261,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn) {
 
     while pause <= PAUSE_MAX && clock.now().since(began) < limit {
         pause_in_term(log, term, pause).await;
+        drop(refilling.lock().await);
         if log.is_newer_than(term) {
             term = known_term();
             pause = PAUSE_MIN;
@@ -387,8 +399,13 @@ async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> boo
     };
     let layout = &known.decided.layout;
 
+    let mut answering = removed_that_answer(log, layout).await;
+    if answering.len() > 1 {
+        sort_by_need(log, layout, &mut answering).await;
+    }
+
     let mut any = false;
-    for unit in removed_that_answer(log, layout).await {
+    for unit in answering {
         if !log
             .shared
             .layouts

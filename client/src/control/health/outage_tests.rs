@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use milonga_wire::{Role, UnitReply, UnitRequest};
+use milonga_wire::{LayoutRequest, Request, Role, TermCause, UnitReply, UnitRequest};
 
+use crate::Options;
 use crate::control::change::drive::reconfigure;
 use crate::control::health::maintenance::maintain;
 use crate::control::request::apply::restore;
 use crate::control::request::tests::{address, done, evict, refused};
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
 use crate::control::*;
-use crate::testing::{Cluster, Fault};
+use crate::testing::{Cluster, Fault, Gate};
 
 /// P11, H66.
 #[tokio::test(start_paused = true)]
@@ -52,6 +53,75 @@ async fn new_spares_join_stopped_chains_in_the_same_term() {
 
     fill_up(&log, 4, 8).await;
     assert_eq!(records(&log).await, numbers(8));
+}
+
+/// 6.2: a caretaker could not have made that layout, and the units are sealed for it.
+#[tokio::test(start_paused = true)]
+async fn an_accepted_layout_is_finished_by_a_client_that_could_make_none() {
+    let cluster = Cluster::new(1, 3, 1);
+    let admin = cluster.client(Role::Admin);
+    fill_up(&admin, 0, 3).await;
+    dead(&cluster, "u-01");
+    dead(&cluster, "u-02");
+    let gate = Gate::new();
+    let mut hold = Some(Fault::HoldReply(gate.clone()));
+    cluster.rule(move |_, request| {
+        hold.take_if(|_| matches!(request, Request::Layout(LayoutRequest::Propose { .. })))
+    });
+    tokio::select! {
+        biased;
+        () = gate.arrived() => {}
+        _ = done(&admin, ChangeRequest::MinReplicas(1)) => panic!("the admin must die before"),
+    }
+    let caretaker = cluster.client(Role::Control);
+
+    reconfigure(&caretaker, "a test", None).await.unwrap();
+
+    assert_eq!(open(&cluster), ["u-00"]);
+    fill_up(&caretaker, 3, 5).await;
+    assert_eq!(records(&caretaker).await, numbers(5));
+}
+
+/// H66: a term for a unit of the other chain would only prolong the outage.
+#[tokio::test(start_paused = true)]
+async fn the_unit_of_a_stopped_chain_returns_first() {
+    let cluster = Cluster::new(2, 3, 1);
+    let log = cluster.client_with(Role::Control, Options::default().with_maintain(false));
+    fill_up(&log, 0, 4).await;
+    for failing in [&["u-02"][..], &["u-02", "u-12"], &["u-11"]] {
+        cluster.heal();
+        failing.iter().for_each(|unit| dead(&cluster, unit));
+        reconfigure(&log, "a test", None).await.unwrap();
+    }
+    let stopped = cluster.layout();
+    assert_eq!(stopped.replica_shortfall(), 1);
+
+    maintain(&log).await;
+
+    let next = log.layout_of(stopped.term.next()).await.unwrap().layout;
+    let returned = TermCause::UnitReturned("u-12".parse().unwrap());
+    assert_eq!(next.origin.cause, returned);
+}
+
+/// H66: the term that lists a copy for the first chain would void the comparison for the second.
+#[tokio::test(start_paused = true)]
+async fn stopped_chains_get_their_units_before_any_copy_is_listed() {
+    let cluster = Cluster::new(2, 3, 1);
+    let log = cluster.client_with(Role::Control, Options::default().with_maintain(false));
+    for failing in [["u-02", "u-12"], ["u-01", "u-11"]] {
+        fill_up(&log, 0, 4).await;
+        cluster.heal();
+        failing.iter().for_each(|unit| dead(&cluster, unit));
+        reconfigure(&log, "a test", None).await.unwrap();
+    }
+    let stopped = cluster.layout();
+    assert_eq!(stopped.replica_shortfall(), 2);
+    cluster.set_round_trip("u-12", Duration::from_millis(200));
+
+    maintain(&log).await;
+
+    let second = log.layout_of(stopped.term.next().next()).await.unwrap();
+    assert_eq!(second.layout.replica_shortfall(), 0);
 }
 
 /// H66: nothing is sealed for a term that cannot be made, and the last unit gets a moment more.
