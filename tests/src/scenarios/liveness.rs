@@ -14,7 +14,7 @@ use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerState};
 
 use super::caretaker::take_care;
 use super::cluster::{Cluster, log};
-use super::damage::has_lost_position;
+use super::damage::{has_lost_position, repair};
 use super::records;
 use super::workload::{Client, Workload};
 use crate::sim::World;
@@ -96,7 +96,8 @@ pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
 /// Waits until the cluster has as many replicas as its units allow.
 pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster, within: Duration) {
     let world = &workload.world;
-    let began = world.clock().now();
+    let mut began = world.clock().now();
+    let mut was_helped = false;
     let (_, log) = connect(workload, cluster, Role::Trusted);
     loop {
         let lacking = match log.newest_layout().await {
@@ -108,10 +109,14 @@ pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster, wi
         };
         let Some(why) = lacking else { return };
         if world.clock().now().since(began) > within {
-            if has_lost_position(&connect(workload, cluster, Role::Control).1).await {
-                return world.count("a lost position waits for an operator");
+            let (_, operator) = connect(workload, cluster, Role::Admin);
+            if was_helped || !has_lost_position(&operator).await {
+                return world.violation(format!("I19: still under-replicated: {why}"));
             }
-            return world.violation(format!("I19: still under-replicated: {why}"));
+
+            world.count("a lost position waits for an operator");
+            repair(world, &operator).await;
+            (began, was_helped) = (world.clock().now(), true);
         }
         world.clock().sleep(Duration::from_secs(2)).await;
     }

@@ -69,11 +69,11 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         writers(&world, &workload, &profile, &random).await;
 
         let delay = Duration::from_micros(profile.network.latency_us_max);
-        let is_lossy = names.len() == 5 && profile.network.break_ppm >= FREQUENT_BREAKS_PPM;
         let run = MajorityRun {
             operator: &operator,
             workload: &workload,
-            limit: (SERVES_WITHIN + delay * MESSAGE_DELAYS) * if is_lossy { 2 } else { 1 },
+            limit: SERVES_WITHIN + delay * MESSAGE_DELAYS,
+            has_frequent_breaks: profile.network.break_ppm >= FREQUENT_BREAKS_PPM,
         };
         for _ in 0..2 {
             if let Err(why) = run.play_fault().await {
@@ -97,6 +97,7 @@ struct MajorityRun<'a> {
     operator: &'a Operator,
     workload: &'a Workload,
     limit: Duration,
+    has_frequent_breaks: bool,
 }
 
 impl MajorityRun<'_> {
@@ -129,15 +130,14 @@ impl MajorityRun<'_> {
         );
         world.note(&format!("{fault:?}, without {}", away[0].name));
 
-        let mut limit = self.limit;
+        let mut is_slow = self.has_frequent_breaks && machines.len() == 5;
         if matches!(fault, Fault::Absence) || matches!(fault, Fault::Move) && flip(random) {
             self.outdate(majority[0], away[0]).await?;
             // Several chains then wait for the units of that machine, which may take several terms.
-            if machines.len() > 3 {
-                limit *= 2;
-            }
+            is_slow |= machines.len() > 3;
         }
 
+        let limit = self.limit * if is_slow { 2 } else { 1 };
         let run = Self { limit, ..*self };
         run.strike(fault, away, majority).await?;
         run.start_and_check(majority).await?;
