@@ -290,8 +290,9 @@ async fn rewind(
     }
 }
 
-/// Puts those of the removed `units` last that would return to a chain which takes appends without
-/// them. Each return takes a term, and the appends of the other chains would wait for it.
+/// Sorts the removed `units` by their use for a stopped chain: first its own, then those that can
+/// join any chain once they are emptied, and last those that would return to a chain which takes
+/// appends without them. Each return takes a term.
 pub(crate) async fn sort_by_need(log: &Log, layout: &Layout, units: &mut [&ServerEntry]) {
     // Any order will do in the end.
     let Ok(history) = recent_layouts(log, layout).await else {
@@ -299,9 +300,10 @@ pub(crate) async fn sort_by_need(log: &Log, layout: &Layout, units: &mut [&Serve
     };
 
     let chains = &layout.open_segment().chains;
-    units.sort_by_key(|unit| {
-        let vacancy = Vacancy::find(&history, unit.identity);
-        vacancy.is_some_and(|it| layout.shortfall_of(&chains[it.chain]) == 0)
+    units.sort_by_key(|unit| match Vacancy::find(&history, unit.identity) {
+        Some(vacancy) if layout.shortfall_of(&chains[vacancy.chain]) > 0 => 0,
+        None => 1,
+        Some(_) => 2,
     });
 }
 

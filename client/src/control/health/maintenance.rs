@@ -59,11 +59,15 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a pause looks at the newest known layout.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The longest time for which a round of other maintenance waits for the [`RefillLock`]. A
+/// comparison may take hours, and a spare or another unit could end the outage meanwhile.
+const REFILL_WAIT: Duration = Duration::from_secs(10);
+
 /// The cause of the last term in which this client has tried to take a unit back at once.
 type OwnReturn = Mutex<Option<TermCause>>;
 
-/// Locked while units return to a stopped chain. The other tasks begin nothing meanwhile: each of
-/// their terms would void a comparison for which appends are waiting.
+/// Locked while units return to a stopped chain. The other tasks put their next round off:
+/// each of their terms would void a comparison for which appends are waiting.
 type RefillLock = tokio::sync::Mutex<()>;
 
 /// True if [`maintain`] has something to do.
@@ -93,7 +97,7 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn, refilling: &RefillL
     let mut answering_since = BTreeMap::new();
     loop {
         log.pause(PAUSE_MIN).await;
-        drop(refilling.lock().await);
+        await_refill(log, refilling).await;
         let Some(known) = log.shared.layouts.known() else {
             continue;
         };
@@ -217,6 +221,11 @@ async fn refill_stopped_chains(log: &Log, refilling: &RefillLock) {
     }
 }
 
+/// Waits until no unit is on its way back to a stopped chain, but at most for [`REFILL_WAIT`].
+async fn await_refill(log: &Log, refilling: &RefillLock) {
+    let _ = log.host().clock.within(REFILL_WAIT, refilling.lock()).await;
+}
+
 /// Waits for about `time`, or until a later term than `term` is known: that may have other needs.
 async fn pause_in_term(log: &Log, term: Term, time: Duration) {
     let Host { clock, random, .. } = log.host();
@@ -261,7 +270,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn, refilling: &RefillLo
 
     while pause <= PAUSE_MAX && clock.now().since(began) < limit {
         pause_in_term(log, term, pause).await;
-        drop(refilling.lock().await);
+        await_refill(log, refilling).await;
         if log.is_newer_than(term) {
             term = known_term();
             pause = PAUSE_MIN;

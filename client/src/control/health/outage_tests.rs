@@ -11,7 +11,7 @@ use crate::control::request::apply::restore;
 use crate::control::request::tests::{address, done, evict, refused};
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
 use crate::control::*;
-use crate::testing::{Cluster, Fault, Gate};
+use crate::testing::{Cluster, Fault, Gate, once};
 
 /// P11, H66.
 #[tokio::test(start_paused = true)]
@@ -122,6 +122,34 @@ async fn stopped_chains_get_their_units_before_any_copy_is_listed() {
 
     let second = log.layout_of(stopped.term.next().next()).await.unwrap();
     assert_eq!(second.layout.replica_shortfall(), 0);
+}
+
+/// H66: the comparison of the first unit hangs, and the second one restarts meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_stopped_chain_does_not_wait_for_a_slow_comparison() {
+    let cluster = Cluster::new(1, 3, 1);
+    let options = Options::default()
+        .with_maintain(false)
+        .with_call(Duration::from_secs(60));
+    let log = cluster.client_with(Role::Control, options);
+    for failing in ["u-02", "u-01"] {
+        fill_up(&log, 0, 4).await;
+        cluster.heal();
+        dead(&cluster, failing);
+        reconfigure(&log, "a test", None).await.unwrap();
+    }
+    assert_eq!(cluster.layout().replica_shortfall(), 1);
+    let gate = Gate::new();
+    cluster.rule(once("u-02", "seal", Fault::Hold(gate.clone())));
+    let patient = log.clone();
+    tokio::spawn(async move { maintain(&patient).await });
+    gate.arrived().await;
+    cluster.heal();
+    cluster.restart_unit("u-01");
+
+    log.pause(Duration::from_secs(15)).await;
+
+    assert_eq!(open(&cluster), ["u-00", "u-01"]);
 }
 
 /// H66: nothing is sealed for a term that cannot be made, and the last unit gets a moment more.
