@@ -43,6 +43,7 @@ mod dev;
 mod failure;
 mod machine;
 mod output;
+mod program;
 mod serve;
 
 pub use dev::{DevBuilder, DevCluster};

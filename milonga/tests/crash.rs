@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::process::Stdio;
 
-use crate::support::{Cluster, SMALL, milonga};
+use crate::support::{Cluster, SMALL, THIS_BUILD, milonga};
 
 fn lines(count: usize) -> String {
     (0..count).fold(String::new(), |text, number| {
@@ -286,4 +286,18 @@ fn a_server_whose_stderr_is_full_keeps_serving() {
     server.kill().unwrap();
     server.wait().unwrap();
     changed.done();
+}
+
+/// `cargo test` replaces the program of a `cargo run -- dev` in another terminal.
+#[test]
+fn a_server_restarts_after_the_file_of_the_program_was_replaced() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let program = folder.path().join("milonga");
+    std::fs::hard_link(THIS_BUILD, &program).unwrap();
+    let dev = Cluster::separate_with(program.to_str().unwrap(), &SMALL, &[]);
+
+    std::fs::remove_file(&program).unwrap();
+    std::fs::hard_link(THIS_BUILD, &program).unwrap();
+
+    dev.tell("restart", "unit-1", &[]).done();
 }

@@ -314,6 +314,9 @@ fn parse(arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
+    // Notes the path. A command that needs it reports the error.
+    let _ = crate::program::own_program();
+
     let arguments = match start_file::add_keys(Cli::command, std::env::args_os().collect()) {
         Ok(arguments) => arguments,
         Err(failure) => return report(&failure),

@@ -12,6 +12,7 @@ use super::folder::{CLUSTER_FILE, last_line};
 use super::process::send_signal;
 use super::supervisor::ListedServer;
 use crate::failure::{Failure, Outcome};
+use crate::program::own_program;
 
 /// The child process and its cluster; dropping it stops both.
 pub(crate) struct ClusterChild {
@@ -24,7 +25,7 @@ impl ClusterChild {
     /// Starts a cluster in `dir`, and waits until it is ready.
     pub(crate) fn start(dir: &Path, writes: WriteMode) -> Outcome<Self> {
         let failed = |why| Failure::failed(format!("the cluster did not start: {why}"));
-        let program = std::env::current_exe().map_err(failed)?;
+        let program = own_program().map_err(failed)?;
         std::fs::create_dir_all(dir).map_err(|why| Failure::file(dir, why))?;
         let log = dir.join("dev.log");
         let stderr = std::fs::File::create(&log).map_err(|why| Failure::file(&log, why))?;

@@ -15,6 +15,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use super::folder::{config_file, last_line, log_file};
 use super::plan::PlannedServer;
 use crate::failure::{Failure, Outcome};
+use crate::program::own_program;
 
 /// Time for a server to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -77,7 +78,7 @@ fn spawn(dir: &Path, server: &PlannedServer, program: Option<&Path>) -> Outcome<
     let failed = |why| Failure::failed(format!("{} cannot be started: {why}", server.name));
     let program = match program {
         Some(program) => program.to_owned(),
-        None => std::env::current_exe().map_err(failed)?,
+        None => own_program().map_err(failed)?,
     };
 
     let log = log_file(dir, &server.name);

@@ -19,6 +19,7 @@ use milonga_wire::{Address, MachineServer};
 
 use super::directory::MachineDirectory;
 use crate::failure::{Failure, Outcome};
+use crate::program::own_program;
 
 /// The folder in the machine's directory. Each history has a numbered one in it.
 const FOLDER: &str = "set-aside";
@@ -32,7 +33,7 @@ pub(super) fn start_again(directory: &Path) -> Failure {
         );
     }
 
-    let why = match std::env::current_exe() {
+    let why = match own_program() {
         Ok(program) => Command::new(program)
             .args(std::env::args_os().skip(1))
             .exec(),
