@@ -28,6 +28,8 @@
 //!   and its kernel says that the port is closed. A stopped or starved process keeps its port.
 //! - QUIC-6 A peer that leaves a ping unacknowledged is reported long before QUIC-4 applies, once
 //!   for each silence, so that its failure can be confirmed meanwhile.
+//! - QUIC-7 A call whose reply is arriving gets up to eight more timeouts. A discarded reply would
+//!   still use the link, and so make the reply to each retry late, too.
 
 mod byte_streams;
 mod client;

@@ -40,7 +40,9 @@ pub use archive::{
     ArchiveProgress, ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState,
     ArchiverStatus, BaseArchive, BaseArchiveStatus, RestoreState,
 };
-pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame};
+pub use codec::{
+    DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame, peek_id,
+};
 pub use description::{
     CaretakerStatus, ServerDescription, ServerKind, ServerState, SpaceClass, TokenRequests,
 };

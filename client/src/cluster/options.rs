@@ -15,7 +15,7 @@ pub struct Options {
     /// longer.
     pub deadline: Duration,
     /// Timeout of one call to one server, after which the operation retries. A layout server's vote
-    /// may take four times as long.
+    /// may take four times as long, and a large reply that keeps arriving nine times.
     pub call: Duration,
     /// Minimum time for which a reader leaves a hole to its writer.
     pub hole_wait_min: Duration,

@@ -1260,6 +1260,34 @@ async fn an_idle_connection_is_closed_and_opened_again_when_needed() {
     client.probe(&to, number(2)).await.unwrap();
 }
 
+/// QUIC-7: the link carries 60 kB in a timeout.
+#[tokio::test(start_paused = true)]
+async fn a_reply_that_is_arriving_gets_more_time_but_not_without_end() {
+    for (bytes, is_answered) in [(200_000, true), (2_000_000, false)] {
+        let (server, client, ether) = Cluster::new(1).simulated(&TransportOptions::default());
+        let handle = server.serve(Arc::new(Echo)).await;
+        let to = peer(&handle, Some("s"), Some(ServerKind::Sequencer));
+        client.probe(&to, number(1)).await.unwrap();
+        let from = SocketAddr::from(([10, 0, 0, 1], 7_000));
+        let clock = &client.transport.pool.clock;
+        let request = probe(vec![7; bytes].into());
+
+        let outcome = tokio::select! {
+            biased;
+            () = ether.slow_down(from, clock, Duration::from_millis(20)) => unreachable!(),
+            outcome = client.transport.call(&to, request, Duration::from_secs(1)) => outcome,
+        };
+
+        match outcome {
+            Ok(response) => assert!(is_answered && response.payload.len() == bytes),
+            Err(error) => assert!(
+                !is_answered && matches!(error, CallError::Deadline { .. }),
+                "{error}"
+            ),
+        }
+    }
+}
+
 // ---- Over a simulated socket ----
 
 /// Network of sockets in memory, with a log of datagram sizes.
@@ -1267,11 +1295,38 @@ async fn an_idle_connection_is_closed_and_opened_again_when_needed() {
 struct Ether {
     boxes: Mutex<BTreeMap<SocketAddr, Inbox>>,
     log: Mutex<Vec<(SocketAddr, SocketAddr, usize)>>,
+    /// A sender behind a slow link, and its datagrams that have not passed yet, by receiver.
+    slow: Mutex<Option<(SocketAddr, Datagrams)>>,
+}
+
+type Datagrams = VecDeque<(SocketAddr, Vec<u8>)>;
+
+impl Ether {
+    fn deliver(&self, from: SocketAddr, to: SocketAddr, datagram: Vec<u8>) {
+        let mut boxes = self.boxes.lock().unwrap();
+        let inbox = boxes.entry(to).or_default();
+        inbox.waiting.push_back((from, datagram));
+        if let Some(reader) = inbox.reader.take() {
+            reader.wake();
+        }
+    }
+
+    /// Lets one datagram of `from` pass in each `interval`. Never ends.
+    async fn slow_down(&self, from: SocketAddr, clock: &Clock, interval: Duration) {
+        *self.slow.lock().unwrap() = Some((from, VecDeque::new()));
+        loop {
+            clock.sleep(interval).await;
+            let next = self.slow.lock().unwrap().as_mut().unwrap().1.pop_front();
+            if let Some((to, datagram)) = next {
+                self.deliver(from, to, datagram);
+            }
+        }
+    }
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    waiting: VecDeque<(SocketAddr, Vec<u8>)>,
+    waiting: Datagrams,
     reader: Option<Waker>,
 }
 
@@ -1285,11 +1340,9 @@ impl DatagramSocket for Plug {
             .lock()
             .unwrap()
             .push((self.0, to, datagram.len()));
-        let mut boxes = self.1.boxes.lock().unwrap();
-        let inbox = boxes.entry(to).or_default();
-        inbox.waiting.push_back((self.0, datagram.to_vec()));
-        if let Some(reader) = inbox.reader.take() {
-            reader.wake();
+        match &mut *self.1.slow.lock().unwrap() {
+            Some((from, queue)) if *from == self.0 => queue.push_back((to, datagram.to_vec())),
+            Some(_) | None => self.1.deliver(self.0, to, datagram.to_vec()),
         }
     }
 

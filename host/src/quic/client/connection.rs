@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, try_join_all};
-use milonga_wire::{FORMAT_VERSION, FeatureLevel, Payload, ReplyHead, next_frame};
+use milonga_wire::{FORMAT_VERSION, FeatureLevel, Payload, ReplyHead, next_frame, peek_id};
 
 use super::pending::{CallOutcome, PendingCalls};
 use super::port_check::{PORT_CLOSED, PortCheck};
@@ -210,6 +210,12 @@ async fn read_until_closed(
             }
         }
         calls.deliver(&mut outcomes, &mut wakers);
+
+        if !arrived.is_empty()
+            && let Some(id) = peek_id(&arrived)
+        {
+            calls.note_arriving(id);
+        }
     }
 }
 

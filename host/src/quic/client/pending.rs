@@ -30,6 +30,8 @@ use crate::sync::Mutex;
 const SLOT_BITS: u32 = 20;
 /// Maximum calls in flight on one stream.
 pub(crate) const CALLS_MAX: usize = 1 << SLOT_BITS;
+/// Further timeouts that a call gets while its reply is arriving (QUIC-7).
+const EXTENSIONS_MAX: u8 = 8;
 
 #[derive(Debug)]
 pub(crate) enum CallOutcome {
@@ -94,6 +96,9 @@ struct PendingSlot {
     end: u64,
     timeout: Duration,
     deadline: Option<Moment>,
+    /// True if a part of the reply has arrived within the present timeout.
+    is_arriving: bool,
+    extensions: u8,
     phase: CallPhase,
 }
 
@@ -202,6 +207,13 @@ impl PendingCalls {
         wakers.drain(..).for_each(Waker::wake);
     }
 
+    /// Records that a part of the reply to the call `id` has arrived (QUIC-7).
+    pub(crate) fn note_arriving(&self, id: u64) {
+        if let Some(slot) = self.state.lock().slot(id) {
+            slot.is_arriving = true;
+        }
+    }
+
     /// Ends the calls whose deadline has passed. Returns their number, and the next deadline.
     pub(crate) fn expire(&self, now: Moment) -> (usize, Option<Moment>) {
         let mut wakers = vec![];
@@ -212,9 +224,17 @@ impl PendingCalls {
             let state = &mut *state;
             state.soonest = None;
             for slot in &mut state.slots {
-                let (CallPhase::Waiting(_), Some(deadline)) = (&slot.phase, slot.deadline) else {
+                let (CallPhase::Waiting(_), Some(mut deadline)) = (&slot.phase, slot.deadline)
+                else {
                     continue;
                 };
+                if deadline <= now && slot.is_arriving && slot.extensions < EXTENSIONS_MAX {
+                    deadline = now.plus(slot.timeout);
+                    slot.deadline = Some(deadline);
+                    slot.is_arriving = false;
+                    slot.extensions += 1;
+                }
+
                 if deadline > now {
                     let soonest = state.soonest.get_or_insert(deadline);
                     *soonest = deadline.min(*soonest);
@@ -381,6 +401,8 @@ impl PendingCalls {
                     end: 0,
                     timeout: Duration::ZERO,
                     deadline: None,
+                    is_arriving: false,
+                    extensions: 0,
                     phase: CallPhase::Free,
                 });
                 state.slots.len() as u32 - 1
@@ -419,6 +441,7 @@ impl PendingCalls {
         let deadline = now.plus(slot.timeout);
         slot.end = lane.queue.queued();
         slot.deadline = Some(deadline);
+        (slot.is_arriving, slot.extensions) = (false, 0);
         slot.phase = CallPhase::Waiting(Waker::noop().clone());
         state.waiting += 1;
         state.calls += 1;
