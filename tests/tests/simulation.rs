@@ -131,6 +131,14 @@ fn machines_join_fail_and_leave_and_the_cluster_places_its_servers() {
     hold_and_meet("machines", 6, &events);
 }
 
+/// I24. In this run the new units of one machine answer their seals too late, many times in a row.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn failed_placements_do_not_use_up_the_units_of_a_machine() {
+    let seed = 72_219_999_242_746;
+    hold("machines", "swarm", seed, seed + 1);
+}
+
 /// HISTORY-1 to HISTORY-3, PLACE-6; I1 to I14, I24, I25.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

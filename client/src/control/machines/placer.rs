@@ -521,6 +521,8 @@ impl NewServers<'_> {
 
         let unit = if let Some(unit) = unused {
             unit.clone()
+        } else if let Some(unit) = self.reset_abandoned_unit(host).await {
+            unit
         } else {
             let is_free = |it: &u16| {
                 !self
@@ -541,5 +543,16 @@ impl NewServers<'_> {
         };
         self.taken.insert(unit.name.clone());
         Ok(unit)
+    }
+
+    /// Resets an empty unit of `host` that was sealed for a term which came without it. Otherwise
+    /// each failed step would leave units behind, until the machine opens no more.
+    async fn reset_abandoned_unit(&self, host: &ServingMachine) -> Option<ServerEntry> {
+        let (unit, _) = host.unlisted.iter().find(|(unit, found)| {
+            is_empty(found) && found.term <= self.layout.term && !self.taken.contains(&unit.name)
+        })?;
+
+        let reset = reset_unit(self.log, &unit.address, Some(unit.identity), false);
+        reset.await.ok().map(|it| it.unit)
     }
 }
