@@ -155,6 +155,14 @@ impl Outages {
                 cluster.restart(&unit.name).await?;
             }
         }
+
+        // With `trust-restarted=never`, its chain waits for the former unit until an operator
+        // vouches for the others.
+        if spoilt == DiskDamage::Empty {
+            let heal = ["cluster", "heal", "--trust-restarted", "--deadline", "120s"];
+            cluster.ask(&heal).await?;
+        }
+
         let whom = format!("{whom}, started within {} s", apart.as_secs());
         Ok((spoilt.name().to_owned(), whom))
     }
