@@ -107,7 +107,10 @@ async fn the_unit_of_a_stopped_chain_returns_first() {
 #[tokio::test(start_paused = true)]
 async fn stopped_chains_get_their_units_before_any_copy_is_listed() {
     let cluster = Cluster::new(2, 3, 1);
-    let log = cluster.client_with(Role::Control, Options::default().with_maintain(false));
+    let options = Options::default()
+        .with_maintain(false)
+        .with_call(Duration::from_secs(60));
+    let log = cluster.client_with(Role::Control, options);
     for failing in [["u-02", "u-12"], ["u-01", "u-11"]] {
         fill_up(&log, 0, 4).await;
         cluster.heal();
@@ -116,9 +119,15 @@ async fn stopped_chains_get_their_units_before_any_copy_is_listed() {
     }
     let stopped = cluster.layout();
     assert_eq!(stopped.replica_shortfall(), 2);
-    cluster.set_round_trip("u-12", Duration::from_millis(200));
+    let gate = Gate::new();
+    cluster.rule(once("u-12", "seal", Fault::Hold(gate.clone())));
+    let slow_comparison = async {
+        gate.arrived().await;
+        log.pause(Duration::from_secs(5)).await;
+        gate.open();
+    };
 
-    maintain(&log).await;
+    tokio::join!(biased; maintain(&log), slow_comparison);
 
     let second = log.layout_of(stopped.term.next().next()).await.unwrap();
     assert_eq!(second.layout.replica_shortfall(), 0);
