@@ -192,7 +192,9 @@ impl Operator {
                 }
                 self.started += count;
             }
-            3 if members.len() > 3 => {
+            // One that has not heard of its enrolment would repeat it after its removal: simulated
+            // machines have no certificates that a removal could end.
+            3 if members.len() > 3 && !machine.is_new() => {
                 let state = *pick(
                     &self.random,
                     &[MachineState::Draining, MachineState::Removing],

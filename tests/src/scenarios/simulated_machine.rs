@@ -195,6 +195,11 @@ impl SimulatedMachine {
         self.state.files.unit_numbers().len()
     }
 
+    /// True until it has heard that the cluster lists it.
+    pub(super) fn is_new(&self) -> bool {
+        self.state.files.is_new()
+    }
+
     /// Takes a snapshot of the machine's disk.
     pub(super) fn copy(&self) -> DirectoryCopy {
         let hardware = self.hardware();
