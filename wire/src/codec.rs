@@ -269,8 +269,8 @@ pub fn next_frame<T>(
     Ok(Some((made, arrived.split_to(payload_bytes))))
 }
 
-/// The id of the first frame in the received bytes, as soon as it has arrived. The heads of requests
-/// and replies both start with it.
+/// The id of the first frame in the received bytes, as soon as it has arrived. The heads of
+/// requests and replies both start with it.
 pub fn peek_id(arrived: &Payload) -> Option<u64> {
     // The longest encoding of a `u64`.
     let mut id = [0xff; 10];
