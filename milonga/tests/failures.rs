@@ -5,7 +5,7 @@
 //! Timeouts only bound tests that fail; no duration is checked.
 
 use crate::support::field::Field;
-use crate::support::load::{connect, layout, lists, names};
+use crate::support::load::{connect, is_full, layout, lists, names};
 use crate::support::run;
 use milonga_client::Layout;
 use rustix::process::Signal;
@@ -41,14 +41,7 @@ async fn a_chain_outlives_all_its_units_killed_one_after_another() {
         .names("short-chain", "chain 0", "add unit ADDRESS --chain 0")
         .await;
     field.dev.tell("restart", &next, &[]).done();
-    let address = field.dev.address(&next);
-    let reset = ["cluster", "reset-unit", &address];
-    field.dev.run(&reset).done();
-    let add = ["cluster", "add", "unit", &address, "--chain", "0", "--wait"];
-    field
-        .dev
-        .run(&[&add[..], &["--deadline", "120s"]].concat())
-        .done();
+    layout(&field.log, "the restarted unit is back", is_full).await;
     load.goes_on(20).await;
 
     let outcomes = load.stop();
