@@ -59,16 +59,34 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a pause looks at the newest known layout.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The longest time for which a round of other maintenance waits for the [`RefillLock`]. A
+/// The longest time for which a round of other maintenance waits for the [`Refill`]. A
 /// comparison may take hours, and a spare or another unit could end the outage meanwhile.
 const REFILL_WAIT: Duration = Duration::from_secs(10);
 
 /// The cause of the last term in which this client has tried to take a unit back at once.
 type OwnReturn = Mutex<Option<TermCause>>;
 
-/// Locked while units return to a stopped chain. The other tasks put their next round off:
-/// each of their terms would void a comparison for which appends are waiting.
-type RefillLock = tokio::sync::Mutex<()>;
+/// The return of units to a stopped chain, as the other tasks see it.
+#[derive(Default)]
+struct Refill {
+    /// Held while units return. The other tasks put their next round off: each of their terms would
+    /// void a comparison for which appends are waiting.
+    running: tokio::sync::Mutex<()>,
+    /// The unit that is on its way. The other tasks leave it alone, so they stay free for others.
+    unit: Mutex<Option<Identity>>,
+}
+
+impl Refill {
+    /// Waits until no unit is on its way, but at most for [`REFILL_WAIT`].
+    async fn wait(&self, log: &Log) {
+        let clock = &log.host().clock;
+        let _ = clock.within(REFILL_WAIT, self.running.lock()).await;
+    }
+
+    fn is_returning(&self, unit: &ServerEntry) -> bool {
+        *self.unit.lock() == Some(unit.identity)
+    }
+}
 
 /// True if [`maintain`] has something to do.
 pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
@@ -79,25 +97,25 @@ pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
 pub(crate) async fn maintain(log: &Log) {
     // Appends must not wait for a copy, which may take hours.
     let own_return = Mutex::new(None);
-    let refilling = RefillLock::new(());
+    let refill = Refill::default();
     tokio::select! {
         biased;
-        () = heal_and_return(log, &own_return, &refilling) => {}
-        () = refill_stopped_chains(log, &refilling) => {}
-        () = Box::pin(return_restarted(log, &own_return, &refilling)) => {}
+        () = heal_and_return(log, &own_return, &refill) => {}
+        () = refill_stopped_chains(log, &refill) => {}
+        () = Box::pin(return_restarted(log, &own_return, &refill)) => {}
     }
 }
 
 /// Gives removed units their places back as soon as they have restarted, or their machine serves.
 /// Never ends.
-async fn return_restarted(log: &Log, own_return: &OwnReturn, refilling: &RefillLock) {
+async fn return_restarted(log: &Log, own_return: &OwnReturn, refill: &Refill) {
     // Units that were tried, and are left to the ordinary return while they keep this identity.
     let mut waiting = BTreeMap::new();
     // The first of the rounds in a row that have found each unit in its present incarnation.
     let mut answering_since = BTreeMap::new();
     loop {
         log.pause(PAUSE_MIN).await;
-        await_refill(log, refilling).await;
+        refill.wait(log).await;
         let Some(known) = log.shared.layouts.known() else {
             continue;
         };
@@ -129,7 +147,9 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn, refilling: &RefillL
         for (unit, identity, incarnation) in restarted.await.into_iter().flatten() {
             // It may have returned with another unit of its machine.
             let newest = log.shared.layouts.known();
-            if newest.is_some_and(|it| !it.layout.removed.contains(unit)) {
+            if newest.is_some_and(|it| !it.layout.removed.contains(unit))
+                || refill.is_returning(unit)
+            {
                 continue;
             }
 
@@ -200,16 +220,16 @@ async fn return_at_once(
 }
 
 /// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
-async fn refill_stopped_chains(log: &Log, refilling: &RefillLock) {
+async fn refill_stopped_chains(log: &Log, refill: &Refill) {
     loop {
         if let Some(known) = log.shared.layouts.known()
             && known.layout.replica_shortfall() > 0
         {
             let began = log.host().clock.now();
-            let lock = refilling.lock().await;
+            let lock = refill.running.lock().await;
             relist_spares(log, &known.layout).await;
             let is_stopped = |layout: &Layout| layout.replica_shortfall() > 0;
-            let has_returned = return_removed_while(log, is_stopped).await;
+            let has_returned = return_removed_while(log, refill, is_stopped).await;
             drop(lock);
 
             if !has_returned {
@@ -219,11 +239,6 @@ async fn refill_stopped_chains(log: &Log, refilling: &RefillLock) {
         }
         log.pause(WAKE_INTERVAL).await;
     }
-}
-
-/// Waits until no unit is on its way back to a stopped chain, but at most for [`REFILL_WAIT`].
-async fn await_refill(log: &Log, refilling: &RefillLock) {
-    let _ = log.host().clock.within(REFILL_WAIT, refilling.lock()).await;
 }
 
 /// Waits for about `time`, or until a later term than `term` is known: that may have other needs.
@@ -253,7 +268,7 @@ fn scope_of(log: &Log, layout: &Layout, own_return: &OwnReturn) -> CopyScope {
 }
 
 /// The only task of a maintenance that copies.
-async fn heal_and_return(log: &Log, own_return: &OwnReturn, refilling: &RefillLock) {
+async fn heal_and_return(log: &Log, own_return: &OwnReturn, refill: &Refill) {
     let known_term = || {
         log.shared
             .layouts
@@ -270,7 +285,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn, refilling: &RefillLo
 
     while pause <= PAUSE_MAX && clock.now().since(began) < limit {
         pause_in_term(log, term, pause).await;
-        await_refill(log, refilling).await;
+        refill.wait(log).await;
         if log.is_newer_than(term) {
             term = known_term();
             pause = PAUSE_MIN;
@@ -278,7 +293,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn, refilling: &RefillLo
 
         let scope = |layout: &Layout| scope_of(log, layout, own_return);
         let healed = heal_scope(log, "the cluster was under-replicated", &scope).await;
-        let returns = return_removed(log, &mut answering_since).await;
+        let returns = return_removed(log, refill, &mut answering_since).await;
         let known = log.shared.layouts.known();
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
             return;
@@ -298,7 +313,11 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn, refilling: &RefillLo
 
 /// Checks the removed units, and returns those to the cluster that have answered for long enough.
 /// True if any answers.
-async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Moment>) -> bool {
+async fn return_removed(
+    log: &Log,
+    refill: &Refill,
+    answering_since: &mut BTreeMap<Identity, Moment>,
+) -> bool {
     let Some(known) = log.shared.layouts.known() else {
         return false;
     };
@@ -317,7 +336,7 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
         // each time.
         let flaps = count_flaps(log, layout, unit).await;
         let needed = log.options.return_after * (1 << flaps.min(RETURNS_MAX));
-        if now.since(since) < needed {
+        if now.since(since) < needed || refill.is_returning(unit) {
             continue;
         }
 
@@ -397,12 +416,12 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
 
 /// Returns all removed units that answer now, without waiting. True if any returned.
 pub(crate) async fn return_removed_now(log: &Log) -> bool {
-    return_removed_while(log, |_| true).await
+    return_removed_while(log, &Refill::default(), |_| true).await
 }
 
 /// Returns removed units that answer now, for as long as the newest layout `needs_more`. True if
 /// any returned.
-async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> bool {
+async fn return_removed_while(log: &Log, refill: &Refill, needs_more: fn(&Layout) -> bool) -> bool {
     let Ok(known) = log.shared.layouts.read().await else {
         return false;
     };
@@ -426,7 +445,11 @@ async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> boo
         if may_hold_missed_data(log, layout, unit).await {
             continue;
         }
-        match return_unit(log, unit).await {
+
+        *refill.unit.lock() = Some(unit.identity);
+        let returned = return_unit(log, unit).await;
+        *refill.unit.lock() = None;
+        match returned {
             Ok(()) => any = true,
             Err(error) => tracing::info!(%error, unit = %unit.name, "a removed unit cannot return"),
         }

@@ -133,13 +133,13 @@ async fn stopped_chains_get_their_units_before_any_copy_is_listed() {
     assert_eq!(second.layout.replica_shortfall(), 0);
 }
 
-/// H66: the comparison of the first unit hangs, and the second one restarts meanwhile.
+/// H66: each comparison of the first unit hangs, and the second one restarts meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_stopped_chain_does_not_wait_for_a_slow_comparison() {
     let cluster = Cluster::new(1, 3, 1);
     let options = Options::default()
         .with_maintain(false)
-        .with_call(Duration::from_secs(60));
+        .with_call(Duration::from_secs(600));
     let log = cluster.client_with(Role::Control, options);
     for failing in ["u-02", "u-01"] {
         fill_up(&log, 0, 4).await;
@@ -149,11 +149,23 @@ async fn a_stopped_chain_does_not_wait_for_a_slow_comparison() {
     }
     assert_eq!(cluster.layout().replica_shortfall(), 1);
     let gate = Gate::new();
-    cluster.rule(once("u-02", "seal", Fault::Hold(gate.clone())));
+    let hold_seals = || {
+        let gate = gate.clone();
+        cluster.rule(move |to, request| {
+            (to == "u-02" && request.verb() == "seal").then(|| Fault::Hold(gate.clone()))
+        });
+    };
+    hold_seals();
+    cluster.restart_unit("u-02");
+    cluster.forget();
     let patient = log.clone();
     tokio::spawn(async move { maintain(&patient).await });
     gate.arrived().await;
+    // Long enough for both other tasks to consider the first unit.
+    log.pause(Duration::from_secs(120)).await;
+    assert_eq!(cluster.seen("u-02", "seal"), 1);
     cluster.heal();
+    hold_seals();
     cluster.restart_unit("u-01");
 
     log.pause(Duration::from_secs(15)).await;
