@@ -10,7 +10,7 @@ use std::time::Duration;
 use milonga_host::{BoxFuture, Moment, join_all};
 use milonga_wire::{
     Identity, Layout, MachineRequest, MachineServer, MachineSpace, MachineState, Refusal,
-    ServerEntry, ServerKind, ServerName, Term,
+    ServerDescription, ServerEntry, ServerKind, ServerName, Term,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -45,6 +45,8 @@ const RETURN_WITHIN: Duration = Duration::from_secs(15);
 const COMPARED_EVERY: Duration = Duration::from_secs(3);
 /// Time for the comparison of a unit with the log, and the pause after one that has failed.
 const RESET_WITHIN: Duration = Duration::from_secs(60);
+/// A step waits for the reset of an empty unit for this many times [`crate::Options::call`].
+const RESET_CALLS: u32 = 4;
 
 /// Keeps the servers of a cluster of machines placed. `log` needs the control role. Never ends;
 /// failures are logged. In other clusters it does nothing.
@@ -521,7 +523,7 @@ impl NewServers<'_> {
 
         let unit = if let Some(unit) = unused {
             unit.clone()
-        } else if let Some(unit) = self.reset_abandoned_unit(host).await {
+        } else if let Some(unit) = self.reset_abandoned_unit(&host.unlisted).await {
             unit
         } else {
             let is_free = |it: &u16| {
@@ -545,14 +547,76 @@ impl NewServers<'_> {
         Ok(unit)
     }
 
-    /// Resets an empty unit of `host` that was sealed for a term which came without it. Otherwise
-    /// each failed step would leave units behind, until the machine opens no more.
-    async fn reset_abandoned_unit(&self, host: &ServingMachine) -> Option<ServerEntry> {
-        let (unit, _) = host.unlisted.iter().find(|(unit, found)| {
+    /// Resets an empty one of the `unlisted` units that was sealed for a term which came without
+    /// it. Otherwise each failed step would leave units behind, until the machine opens no more.
+    async fn reset_abandoned_unit(
+        &self,
+        unlisted: &[(ServerEntry, ServerDescription)],
+    ) -> Option<ServerEntry> {
+        let (unit, _) = unlisted.iter().find(|(unit, found)| {
             is_empty(found) && found.term <= self.layout.term && !self.taken.contains(&unit.name)
         })?;
 
+        // Appends may be waiting for this step. A late reset leaves a blank unit for the next one.
+        let limit = self.log.options.call * RESET_CALLS;
         let reset = reset_unit(self.log, &unit.address, Some(unit.identity), false);
-        reset.await.ok().map(|it| it.unit)
+        let emptied = self.log.host().clock.within(limit, reset).await;
+        Some(emptied.ok()?.ok()?.unit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::{Role, UnitRequest};
+
+    use super::*;
+    use crate::testing::{Cluster, Fault, once};
+
+    /// Seals a new unit for a term that comes without it, and has a step ask for that unit. Returns
+    /// the unit before and after.
+    async fn reuse_abandoned_unit(
+        cluster: &Cluster,
+        log: &Log,
+    ) -> (ServerEntry, Option<ServerEntry>) {
+        let unit = cluster.add_unit("s-0");
+        let next = cluster.layout().term.next();
+        let sealed = log.calls.unit(&unit, next, UnitRequest::Seal);
+        sealed.await.unwrap();
+        let layout = cluster.next_term().await;
+        let found = describe_soon(log, &unit, ServerKind::LogUnit).await;
+
+        let servers = NewServers {
+            log,
+            layout: &layout,
+            serving: &BTreeMap::new(),
+            taken: BTreeSet::new(),
+        };
+        let unlisted = [(unit.clone(), found.unwrap())];
+        (unit, servers.reset_abandoned_unit(&unlisted).await)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_abandoned_unit_is_used_again_under_a_new_identity() {
+        let cluster = Cluster::new(1, 2, 1);
+        let log = cluster.client(Role::Control);
+
+        let (before, after) = reuse_abandoned_unit(&cluster, &log).await;
+
+        let after = after.unwrap();
+        assert_eq!(after.name, before.name);
+        assert_ne!(after.identity, before.identity);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_does_not_wait_long_for_the_reset_of_an_abandoned_unit() {
+        let cluster = Cluster::new(1, 2, 1);
+        let log = cluster.client(Role::Control);
+        cluster.rule(once("s-0", "reset", Fault::LoseRequest));
+        let began = log.host().clock.now();
+
+        let (_, after) = reuse_abandoned_unit(&cluster, &log).await;
+
+        assert_eq!(after, None);
+        assert!(log.host().clock.now().since(began) < Duration::from_secs(10));
     }
 }
