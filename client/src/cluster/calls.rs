@@ -216,19 +216,17 @@ impl Calls {
             .unit_with_payload(server, term, request, Payload::new())
             .await;
 
-        let took = match &result {
-            Ok((_, payload)) if payload.len() >= bytes_max as usize / 2 => {
-                self.host.clock.now().since(began)
-            }
+        let (got, took) = match &result {
+            Ok((_, payload)) => (payload.len(), self.host.clock.now().since(began)),
             Err(ServerFailure::Call(CallError::Deadline { .. } | CallError::Lost { .. })) => {
-                Duration::MAX
+                (0, Duration::MAX)
             }
-            Ok(_) | Err(_) => return result,
+            Err(_) => return result,
         };
         let peer = Peer::listed(server, ServerKind::LogUnit);
         let timeout = probe_timeout(&*self.host.net, &peer, self.within);
         self.read_sizes
-            .record(server.identity, bytes_max, took, timeout);
+            .record(server.identity, bytes_max, got, took, timeout);
         result
     }
 
