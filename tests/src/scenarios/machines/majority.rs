@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use milonga_client::Log;
 use milonga_client::control::ChangeRequest;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{Address, Position};
@@ -14,7 +15,7 @@ use crate::scenarios::lost_unit::writers;
 use crate::scenarios::simulated_machine::SimulatedMachine;
 use crate::scenarios::workload::{Client, Workload};
 use crate::sim::faults::{flip, pick};
-use crate::sim::{Profile, World};
+use crate::sim::{Level, Profile, World};
 
 /// Time in which each machine of a majority must serve, and the delays of messages that come on
 /// top.
@@ -24,6 +25,11 @@ const MESSAGE_DELAYS: u32 = 300;
 /// The three that are left need each other's answers to hundreds of calls for a term, so most
 /// attempts then fail.
 const FREQUENT_BREAKS_PPM: u64 = 5_000;
+/// Share of late packets from which a reader only has to advance. QUIC takes them for lost, and
+/// then sends a few packets in each round trip, so the whole log may take minutes.
+const FREQUENT_STRAGGLERS_PPM: u64 = 50_000;
+/// Pause between two attempts to append or read.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
@@ -74,6 +80,8 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             workload: &workload,
             limit: SERVES_WITHIN + delay * MESSAGE_DELAYS,
             has_frequent_breaks: profile.network.break_ppm >= FREQUENT_BREAKS_PPM,
+            has_narrow_links: world.level() == Level::Packets
+                && profile.network.straggle_ppm >= FREQUENT_STRAGGLERS_PPM,
         };
         for _ in 0..2 {
             if let Err(why) = run.play_fault().await {
@@ -98,6 +106,7 @@ struct MajorityRun<'a> {
     workload: &'a Workload,
     limit: Duration,
     has_frequent_breaks: bool,
+    has_narrow_links: bool,
 }
 
 impl MajorityRun<'_> {
@@ -275,34 +284,44 @@ impl MajorityRun<'_> {
         let client = Client::new(self.workload.clone(), process, log.clone());
         let machines = self.operator.machines.len() as u64;
         let count = if machines > 3 { 64 * machines } else { 1 };
-        let pause = || clock.sleep(Duration::from_millis(50));
 
         let append = async {
             while !client.try_append(count).await {
-                pause().await;
+                clock.sleep(RETRY_PAUSE).await;
             }
         };
         let appended = clock.within(self.limit, append).await;
         appended
             .map_err(|_| format!("I26: no append at {} within {:?}", machine.name, self.limit))?;
 
-        let read = async {
-            let end = loop {
-                match log.end().await {
-                    Ok(end) => break end.counter,
-                    Err(_) => pause().await,
+        self.check_reads(&client, &log)
+            .await
+            .map_err(|next| format!("I26: {} reads the log only up to {next}", machine.name))
+    }
+
+    /// Reads the whole log in time, or on narrow links each part of it. The error is the first
+    /// position that was not read.
+    async fn check_reads(&self, client: &Client, log: &Log) -> Result<(), Position> {
+        let clock = self.operator.world.clock();
+        let limit = self.limit * 3;
+        let mut since = clock.now();
+        let (mut next, mut end) = (Position::FIRST, None);
+
+        while end.is_none_or(|end| next < end) {
+            let step = async {
+                if end.is_none() {
+                    end = Some(log.end().await.ok()?.counter);
                 }
+                client.read_from(next, end?.0 - next.0).await
             };
-            let mut next = Position::FIRST;
-            while next < end {
-                match client.read_from(next, end.0 - next.0).await {
-                    Some(after) => next = after,
-                    None => pause().await,
-                }
+            let left = limit.checked_sub(clock.now().since(since)).ok_or(next)?;
+            match clock.within(left, step).await.map_err(|_| next)? {
+                Some(after) if self.has_narrow_links => (next, since) = (after, clock.now()),
+                Some(after) => next = after,
+                None => clock.sleep(RETRY_PAUSE).await,
             }
-        };
-        let read = clock.within(self.limit * 3, read).await;
-        read.map_err(|_| format!("I26: {} cannot read the log", machine.name))
+        }
+        Ok(())
     }
 }
 
