@@ -25,7 +25,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! milonga = { version = "0.3", default-features = false }
+//! milonga = { version = "0.4", default-features = false }
 //! ```
 
 #![cfg_attr(
