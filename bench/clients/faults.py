@@ -1,6 +1,7 @@
 """Prints the latencies of one writer while one of three nodes fails, as a table in Markdown.
 
 Each fault hits each node in turn, in a new cluster, and the writer is given the address of another node.
+etcd's members are counted from its leader, so that exactly one of the three runs hits that.
 A cell shows the worst of these runs. docs/performance.md describes the faults.
 """
 
@@ -31,9 +32,11 @@ class Trial:
 
         if name == "etcd":
             self.system = systems.start_etcd(bed, systems.etcd_program(options.cache))
+            leader = systems.etcd_leader(bed, self.system)
+            self.victim = (leader + victim - 2) % 3 + 1
         else:
             self.system = systems.start_kafka(bed, systems.kafka_jars(options.cache))
-        self.pid = list(bed.logs)[victim - 1].pid
+        self.pid = list(bed.logs)[self.victim - 1].pid
 
     def none(self):
         pass
@@ -87,7 +90,7 @@ FAULTS = {
 def measure(options, name, fault, victim):
     with systems.Testbed() as bed:
         trial = Trial(options, bed, name, victim)
-        address = trial.system.addresses(options.peer).split(",")[victim % 3]
+        address = trial.system.addresses(options.peer).split(",")[trial.victim % 3]
         time.sleep(4)  # An open port does not mean that the nodes have found each other.
 
         with generator.load(options.load, WORKLOADS[options.peer], address, options.seconds) as result:

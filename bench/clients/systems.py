@@ -2,12 +2,14 @@
 
 import contextlib
 import dataclasses
+import json
 import os
 import pwd
 import shutil
 import signal
 import subprocess
 import tempfile
+import urllib.request
 from pathlib import Path
 
 from generator import HERE, cpu_seconds
@@ -138,6 +140,19 @@ def start_etcd(bed, program):
         pids.append(bed.start(program, *flags, "--initial-advertise-peer-urls", peer, "--initial-cluster", members).pid)
     bed.wait_for_ports(ports)
     return System({"etcd": ports}, frozenset(pids))
+
+
+def etcd_leader(bed, system):
+    """Waits for an election, and returns the number of the member that has won it."""
+
+    def leads(port):
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/v3/maintenance/status", b"{}", timeout=30) as answer:
+            status = json.load(answer)
+        return status.get("leader") == status["header"]["member_id"]
+
+    ports = system.ports["etcd"]
+    bed.wait_for(lambda: any(map(leads, ports)))
+    return next(node for node, port in zip(NODES, ports) if leads(port))
 
 
 def start_postgres(bed, programs, *settings):
