@@ -124,7 +124,9 @@ fn start<'a>(fleet: &'a mut Fleet, machine: usize, flags: &[&str]) -> SampleClie
 fn write_golden(release: &Path) {
     let files = tempfile::tempdir().unwrap();
     let mut fleet = Fleet::new();
-    let answers = start(&mut fleet, 1, &["--new-cluster"]).write();
+    let client = start(&mut fleet, 1, &["--new-cluster"]);
+    let mut answers = client.write();
+    answers.extend(client.write_newest());
     let backup = files.path().join("backup");
     fleet
         .run(1, &["cluster", "backup", backup.to_str().unwrap()])

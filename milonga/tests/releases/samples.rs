@@ -45,6 +45,26 @@ const READS: &[&str] = &[
     "user list",
 ];
 
+const SALE: &str = r#"{"idempotency_key": "sale-1", "then": [
+    {"put": {"key": "stock", "value": "6"}},
+    {"send": {"topic": "sales", "key": "shoes", "value": "sold"}},
+    {"commit": {"group": "billing", "topic": "sales", "partition": 0, "offset": 1}}]}"#;
+
+/// As [`WRITES`], for what needs feature level 2.
+const LEVEL_2_WRITES: &[(&str, &str)] = &[
+    ("topic create sales --set retention.ms=-1", ""),
+    ("txn -f -", SALE),
+    ("cluster set max-txn-ops=200", ""),
+    ("user limit shop stored-bytes=1GiB", ""),
+];
+
+const LEVEL_2_READS: &[&str] = &[
+    "topic consume sales",
+    "group show billing",
+    "cluster settings",
+    "user usage shop",
+];
+
 /// A request that changes nothing.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -82,7 +102,23 @@ impl SampleClient<'_> {
         let commands = READS.iter().map(|it| Question::Command((*it).to_owned()));
         let ranges = [&json!(0), &first["header"]["revision"]]
             .map(|revision| Question::EtcdRange(json!({"key": "a2V5", "revision": revision})));
-        let answered = commands.chain(ranges).map(|question| {
+        self.answer(commands.chain(ranges))
+    }
+
+    /// Adds to [`Self::write`] what only a cluster of the newest feature level stores.
+    pub(super) fn write_newest(&self) -> Answers {
+        for (command, input) in LEVEL_2_WRITES {
+            self.run(command, input);
+        }
+
+        let commands = LEVEL_2_READS.iter();
+        let commands = commands.map(|it| Question::Command((*it).to_owned()));
+        let stock = Question::EtcdRange(json!({"key": "c3RvY2s="}));
+        self.answer(commands.chain([stock]))
+    }
+
+    fn answer(&self, questions: impl Iterator<Item = Question>) -> Answers {
+        let answered = questions.map(|question| {
             let answer = self.ask(&question);
             assert!(answer.get(0).is_some(), "{question:?} finds nothing");
             (question, answer)
@@ -129,9 +165,13 @@ impl SampleClient<'_> {
         match question {
             Question::Command(command) => {
                 let mut lines = self.run(&format!("{command} -o json"), "").lines();
-                // A restored cluster has terms of its own.
                 for line in lines.iter_mut().filter_map(Value::as_object_mut) {
+                    // A restored cluster has terms of its own.
                     line.remove("term");
+                    // A fair share depends on the size of the disk.
+                    if line.get("rule") == Some(&json!("fair")) {
+                        line.remove("allowed");
+                    }
                 }
                 lines.into()
             }
