@@ -16,4 +16,5 @@ if grep -qx '## Unreleased' CHANGELOG.md; then fail "the changelog has unrelease
 
 notes=$(awk -v version="$version" '/^## / { is_own = $2 == version; next } is_own' CHANGELOG.md)
 [ -n "$notes" ] || fail "the changelog has no section for $version"
-echo "$notes"
+# The headings of a release on GitHub have no anchors.
+printf '%s\n' "$notes" | sed 's|](#|](CHANGELOG.md#|g'
