@@ -496,15 +496,15 @@ impl RemovedUnit {
         let (text, fix) = match state {
             Err(why) => (
                 format!("does not answer: {why}"),
-                "start it, or check its log; after answering for a while it is emptied and becomes a spare",
+                "start it, or check its log; it then returns to its chain, or is emptied and becomes a spare",
             ),
             Ok(ServerState::Failed) => (
                 "takes no writes: its disk failed".to_owned(),
-                "check or replace its disk, then restart it; it is then emptied and becomes a spare",
+                "check or replace its disk, then restart it; it then returns to its chain, or is emptied and becomes a spare",
             ),
             Ok(ServerState::Full) => (
                 "takes no new records: its disk is full".to_owned(),
-                "add space, and it is emptied and becomes a spare; or run `milonga cluster reset-unit ADDRESS`",
+                "add space, and it returns to its chain or becomes a spare; or run `milonga cluster reset-unit ADDRESS`",
             ),
             Ok(_) if has_other_data => (
                 "answers with another directory than it had last".to_owned(),
@@ -520,7 +520,7 @@ impl RemovedUnit {
             ),
             Ok(_) => (
                 "answers again".to_owned(),
-                "after answering and writing for a while it is emptied and becomes a spare, unless it may hold missing records",
+                "after answering and writing for a while it returns to its chain or becomes a spare, unless it may hold missing records",
             ),
         };
 
