@@ -599,6 +599,17 @@ fn an_hour_of_jitter_and_overload_ejects_no_machine() {
     outlives_in_runs(|world, _| play_course(world, Course::Overload(30)), 1, 2);
 }
 
+/// H77; I27.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn an_overload_does_not_hide_a_very_slow_disk_after_it() {
+    outlives_in_runs(
+        |world, _| play_course(world, Course::SlowDiskAfterOverload),
+        1,
+        2,
+    );
+}
+
 /// 6.8b.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

@@ -85,6 +85,13 @@ struct Delay {
     is_of_disk: bool,
 }
 
+/// A round in which a site was much later than the quickest one.
+struct PastDelay {
+    at: Moment,
+    site: ServerName,
+    time: Duration,
+}
+
 /// Delays of one site that follow each other closely.
 struct Streak {
     began: Moment,
@@ -113,8 +120,8 @@ struct SiteRecord {
 #[derive(Default)]
 pub(super) struct OutlierDetector {
     sites: BTreeMap<ServerName, SiteRecord>,
-    /// The sites of the last delays, oldest first.
-    history: VecDeque<(Moment, ServerName)>,
+    /// The last delays, oldest first.
+    history: VecDeque<PastDelay>,
     /// Rounds in which the present round trips were measured.
     rounds: u32,
 }
@@ -145,8 +152,7 @@ impl OutlierDetector {
         self.rounds += 1;
         self.sites
             .retain(|site, _| samples.iter().any(|it| it.site == *site));
-        self.history
-            .retain(|(at, _)| now.since(*at) < HISTORY_AGE_MAX);
+        self.history.retain(|it| now.since(it.at) < HISTORY_AGE_MAX);
         self.history
             .drain(..self.history.len().saturating_sub(HISTORY_MAX));
 
@@ -181,8 +187,12 @@ impl OutlierDetector {
                 streak.recoveries += u32::from(std::mem::take(&mut streak.is_late));
             }
             // An observer that loses packets finds all others late, though seldom at once.
-            if is_new && timing.find_delay(&timings, Reference::Quickest).is_some() {
-                self.history.push_back((now, sample.site.clone()));
+            if is_new && let Some(delay) = timing.find_delay(&timings, Reference::Quickest) {
+                self.history.push_back(PastDelay {
+                    at: now,
+                    site: sample.site.clone(),
+                    time: delay.time,
+                });
             }
             if delay.is_some() || is_silent || record.full_since.is_some() {
                 uneven.push(sample);
@@ -221,18 +231,31 @@ impl OutlierDetector {
 
     /// False for a site that is late, but not far more often than the others: jitter on all
     /// machines gives each of them a streak now and then.
+    ///
+    /// If its disk is late, delays that are far shorter than each of its last ones do not count. A
+    /// round waits for the slowest site, so a very slow disk would need minutes to outnumber the
+    /// short stalls of all. Stalls get no such help, since no busy time confirms their verdict.
     fn is_suspect(&self, sample: &Sample, samples: &[Sample]) -> bool {
         let record = &self.sites[&sample.site];
+        let last_delays = self.past_delays(&sample.site).rev();
+        let shortest = last_delays.take(STREAK_DELAYS_MIN as usize).min();
+        let is_disk_late = record.streak.as_ref().is_some_and(Streak::is_of_disk);
+        let counted_from = shortest.filter(|_| is_disk_late).unwrap_or_default() / FACTOR;
+
         let count_delays = |it: &Sample| {
-            self.history
-                .iter()
-                .filter(|(_, site)| *site == it.site)
-                .count()
+            let delays = self.past_delays(&it.site);
+            delays.filter(|time| *time >= counted_from).count()
         };
         let usual = median(samples.iter().map(count_delays)).unwrap_or_default();
 
         let is_often_late = count_delays(sample) >= usual * FACTOR as usize;
         is_often_late || record.silent_rounds >= SILENT_ROUNDS || record.full_since.is_some()
+    }
+
+    /// The times of the delays of `site` in the history, oldest first.
+    fn past_delays(&self, site: &ServerName) -> impl DoubleEndedIterator<Item = Duration> {
+        let own = self.history.iter().filter(move |it| it.site == *site);
+        own.map(|it| it.time)
     }
 
     /// The symptom of a suspect, if it has lasted long enough.
@@ -303,12 +326,16 @@ impl SiteRecord {
 }
 
 impl Streak {
+    /// True if mostly the writes were late. Now and then a stall begins during a write, too.
+    fn is_of_disk(&self) -> bool {
+        self.count_of_disk * 4 > self.count * 3
+    }
+
     fn symptom(&self) -> Option<Symptom> {
         let in_ms = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let (lasts, mean) = (self.last.since(self.began), self.total / self.count);
 
-        // A stall that begins during a write looks like a slow disk.
-        let (symptom, needed) = if self.count_of_disk * 4 > self.count * 3 {
+        let (symptom, needed) = if self.is_of_disk() {
             (
                 Symptom::SlowDisk {
                     write_ms: in_ms(mean),

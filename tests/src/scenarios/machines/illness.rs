@@ -17,6 +17,8 @@ use crate::sim::{Profile, World};
 
 /// Time from the beginning of an illness until the other machines serve as usual.
 const EJECTED_WITHIN: Duration = Duration::from_secs(8);
+/// The same after an overload, when the caretakers rest longest between two examinations.
+const EJECTED_AFTER_OVERLOAD_WITHIN: Duration = Duration::from_secs(20);
 /// Time from its end until all records have three copies again.
 const BACK_WITHIN: Duration = Duration::from_secs(25);
 /// Time in which a chain that has lost a second unit takes an ejected one back.
@@ -56,6 +58,8 @@ pub enum Course {
     Crashes,
     /// For so many minutes, all machines have slow disks at times, and stall at random (EJECT-1).
     Overload(u32),
+    /// After some minutes of that, each sync of one machine takes more than a second.
+    SlowDiskAfterOverload,
 }
 
 /// Runs the scenario on a course that the seed chooses, and with no other faults.
@@ -131,6 +135,10 @@ impl IllnessRun<'_> {
             Course::Flapping => self.flap().await,
             Course::Crashes => self.crash_repeatedly().await,
             Course::Overload(minutes) => self.overload(MINUTE * minutes).await,
+            Course::SlowDiskAfterOverload => {
+                self.overload(MINUTE * 5).await?;
+                self.slow_down_disk().await
+            }
         }
     }
 
@@ -387,6 +395,21 @@ impl IllnessRun<'_> {
             self.append_for(&self.machines[1..], pause).await;
             self.machines[0].start().await;
             self.append_for(&self.machines[1..], pause).await;
+        }
+        self.check_returns().await
+    }
+
+    /// I27, for a disk that is so slow that each probe of it takes long.
+    async fn slow_down_disk(&self) -> Result<(), String> {
+        let ill = self.machines[0];
+        // More than five times the longest stall of the overload. Similar delays would still count.
+        ill.set_sync_time(Duration::from_millis(1_200));
+        self.append_for(&self.machines[1..], EJECTED_AFTER_OVERLOAD_WITHIN)
+            .await;
+        ill.set_sync_time(Duration::ZERO);
+
+        if self.layout().await?.ejection_of(&ill.name).is_none() {
+            return Err(format!("I27: {} still holds up appends", ill.name));
         }
         self.check_returns().await
     }

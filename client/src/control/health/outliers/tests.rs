@@ -89,6 +89,24 @@ async fn a_slow_disk_is_an_outlier_after_three_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_stalls_on_all_sites_do_not_hide_a_very_slow_disk() {
+    let random = Random::seeded(1);
+    let slow_after_jitter = |number: usize, now_ms: u64| {
+        let described_ms = match random.below(20) {
+            0 => 30 + random.below(100),
+            _ => 1,
+        };
+        let is_slow = number == 1 && now_ms >= 120_000;
+        sample(number, described_ms, if is_slow { 1_000 } else { 3 })
+    };
+
+    let (site, _, at_ms) = first_outlier(600, slow_after_jitter).unwrap();
+
+    assert_eq!(site, "m1");
+    assert!((120_000..145_000).contains(&at_ms), "{at_ms}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_site_that_stands_still_for_a_third_of_the_time_is_an_outlier() {
     let stutter = |now_ms: u64| match now_ms % 300 {
         phase @ 200.. => sample(1, 301 - phase, 3),
@@ -147,6 +165,20 @@ async fn an_hour_of_stalls_at_random_sites_makes_no_outlier() {
     };
 
     assert_eq!(first_outlier(3_600, jitter), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalls_that_grow_longer_on_all_sites_make_no_outlier() {
+    for seed in 1..=10 {
+        let random = Random::seeded(seed);
+        let jitter = |number: usize, now_ms: u64| match (random.below(20), now_ms / 60_000 % 2) {
+            (0, 0) => sample(number, 27 + random.below(12), 3),
+            (0, _) => sample(number, 200 + random.below(45), 3),
+            _ => sample(number, 1, 3),
+        };
+
+        assert_eq!(first_outlier(1_800, jitter), None, "seed {seed}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
