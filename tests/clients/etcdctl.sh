@@ -182,6 +182,8 @@ echo quota # etcd's way out: delete, compact, and disarm.
 )
 
 echo check
-check() { ETCDCTL_ENDPOINTS=127.0.0.1:$PORT_1 etcdctl check perf --load=m | grep -Eo '(PASS|FAIL).*'; }
-# Its pacing never catches up after a late wake-up, so other work on the machine lowers its throughput.
-check || check
+# Its verdicts on speed depend on what else the machine does, so they are only printed. No request may fail.
+ETCDCTL_ENDPOINTS=127.0.0.1:$PORT_1 etcdctl check perf --load=m >perf 2>&1 || true
+grep -q 'Throughput.* writes/s' perf || fail "check perf did not finish: $(tail -n 1 perf)"
+grep -Eo '(PASS|FAIL|Slowest|Stddev).*' perf
+! grep -q 'too many errors' perf || fail "check perf got errors"
