@@ -166,8 +166,10 @@ def across_losses():
     assert producer.flush(60) == 0 and losses.returncode == 0
     records |= read_until(consumer, lambda _: sum(at.offset for at in consumer.position(partitions)) == count)
     # Offsets are dense, so nothing came twice or out of order.
-    assert places == {number: (number % 2, (number - 1) // 2) for number in range(1, count + 1)}
-    assert {int(record.value()): place for place, record in records.items()} == places
+    expected = {number: (number % 2, (number - 1) // 2) for number in range(1, count + 1)}
+    assert {int(record.value()): place for place, record in records.items()} == expected
+    # A delivery may lack its offset: see "Particular clients" in docs/kafka.md.
+    assert all(places[number] in (place, (place[0], None)) for number, place in expected.items()), places
 
 
 def member():

@@ -201,7 +201,11 @@ class KafkaLoad:
     def send_next(self, topic):
         def delivered(error, record):
             assert error is None, f"{topic.name}: {error}"
-            assert record.offset() == number, f"record {number} of {topic.name} was stored at {record.offset()}"
+            # See "Particular clients" in docs/kafka.md. The readers check the place of such a record, too.
+            if record.offset() is None:
+                self.workers.count("kafka: deliveries without an offset")
+            else:
+                assert record.offset() == number, f"record {number} of {topic.name} was stored at {record.offset()}"
             topic.acknowledged = number + 1
             self.workers.count("bytes", len(value))
 
