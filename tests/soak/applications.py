@@ -28,7 +28,21 @@ from levels import Levels, measure_process
 from workers import Workers
 
 MACHINES = 5
-FAULT_SECONDS = [1, 5, 15, 30]
+# A restart would hide a leak, so the process of the first machine is never ended.
+EVERYONE, MORTAL = slice(None), slice(1, None)
+# Each fault, with the machines that it may hit, and the number of its victims.
+MACHINE_FAULTS = {
+    "pause": (machine_faults.pause, EVERYONE, 1),
+    "isolation": (machine_faults.isolation, EVERYONE, 1),
+    "broken-link": (machine_faults.broken_link, EVERYONE, 1),
+    "kill": (machine_faults.kill, MORTAL, 1),
+    "stop": (machine_faults.stop, MORTAL, 1),
+    "power-cut": (machine_faults.power_cut, MORTAL, 1),
+    "power-cut-of-two": (machine_faults.power_cut, MORTAL, 2),
+    "pause-then-isolation": (machine_faults.pause_then_isolation, EVERYONE, 2),
+}
+STORE_OUTAGE = "store-outage"
+FAULTS = [*MACHINE_FAULTS, STORE_OUTAGE]
 GRANTS = {
     # Its compactions need the role `root`.
     "apiserver": "admin",
@@ -83,34 +97,26 @@ def store_outage(store):
     store.start()
 
 
-def plan_faults(cluster, store, chance):
-    """Yields names and faults. Each kind occurs before one is repeated.
-
-    A restart would hide a leak, so the process of the first machine is never ended.
-    """
-    everyone, mortal = cluster.members, cluster.members[1:]
-    kinds = [(it, everyone, 1) for it in [machine_faults.pause, machine_faults.isolation, machine_faults.broken_link]]
-    kinds += [(it, mortal, 1) for it in [machine_faults.kill, machine_faults.stop, machine_faults.power_cut]]
-    kinds += [(machine_faults.power_cut, mortal, 2), None]
+def plan_faults(cluster, store, chance, names):
+    """Yields names, victims and faults. Each of `names` occurs before one is repeated."""
     while True:
-        for kind in chance.sample(kinds, len(kinds)):
-            if kind is None:
-                yield "outage of the store", "SeaweedFS", store_outage(store)
+        for name in chance.sample(names, len(names)):
+            if name == STORE_OUTAGE:
+                yield name, "SeaweedFS", store_outage(store)
                 continue
-            fault, candidates, count = kind
-            victims = chance.sample(candidates, count)
-            name = fault.__name__.replace("_", " ") + " of two" * (count == 2)
+            fault, candidates, count = MACHINE_FAULTS[name]
+            victims = chance.sample(cluster.members[candidates], count)
             yield name, ", ".join(map(cluster.name, victims)), fault(cluster, *victims)
 
 
 def inject_faults(cluster, store, workers, arguments):
     chance = random.Random(arguments.seed)
     starts = range(arguments.interval, arguments.seconds, arguments.interval)
-    for start, (name, victims, fault) in zip(starts, plan_faults(cluster, store, chance)):
+    for start, (name, victims, fault) in zip(starts, plan_faults(cluster, store, chance, arguments.faults)):
         workers.sleep(start - workers.elapsed())
         cluster.check_alive()
 
-        seconds = chance.choice(FAULT_SECONDS)
+        seconds = chance.choice(arguments.fault_seconds)
         workers.say(f"{name} for {seconds} s: {victims}")
         workers.count(f"faults: {name}")
         with fault:
@@ -165,6 +171,8 @@ def parse_arguments():
     parser.add_argument("--jars", type=Path, required=True, help="folder with the jars of Kafka Streams")
     parser.add_argument("--seconds", type=int, default=7200, help="duration of the load")
     parser.add_argument("--interval", type=int, default=60, metavar="SECONDS", help="from one fault to the next")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS, metavar="NAME", help="kinds of faults")
+    parser.add_argument("--fault-seconds", nargs="+", type=int, default=[1, 5, 15, 30], help="their possible durations")
     parser.add_argument("--disk", type=int, default=512, metavar="MIB", help="size of a machine's disk")
     parser.add_argument("--megabytes", type=float, default=0.5, help="bulk load per second; half is kept forever")
     parser.add_argument("--writes", choices=["parallel", "chain"], default="parallel", help="write mode")

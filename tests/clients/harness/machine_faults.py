@@ -3,8 +3,12 @@
 import contextlib
 import os
 import signal
+import time
 
 from . import runner
+
+# Long enough for the others to remove the log units of a paused machine.
+REMOVAL_SECONDS = 3
 
 
 @contextlib.contextmanager
@@ -44,6 +48,15 @@ def isolation(cluster, victim):
     """Clients still reach the victim, but no other machine does."""
     others = [it for it in cluster.members if it is not victim]
     with dropped_packets([(victim, it) for it in others] + [(it, victim) for it in others]):
+        yield
+
+
+@contextlib.contextmanager
+def pause_then_isolation(cluster, paused, isolated):
+    """The second fault begins before the units of the first victim are back, so a chain with both is left with one."""
+    with pause(cluster, paused):
+        time.sleep(REMOVAL_SECONDS)
+    with isolation(cluster, isolated):
         yield
 
 
