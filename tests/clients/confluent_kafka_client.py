@@ -170,6 +170,8 @@ def across_losses():
     assert {int(record.value()): place for place, record in records.items()} == expected
     # A delivery may lack its offset: see "Particular clients" in docs/kafka.md.
     assert all(places[number] in (place, (place[0], None)) for number, place in expected.items()), places
+    unplaced = sum(offset is None for _, offset in places.values())
+    assert unplaced < count / 2, f"{unplaced} of {count} deliveries had no offset"
 
 
 def member():

@@ -16,6 +16,7 @@ from workers import OUTAGE_SECONDS_MAX, RETENTION_SECONDS, retry
 RECORD_BYTES = 20_000
 TICK_SECONDS = 0.5
 KEYS = 53
+NO_OFFSET = "kafka: deliveries without an offset"
 
 
 class KeptTopic:
@@ -203,7 +204,7 @@ class KafkaLoad:
             assert error is None, f"{topic.name}: {error}"
             # See "Particular clients" in docs/kafka.md. The readers check the place of such a record, too.
             if record.offset() is None:
-                self.workers.count("kafka: deliveries without an offset")
+                self.workers.count(NO_OFFSET)
             else:
                 assert record.offset() == number, f"record {number} of {topic.name} was stored at {record.offset()}"
             topic.acknowledged = number + 1
@@ -253,6 +254,8 @@ class KafkaLoad:
 
     def check(self):
         Reader(self.kafka, self.workers, self.topics).finish()
+        unplaced, delivered = self.workers.counts[NO_OFFSET], sum(it.acknowledged for it in self.topics)
+        assert unplaced < delivered / 10, f"{unplaced} of {delivered} deliveries had no offset"
         self.idle.check(self.kafka)
         self.transactions.check()
         self.commit()
