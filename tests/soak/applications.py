@@ -131,6 +131,8 @@ def measure_machines(cluster):
 
 def soak(cluster, client, store, arguments):
     cluster.run("archive", "enable", "s3://backups/soak", "--encrypt", "--keep", "10m")
+    # Threads and processes that begin from here on inherit this. Machines do not, since the runner starts them.
+    os.nice(arguments.nice)
     site = Site(cluster, client, arguments)
     workers = site.workers
     bulk = KafkaLoad(site.kafka("bulk"), workers, arguments.megabytes * MB / 2)
@@ -175,6 +177,7 @@ def parse_arguments():
     parser.add_argument("--fault-seconds", nargs="+", type=int, default=[1, 5, 15, 30], help="their possible durations")
     parser.add_argument("--disk", type=int, default=512, metavar="MIB", help="size of a machine's disk")
     parser.add_argument("--megabytes", type=float, default=0.5, help="bulk load per second; half is kept forever")
+    parser.add_argument("--nice", type=int, default=10, help="niceness of the applications, which share the cores")
     parser.add_argument("--writes", choices=["parallel", "chain"], default="parallel", help="write mode")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="determines the order of faults")
     return parser.parse_args()
