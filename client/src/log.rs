@@ -454,7 +454,11 @@ impl Log {
             }
             RetryAction::SlowDown => return backoff.pause(|| failure.to_string()).await,
             RetryAction::Retry => {
-                if backoff.should_check(self.options.call) {
+                // Thousands of operations may wait, and one check serves them all.
+                let checks = &self.shared.supervision.wait_checks;
+                if backoff.should_check(self.options.call)
+                    && checks.admit(self.host().clock.now(), self.options.call)
+                {
                     self.handle_failure(backoff, term, &failure).await;
                 }
             }
@@ -585,6 +589,10 @@ impl Log {
         let Some(server) = failure.server().filter(|_| self.caller().may(Role::Writer)) else {
             return;
         };
+        // The layout says so, too. A report would have the sequencer's whole machine probed.
+        if let Some(Refusal::TooFewReplicas { .. }) = failure.refusal() {
+            return;
+        }
         if !self
             .shared
             .supervision

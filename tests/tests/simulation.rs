@@ -1,8 +1,11 @@
 //! A fixed set of simulated runs for every change. `.ci/run` runs new seeds.
 
+use std::time::Duration;
+
 use tests::scenarios;
 use tests::scenarios::machines::illness::{Course, Illness, play_course};
 use tests::scenarios::machines::old_directories::play_fork_of_two;
+use tests::scenarios::machines::second_fault::{Conditions, play_under};
 use tests::scenarios::outages::{Outage, play_outage};
 use tests::sim::{Level, Profile, Scenario, run};
 
@@ -615,6 +618,19 @@ fn an_overload_does_not_hide_a_very_slow_disk_after_it() {
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn a_machine_that_has_crashed_often_soon_has_its_copies_again() {
     outlives_in_runs(|world, _| play_course(world, Course::Crashes), 1, 3);
+}
+
+/// I32. Regression: all five caretakers compared each unit, and the units returned one by one.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn one_caretaker_returns_the_units_of_two_machines() {
+    const CONDITIONS: Conditions = Conditions {
+        machines: 5,
+        delay_max: Duration::from_millis(5),
+        sync_time: Duration::from_millis(100),
+        forbids_races: true,
+    };
+    outlives_in_runs(|world, _| play_under(world, CONDITIONS), 1, 2);
 }
 
 /// H77: separate servers, without a spare.

@@ -24,6 +24,8 @@ pub(crate) struct Supervision {
     pub(crate) outage_noted: tokio::sync::Notify,
     /// Held while last copies are read before a removed unit is emptied.
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
+    /// Limits checks of the cluster for operations that servers keep asking to wait.
+    pub(crate) wait_checks: Throttle,
     /// Limits reports of servers that do not answer.
     pub(crate) suspect_reports: Throttle,
     /// Limits reports of slow appends.

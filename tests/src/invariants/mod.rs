@@ -49,6 +49,8 @@
 //!   the units drop all that are due (`scenarios/tiered_streams.rs`).
 //! - I31 So does a reader of a cluster that was restored without the offloaded ones, whatever the
 //!   original deletes, and its own archive takes them over (`scenarios/tiered_streams/`).
+//! - I32 Appends go on within seconds after a second machine has failed before the first was back
+//!   (`scenarios/machines/second_fault.rs`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

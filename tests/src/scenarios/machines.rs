@@ -7,6 +7,7 @@
 pub mod illness;
 pub mod majority;
 pub mod old_directories;
+pub mod second_fault;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -162,6 +163,20 @@ impl Operator {
         let request = ChangeRequest::RebuildAfter(GRACE_SECONDS);
         let set = self.log.control().apply(&request, "a short grace").await;
         set.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Starts all machines, at the newest feature level, and waits until they are ready.
+    async fn form_cluster(&self) -> Result<(), String> {
+        self.found().await?;
+        self.world.upgrade_programs();
+        let control = self.log.control();
+        let upgraded = control.apply(&ChangeRequest::Upgrade, "new programs").await;
+        upgraded.map_err(|error| error.to_string())?;
+
+        for machine in &self.machines[1..] {
+            machine.start().await;
+        }
+        self.recover().await
     }
 
     fn members(&self) -> Vec<usize> {

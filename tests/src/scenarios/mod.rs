@@ -52,7 +52,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 36] = [
+pub const ALL: [(&str, Scenario); 37] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -64,6 +64,7 @@ pub const ALL: [(&str, Scenario); 36] = [
     ("old_directories", machines::old_directories::play),
     ("majority", machines::majority::play),
     ("illness", machines::illness::play),
+    ("second_fault", machines::second_fault::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),

@@ -53,6 +53,9 @@ const PROPOSAL_ROUNDS: u32 = 10;
 const ROUND_MIN: Duration = Duration::from_millis(4);
 /// Maximum number of rival proposers to wait for.
 const RIVALS_MAX: u32 = 4;
+/// Further time for a rival while appends have stopped for lack of units. It probably brings some.
+/// If it is outbid, it has to compare them with the log again, and the outage goes on.
+const REFILL_GRACE: Duration = Duration::from_secs(2);
 
 /// The work of `Control::reconfigure`.
 pub(crate) fn reconfigure<'a>(
@@ -315,11 +318,14 @@ async fn await_rivals(
         if rival.0 != highest {
             rival = (highest, now);
         }
-        let timeout = now.since(asked).max(ROUND_MIN) * rounds;
+        let mut timeout = now.since(asked).max(ROUND_MIN) * rounds;
+        if known.decided.layout.replica_shortfall() > 0 {
+            timeout += REFILL_GRACE;
+        }
         if now.since(rival.1) >= timeout || now.since(began) >= timeout * RIVALS_MAX {
             return Ok(known);
         }
-        log.pause(LAYOUT_POLL).await;
+        log.pause(LAYOUT_POLL.max(now.since(began) / 8)).await;
     }
 }
 

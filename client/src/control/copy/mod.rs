@@ -26,6 +26,8 @@ pub(crate) mod heal_tests;
 #[cfg(test)]
 pub(crate) mod mirror_tests;
 #[cfg(test)]
+mod refill_tests;
+#[cfg(test)]
 pub(crate) mod reset_tests;
 #[cfg(test)]
 mod rewind_tests;

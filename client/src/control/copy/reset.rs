@@ -245,10 +245,12 @@ pub(super) async fn check_copies(
 ) -> Result<(), ResetError> {
     let not_compared = |why: String| ResetError::NotCompared(unit.name.clone(), why);
     let before = sound_units(log, layout).await;
-    if depth != SearchDepth::Whole && before.len() < layout.units.len() {
-        return Err(not_compared(
-            "a listed unit has failed or restarted".to_owned(),
-        ));
+    let mut units = layout.units.iter();
+    if depth != SearchDepth::Whole
+        && let Some(ServerEntry { name, .. }) = units.find(|it| !before.contains(&it.identity))
+    {
+        let why = format!("{name} does not answer, has failed or has restarted");
+        return Err(not_compared(why));
     }
 
     let held = SoleCopies::find(log, &unit.address, depth)

@@ -26,7 +26,7 @@ use std::time::Duration;
 use milonga_host::join_all;
 use milonga_wire::{
     Backpointers, DecidedLayout, Identity, Layout, Position, Refusal, ServerEntry, Span,
-    StreamTrim, TermCause, UnitReply, UnitRequest,
+    StreamTrim, Term, TermCause, UnitReply, UnitRequest,
 };
 
 use crate::chain::tombstones::{fetch_trims, send_trims};
@@ -102,12 +102,7 @@ pub(crate) async fn rewind_and_list(
         .removed
         .iter()
         .filter(|it| *it != removed && it.shares_machine(removed))
-        .map(|sibling| {
-            clock.within(limit, async move {
-                describe_writable(log, sibling, term).await?;
-                compare_and_rewind(log, sibling).await.ok()?
-            })
-        })
+        .map(|sibling| clock.within(limit, rewind_sibling(log, sibling, term)))
         .collect();
 
     let mut by_chain = BTreeMap::from([(vacancy.chain, unit)]);
@@ -125,6 +120,18 @@ pub(crate) async fn rewind_and_list(
     };
     let why = format!("{} answers again, and keeps its records", removed.name);
     Ok(Some(make_layout(log, term, &edit, &why).await?))
+}
+
+/// [`compare_and_rewind`] for a unit that may return in the term after `term`, with another one.
+async fn rewind_sibling(log: &Log, sibling: &ServerEntry, term: Term) -> Option<RewoundUnit> {
+    describe_writable(log, sibling, term).await?;
+    match compare_and_rewind(log, sibling).await {
+        Ok(rewound) => rewound,
+        Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => None,
+        Err(_) if log.is_newer_than(term) => None,
+        // Another client may have rewound it meanwhile, which changes its identity.
+        Err(_) => compare_and_rewind(log, sibling).await.ok()?,
+    }
 }
 
 /// Compares the `removed` unit with the log, and rewinds it unless that was done before. `None` if

@@ -147,7 +147,8 @@ impl Examiner {
             return;
         };
         let layout = &newest.decided.layout;
-        if layout.ejection_of(&log.caller().name).is_some() {
+        // If appends have stopped for lack of units, probes only hold up the return of those.
+        if layout.ejection_of(&log.caller().name).is_some() || layout.replica_shortfall() > 0 {
             return;
         }
 

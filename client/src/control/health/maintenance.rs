@@ -12,6 +12,7 @@
 //! does any unit of a machine that serves: no spare takes its place, so waiting would cost a copy.
 //! The units of an ejected site stay out until it is readmitted (`ejection.rs`). While a chain is
 //! below `min-replicas`, as many units as appends need return without waiting, ejected or not.
+//! The caretakers of machines take turns at these returns (`turns.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,6 +33,7 @@ use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
 use crate::control::health::other_histories::is_on_other_history;
 use crate::control::machines::survey::describe_machine;
+use crate::control::machines::turns::{Turn, count_earlier_caretakers};
 use crate::log::Log;
 
 /// The shortest pause between two attempts at maintenance.
@@ -69,11 +71,13 @@ type OwnReturn = Mutex<Option<TermCause>>;
 /// The return of units to a stopped chain, as the other tasks see it.
 #[derive(Default)]
 struct Refill {
-    /// Held while units return. The other tasks put their next round off: each of their terms would
-    /// void a comparison for which appends are waiting.
+    /// Held while this caretaker returns units, or leaves that to another. The other tasks put
+    /// their next round off: each of their terms would void a comparison for which appends wait.
     running: tokio::sync::Mutex<()>,
     /// The unit that is on its way. The other tasks leave it alone, so they stay free for others.
     unit: Mutex<Option<Identity>>,
+    /// Shared by all returns that do not wait for [`crate::Options::return_after`].
+    turn: Mutex<Turn>,
 }
 
 impl Refill {
@@ -81,6 +85,29 @@ impl Refill {
     async fn wait(&self, log: &Log) {
         let clock = &log.host().clock;
         let _ = clock.within(REFILL_WAIT, self.running.lock()).await;
+    }
+
+    /// The time for which other caretakers may return a unit that is ready now.
+    fn time_until_turn(&self, log: &Log, layout: &Layout) -> Duration {
+        let now = log.host().clock.now();
+        self.turn.lock().remaining(layout, &log.caller().name, now)
+    }
+
+    /// True for the first caretaker. True for another if a removed unit answers, and those before
+    /// it have made no term in their time.
+    async fn await_turn(&self, log: &Log, layout: &Layout) -> bool {
+        if count_earlier_caretakers(layout, &log.caller().name) == 0 {
+            return true;
+        }
+        if removed_that_answer(log, layout).await.is_empty() {
+            return false;
+        }
+
+        let wait = self.time_until_turn(log, layout);
+        if !wait.is_zero() {
+            pause_in_term(log, layout.term, wait).await;
+        }
+        !log.is_newer_than(layout.term)
     }
 
     fn is_returning(&self, unit: &ServerEntry) -> bool {
@@ -157,7 +184,8 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn, refill: &Refill) {
             let since = *earlier.get(&(identity, incarnation)).unwrap_or(&began);
             answering_since.insert((identity, incarnation), since);
             if layout.machines.host_of(unit).is_some()
-                && began.since(since) < flap_wait(log, layout, unit).await
+                && (began.since(since) < flap_wait(log, layout, unit).await
+                    || !refill.time_until_turn(log, layout).is_zero())
             {
                 continue;
             }
@@ -225,11 +253,13 @@ async fn refill_stopped_chains(log: &Log, refill: &Refill) {
         if let Some(known) = log.shared.layouts.known()
             && known.layout.replica_shortfall() > 0
         {
-            let began = log.host().clock.now();
             let lock = refill.running.lock().await;
             relist_spares(log, &known.layout).await;
+            let is_own_turn = refill.await_turn(log, &known.layout).await;
+
+            let began = log.host().clock.now();
             let is_stopped = |layout: &Layout| layout.replica_shortfall() > 0;
-            let has_returned = return_removed_while(log, refill, is_stopped).await;
+            let has_returned = is_own_turn && return_removed_while(log, refill, is_stopped).await;
             drop(lock);
 
             if !has_returned {
@@ -241,10 +271,10 @@ async fn refill_stopped_chains(log: &Log, refill: &Refill) {
     }
 }
 
-/// Waits for about `time`, or until a later term than `term` is known: that may have other needs.
+/// Waits for `time`, or until a later term than `term` is known: that may have other needs.
 async fn pause_in_term(log: &Log, term: Term, time: Duration) {
-    let Host { clock, random, .. } = log.host();
-    let until = clock.now().plus(random.jittered(time));
+    let clock = &log.host().clock;
+    let until = clock.now().plus(time);
     loop {
         log.pause(WAKE_INTERVAL).await;
         if clock.now() >= until || log.is_newer_than(term) {
@@ -276,7 +306,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn, refill: &Refill) {
             .map_or(Term::GENESIS, |it| it.layout.term)
     };
     let mut term = known_term();
-    let clock = &log.host().clock;
+    let Host { clock, random, .. } = log.host();
     let mut pause = PAUSE_MIN;
     let mut answering_since = BTreeMap::new();
     let began = clock.now();
@@ -284,7 +314,7 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn, refill: &Refill) {
     let limit = longest.saturating_mul(2).saturating_add(TIME_MAX);
 
     while pause <= PAUSE_MAX && clock.now().since(began) < limit {
-        pause_in_term(log, term, pause).await;
+        pause_in_term(log, term, random.jittered(pause)).await;
         refill.wait(log).await;
         if log.is_newer_than(term) {
             term = known_term();
@@ -434,15 +464,14 @@ async fn return_removed_while(log: &Log, refill: &Refill, needs_more: fn(&Layout
 
     let mut any = false;
     for unit in answering {
-        if !log
-            .shared
-            .layouts
-            .known()
-            .is_some_and(|now| needs_more(&now.layout))
-        {
+        let Some(now) = log.shared.layouts.known() else {
+            break;
+        };
+        if !needs_more(&now.layout) {
             break;
         }
-        if may_hold_missed_data(log, layout, unit).await {
+        // It may have returned with another unit of its machine.
+        if !now.layout.removed.contains(unit) || may_hold_missed_data(log, layout, unit).await {
             continue;
         }
 

@@ -9,6 +9,7 @@
 //!
 //! - `assign.rs` chooses the machines of each chain, and `placement.rs` the next step (both pure).
 //! - `placer.rs` is the caretaker's loop around them, and `survey.rs` asks the machines.
+//! - `turns.rs` says which caretaker takes removed units back.
 //! - `membership.rs` begins a cluster, and lets machines join and leave.
 //! - `restart.rs` hands the work of a machine over, and tells when it is back.
 //! - `moved.rs` notes new addresses, and `authors.rs` tells whether a record's writer has ended.
@@ -23,3 +24,4 @@ pub(super) mod restart;
 pub(super) mod survey;
 #[cfg(test)]
 mod tests;
+pub(super) mod turns;

@@ -58,6 +58,8 @@ pub fn place_servers(log: &Log) -> BoxFuture<'_, ()> {
             let term = known.as_ref().map(|known| known.layout.term);
             let is_busy = match &known {
                 Some(known) if known.layout.has_machines() => {
+                    // It may be this caretaker's turn to return units, and its next check is far.
+                    maintain(log);
                     placer.check(log, &known.layout).await
                 }
                 Some(_) | None => false,

@@ -2,7 +2,9 @@
 //! copies take no time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use milonga_host::Clock;
 use milonga_wire::{
     Chain, ClusterId, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin, MachineEntry,
     MachineServer, MachineState, MachineTable, Position, SealReply, Segment, ServerEntry,
@@ -11,6 +13,7 @@ use milonga_wire::{
 
 use super::placement::{MachineFacts, PlacementStep, Presence, next_step};
 use super::restart::plan_hand_over;
+use super::turns::Turn;
 use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, next};
 use crate::control::copy::heal::{gaps, is_fully_replicated};
 use crate::control::request::effect::took_effect;
@@ -581,4 +584,39 @@ fn a_lost_machine_keeps_the_fifth_vote_unless_the_others_then_depend_on_one_zone
 
         assert_eq!(fleet.layout.layout_servers.len(), voters, "{zones} zones");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_author_of_a_layout_has_the_first_turn_and_a_failed_machine_the_last() {
+    let mut fleet = Fleet::of(5, 0);
+    fleet.fail(1);
+    fleet.layout.origin.by = "m4".to_owned();
+    let now = Clock::simulated(0, 0).now();
+    let seconds = |name: &str| {
+        let wait = Turn::default().remaining(&fleet.layout, &name.parse().unwrap(), now);
+        wait.as_secs()
+    };
+
+    assert_eq!(
+        ["m4", "m2", "m3", "m5", "m1"].map(seconds),
+        [0, 4, 8, 12, 16]
+    );
+    assert_eq!(seconds("admin"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_terms_put_a_turn_off_but_not_forever() {
+    let mut layout = Fleet::of(3, 0).layout;
+    let began = Clock::simulated(0, 0).now();
+    let (caller, mut turn) = ("m3".parse().unwrap(), Turn::default());
+    let mut seconds_at = |(second, term)| {
+        layout.term = Term(term);
+        let now = began.plus(Duration::from_secs(second));
+        turn.remaining(&layout, &caller, now).as_secs()
+    };
+
+    assert_eq!([(0, 1), (3, 1), (9, 1)].map(&mut seconds_at), [8, 5, 0]);
+    assert_eq!([(10, 2), (15, 3), (21, 4)].map(&mut seconds_at), [8, 5, 0]);
+    // A later fault has its own wait.
+    assert_eq!(seconds_at((60, 5)), 8);
 }

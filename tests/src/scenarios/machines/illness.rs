@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::ChangeRequest;
 use milonga_client::control::caretaking::describe;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{Ejection, Layout, ServerKind, Symptom};
@@ -119,7 +118,7 @@ struct IllnessRun<'a> {
 
 impl IllnessRun<'_> {
     async fn play(&self, course: Course) -> Result<(), String> {
-        self.form_cluster().await?;
+        self.operator.form_cluster().await?;
         self.append_for(&self.machines, Duration::from_secs(2))
             .await;
 
@@ -140,20 +139,6 @@ impl IllnessRun<'_> {
                 self.slow_down_disk().await
             }
         }
-    }
-
-    async fn form_cluster(&self) -> Result<(), String> {
-        let operator = self.operator;
-        operator.found().await?;
-        operator.world.upgrade_programs();
-        let control = operator.log.control();
-        let upgraded = control.apply(&ChangeRequest::Upgrade, "new programs").await;
-        upgraded.map_err(|error| error.to_string())?;
-
-        for machine in &operator.machines[1..] {
-            machine.start().await;
-        }
-        operator.recover().await
     }
 
     async fn layout(&self) -> Result<Layout, String> {
