@@ -5,8 +5,8 @@
 # The broker is stopped for five seconds, while the producer gets a record each 50 ms. All are delivered afterwards.
 #
 # Seen with librdkafka 2.16.0 (confluent-kafka 2.16.2 of PyPI) and Kafka 4.4.0:
-#   enable.idempotence=False: 1% of a core
-#   enable.idempotence=True: 63% of a core     (beside a compiler, on two cores)
+#   enable.idempotence=False: 0% of a core
+#   enable.idempotence=True: 95% of a core
 #
 # Needs Linux, Java 17, Maven and python3 with venv.
 set -euo pipefail
