@@ -4,6 +4,7 @@ A partition has one idempotent producer that never gives up, so its record numbe
 """
 
 import array
+import collections
 import random
 import time
 
@@ -180,6 +181,8 @@ class KafkaLoad:
         self.producer, self.follower = self.kafka.producer(), Reader(self.kafka, workers, self.topics)
         self.transactions = Transactions(self.kafka, workers)
         self.group, self.committed, self.deleted = self.kafka.consumer({"group.id": "soak"}), 0, 0
+        # The number of attempts, by the name of a topic that is deleted.
+        self.creations = collections.Counter()
         self.idle = NumberedTopic(self.kafka, "idle", 4, 1000)
         self.idle.produce(self.producer, 1000)
         flush(self.producer)
@@ -223,8 +226,12 @@ class KafkaLoad:
                 if error.args[0].code() != code_if_repeated:
                     raise
 
+        def create():
+            self.creations[name] += 1
+            self.kafka.create(name, 4)
+
         name = f"passing-{self.deleted}"
-        retry(lambda: administer(lambda: self.kafka.create(name, 4), KafkaError.TOPIC_ALREADY_EXISTS), KafkaException)
+        retry(lambda: administer(create, KafkaError.TOPIC_ALREADY_EXISTS), KafkaException)
         producer, errors = self.kafka.producer({"allow.auto.create.topics": False}), []
         for number in range(records):
             value = payload(name, number, RECORD_BYTES)
@@ -259,6 +266,14 @@ class KafkaLoad:
         self.idle.check(self.kafka)
         self.transactions.check()
         self.commit()
+        self.check_deletions()
+
+    def check_deletions(self):
+        """A creation that had to be repeated may take effect after the deletion, as in Kafka. That topic is empty."""
         # The deletion of the last one has been acknowledged, too.
         left = [name for name in self.kafka.admin.list_topics(timeout=60).topics if name.startswith("passing-")]
-        assert not left, f"deleted topics are back: {left}"
+        for name in left:
+            assert self.creations[name] > 1, f"the deleted topic {name} is back"
+            ends = [self.group.get_watermark_offsets(TopicPartition(name, it), 60)[1] for it in range(4)]
+            assert not any(ends), f"the deleted topic {name} is back, with the ends {ends}"
+            self.workers.count("kafka: topics created late")
