@@ -633,6 +633,13 @@ fn one_caretaker_returns_the_units_of_two_machines() {
     outlives_in_runs(|world, _| play_under(world, CONDITIONS), 1, 2);
 }
 
+/// I32.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_caretaker_steps_in_for_one_that_cannot_reach_a_unit() {
+    hold_and_meet("takeover", 3, &["caretaker stepped in"]);
+}
+
 /// H77: separate servers, without a spare.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

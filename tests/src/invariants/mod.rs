@@ -50,7 +50,7 @@
 //! - I31 So does a reader of a cluster that was restored without the offloaded ones, whatever the
 //!   original deletes, and its own archive takes them over (`scenarios/tiered_streams/`).
 //! - I32 Appends go on within seconds after a second machine has failed before the first was back
-//!   (`scenarios/machines/second_fault.rs`).
+//!   (`second_fault.rs` and `takeover.rs` in `scenarios/machines/`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

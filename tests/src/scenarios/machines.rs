@@ -8,6 +8,7 @@ pub mod illness;
 pub mod majority;
 pub mod old_directories;
 pub mod second_fault;
+pub mod takeover;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -52,7 +52,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 37] = [
+pub const ALL: [(&str, Scenario); 38] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -65,6 +65,7 @@ pub const ALL: [(&str, Scenario); 37] = [
     ("majority", machines::majority::play),
     ("illness", machines::illness::play),
     ("second_fault", machines::second_fault::play),
+    ("takeover", machines::takeover::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),
