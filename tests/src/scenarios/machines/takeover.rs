@@ -18,7 +18,7 @@ use crate::sim::{Profile, World};
 const GAP_MAX: Duration = Duration::from_secs(9);
 /// The time before each power cut, which is enough to get a failed machine removed.
 const FAULT_PAUSE: Duration = Duration::from_secs(5);
-/// No chain is rebuilt during a run, so only a return can end the outage.
+/// Long enough that neither failed machine counts as lost during a run.
 const REBUILD_AFTER_SECONDS: u32 = 3_600;
 /// Records of an append, which are enough to reach each chain soon.
 const RECORDS: u64 = 24;
