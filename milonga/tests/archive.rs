@@ -141,18 +141,24 @@ async fn tiered_original() -> (Fleet, String) {
         shown["offloaded_records"] == 1
     };
     Wait::until("the offload", is_dropped).await;
-    // The units learn the point a moment after the log, and the archive from them.
-    Wait::until("the archive's note of it", || {
-        catch_up(&fleet, 1);
+    await_note_of_offload(&fleet, &place).await;
+    (fleet, place)
+}
+
+/// Waits until a restore of the archive of machine 1 leaves offloaded records where they are. The
+/// units learn of an offload a moment after the log, and the archive from them.
+pub(crate) async fn await_note_of_offload(fleet: &Fleet, place: &str) {
+    let run = |args: &[&str]| fleet.run(1, args).done();
+    Wait::until("the archive's note of the offload", || {
+        catch_up(fleet, 1);
         let mut trial = Fleet::new();
-        trial.start(1, &["--restore", &place]);
+        trial.start(1, &["--restore", place]);
         let status = trial.run(1, &["cluster", "status", "-o", "json"]).json();
         let hold = status["base_archive"]["hold"].as_str();
-        hold.inspect(|it| _ = run(&["archive", "release", &place, it, "--yes"]))
+        hold.inspect(|it| _ = run(&["archive", "release", place, it, "--yes"]))
             .is_some()
     })
     .await;
-    (fleet, place)
 }
 
 fn holds_in(place: &str) -> Vec<Value> {

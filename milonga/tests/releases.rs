@@ -1,9 +1,10 @@
-//! The promise of docs/releases.md: this build carries on with the directories and backups of every
-//! release, and shares a cluster with the last one.
+//! The promise of docs/releases.md: this build carries on with the directories, backups and
+//! archives of every release, and shares a cluster with the last one.
 
 mod samples;
 
 use std::path::Path;
+use std::process::Command;
 
 use milonga_certs::Validity;
 use milonga_host::Clock;
@@ -12,19 +13,21 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::samples::{Answers, ETCD_PORT, KAFKA_PORT, SampleClient};
+use crate::archive::await_note_of_offload;
 use crate::support::fleet::Fleet;
 use crate::support::load::{Load, connect};
 use crate::support::{Ran, THIS_BUILD, command_of, golden, other_build};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// With `MILONGA_WRITE_GOLDEN=1`, this first adds the files of this version.
-#[test]
-fn the_directory_and_the_backup_of_each_release_give_the_same_answers() {
-    let own = golden::folder().join(VERSION);
-    if std::env::var_os("MILONGA_WRITE_GOLDEN").is_some() {
-        write_golden(&own);
+/// With `MILONGA_WRITE_GOLDEN=NAME`, this first adds the folder `NAME`. This build writes it, or the
+/// program in `MILONGA_OTHER_BUILD`.
+#[tokio::test]
+async fn the_files_of_each_release_give_the_same_answers() {
+    if let Some(name) = std::env::var_os("MILONGA_WRITE_GOLDEN") {
+        write_golden(&golden::folder().join(name)).await;
     }
+    let own = golden::folder().join(VERSION);
     assert!(own.exists(), "see docs/releases.md for a new version");
 
     for entry in std::fs::read_dir(golden::folder()).unwrap() {
@@ -121,38 +124,58 @@ fn start<'a>(fleet: &'a mut Fleet, machine: usize, flags: &[&str]) -> SampleClie
     SampleClient { fleet, machine }
 }
 
-fn write_golden(release: &Path) {
+async fn write_golden(release: &Path) {
     let files = tempfile::tempdir().unwrap();
+    let [backup, archive] = ["backup", "archive"].map(|name| files.path().join(name));
+    let [backup, archive] = [&backup, &archive].map(|path| path.to_str().unwrap());
     let mut fleet = Fleet::new();
+    fleet.program = other_build();
+
     let client = start(&mut fleet, 1, &["--new-cluster"]);
-    let mut answers = client.write();
+    let mut answers = client.write_snapshot();
+    answers.extend(client.write());
     answers.extend(client.write_newest());
-    let backup = files.path().join("backup");
-    fleet
-        .run(1, &["cluster", "backup", backup.to_str().unwrap()])
-        .done();
+    fleet.run(1, &["cluster", "backup", backup]).done();
     fleet.stop(1, Signal::TERM);
+
+    // The directory is taken before its layout names the archive's temporary place.
+    let machine = files.path().join("machine");
+    let copied = Command::new("cp")
+        .arg("-R")
+        .args([&fleet.dir(1), &machine])
+        .status();
+    assert!(copied.unwrap().success());
     // Certificates expire, and private keys do not belong in a repository.
-    std::fs::remove_dir_all(fleet.dir(1).join("certs")).unwrap();
-    std::fs::rename(fleet.dir(1), files.path().join("machine")).unwrap();
+    std::fs::remove_dir_all(machine.join("certs")).unwrap();
+
+    let client = start(&mut fleet, 1, &[]);
+    client.run(&format!("archive enable {archive} --interval 500ms"), "");
+    client.run(
+        "topic set sales remote.storage.enable=true local.retention.ms=1",
+        "",
+    );
+    await_note_of_offload(&fleet, archive).await;
+    fleet.stop(1, Signal::TERM);
+
     golden::pack(files.path(), release);
     let text = serde_json::to_string_pretty(&answers).unwrap();
     std::fs::write(release.join("answers.json"), text + "\n").unwrap();
 }
 
-/// Starts one machine on the directory of a release, and another with its backup.
+/// Starts one machine on the directory of a release, and others with its backup and its archive.
 fn check_golden(release: &Path) {
     let text = std::fs::read_to_string(release.join("answers.json")).unwrap();
     let answers: Answers = serde_json::from_str(&text).unwrap();
     let mut fleet = Fleet::new();
     unpack_machine(&fleet, release);
-    let backup = fleet.path("golden/backup");
+    let [backup, archive] = ["golden/backup", "golden/archive"].map(|name| fleet.path(name));
+    let mut starts = vec![vec![], vec!["--restore", &backup, "--keep-revisions"]];
+    if release.join("archive").exists() {
+        starts.push(vec!["--restore", &archive, "--keep-revisions"]);
+    }
 
-    for (machine, flags) in [
-        (1, &[][..]),
-        (2, &["--restore", &backup, "--keep-revisions"]),
-    ] {
-        let client = start(&mut fleet, machine, flags);
+    for (machine, flags) in (1..).zip(starts) {
+        let client = start(&mut fleet, machine, &flags);
         client.check(&answers);
         client.kafka().produce_at(1);
         fleet.check(machine);

@@ -2,6 +2,7 @@
 //!
 //! Nothing here expires within a century, since the files of a release are read by all later ones.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -71,6 +72,8 @@ const LEVEL_2_READS: &[&str] = &[
 pub(super) enum Question {
     Command(String),
     EtcdRange(Value),
+    /// A range of large values. The answer has a checksum in the place of each.
+    EtcdChecksums(Value),
 }
 
 pub(super) type Answers = Vec<(Question, Value)>;
@@ -82,7 +85,24 @@ pub(super) struct SampleClient<'a> {
 }
 
 impl SampleClient<'_> {
-    /// Fills an empty cluster, and returns the answers that it then gives.
+    /// Gives an empty cluster keys that only a snapshot of several parts has, and returns the
+    /// answers that it then gives.
+    pub(super) fn write_snapshot(&self) -> Answers {
+        for number in 100..130 {
+            let numbers: Vec<u32> = (0..800).map(|index| number * 1_000 + index).collect();
+            let [key, value] = [format!("large/{number}"), format!("{numbers:?}")]
+                .map(|text| BASE64_STANDARD.encode(text));
+            self.etcd("kv/put", &json!({"key": key, "value": value}));
+        }
+        let end = self.run("log end", "").out;
+        self.run(&format!("log trim {} --snapshots", end.trim()), "");
+
+        let [key, range_end] = ["large/", "large0"].map(|text| BASE64_STANDARD.encode(text));
+        let large = Question::EtcdChecksums(json!({"key": key, "range_end": range_end}));
+        self.answer([large].into_iter())
+    }
+
+    /// Adds data of many kinds, and returns the answers that the cluster then gives.
     pub(super) fn write(&self) -> Answers {
         for (command, input) in WRITES {
             self.run(command, input);
@@ -176,6 +196,14 @@ impl SampleClient<'_> {
                 lines.into()
             }
             Question::EtcdRange(request) => self.etcd("kv/range", request)["kvs"].take(),
+            Question::EtcdChecksums(request) => {
+                let mut keys = self.etcd("kv/range", request)["kvs"].take();
+                for key in keys.as_array_mut().into_iter().flatten() {
+                    let value = key["value"].as_str().unwrap_or_default();
+                    key["value"] = crc32fast::hash(value.as_bytes()).into();
+                }
+                keys
+            }
         }
     }
 }
