@@ -19,7 +19,7 @@ impl Moment {
     /// Instant `after` later.
     pub fn plus(self, after: Duration) -> Self {
         // Practically never, but within the range of the runtime's timer.
-        const FAR: Duration = Duration::from_secs(86_400 * 365);
+        const FAR: Duration = Duration::from_hours(365 * 24);
         Self(self.0.checked_add(after.min(FAR)).unwrap_or(self.0 + FAR))
     }
 

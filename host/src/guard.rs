@@ -171,11 +171,7 @@ impl UserCall {
         Arc::clone(&self.server).serve_permitted(&self.caller, request, inner);
         let response = answered.await.map_err(|_| Refusal::Draining)?;
 
-        let streams = response
-            .reply
-            .as_ref()
-            .map(Reply::shown_streams)
-            .unwrap_or_default();
+        let streams = response.reply.as_ref().map_or_default(Reply::shown_streams);
         let denied = self.find_denied(StreamAccess::Read, streams).await?;
         Ok(withhold(response, &|stream| !denied.contains(&stream)))
     }

@@ -145,7 +145,7 @@ impl SettingsReader {
 
     /// Reports the value of `key` as invalid.
     fn refuse(&mut self, key: &str, why: &str) {
-        let value = self.value(key).map(Value::to_string).unwrap_or_default();
+        let value = self.value(key).map_or_default(Value::to_string);
         let problem = format!("{}`{key}` is {value}; {why}", self.place(key));
         self.problems.insert(key.to_owned(), problem);
     }

@@ -49,7 +49,7 @@ use crate::trust::{self, ChainCheck};
 use crate::{Clock, Distrust, Peer, SharedTrust};
 
 /// Warnings start this long before a certificate expires.
-const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
+const WARN_BEFORE: Duration = Duration::from_hours(14 * 24);
 
 /// Interval for reloading a member's files, so that new ones need no restart.
 const READ_EVERY: Duration = Duration::from_secs(60);
@@ -927,10 +927,10 @@ fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
     ring_provider().signature_verification_algorithms
 }
 
-/// rustls 0.23.49 deprecates this provider, since it has no post-quantum key exchange. A program
-/// that depends on Milonga by path would get that warning in each build.
+/// The cryptography of all TLS connections, also of those to stores and registries. It has no
+/// post-quantum key exchange, for which rustls deprecates it.
 #[allow(deprecated)]
-fn ring_provider() -> rustls::crypto::CryptoProvider {
+pub fn ring_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 

@@ -382,7 +382,7 @@ impl Acceptor {
     /// Checks that apply to every layout of `term`.
     fn check_layout(&self, term: Term, layout: &Layout) -> Result<(), Refusal> {
         Refusal::check_layout(layout, self.cluster, term)?;
-        let bytes = postcard::to_stdvec(layout).map_or(usize::MAX, |bytes| bytes.len());
+        let bytes = postcard::to_vec(layout).map_or(usize::MAX, |bytes| bytes.len());
         Refusal::check_count("bytes in a layout", bytes, 0..=LAYOUT_BYTES_MAX)
     }
 

@@ -456,7 +456,7 @@ fn version_of(level: FeatureLevel) -> u32 {
 }
 
 fn encode(value: &impl Serialize, level: FeatureLevel) -> io::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let body = postcard::to_vec(value).map_err(io::Error::other)?;
     let mut bytes = Vec::with_capacity(HEADER + body.len());
     bytes.extend(MAGIC);
     bytes.extend(version_of(level).to_le_bytes());

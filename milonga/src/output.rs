@@ -86,9 +86,7 @@ pub(crate) fn counted(number: impl std::fmt::Display, noun: &str) -> String {
 /// Formats a table without borders.
 pub(crate) fn table(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table
-        .load_preset(presets::NOTHING)
-        .set_header(head.to_vec());
+    table.load_style(presets::NOTHING).set_header(head.to_vec());
     if let Some(columns) = columns() {
         table
             .set_content_arrangement(ContentArrangement::Dynamic)

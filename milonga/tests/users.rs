@@ -184,7 +184,10 @@ fn a_certificate_of_an_authority_for_users_has_no_role() {
     roots
         .add(CertificateDer::from_pem_file(&ca).unwrap())
         .unwrap();
-    let client = ClientConfig::builder().with_root_certificates(roots);
+    let client = ClientConfig::builder_with_provider(milonga_host::tls::ring_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
     let clients = [
         client.clone().with_no_client_auth(),
         client

@@ -502,7 +502,7 @@ pub(crate) fn decode<'a, U: Deserialize<'a>>(bytes: &'a [u8]) -> Result<U, Opera
 
 /// Encodes a value by itself, as transactions carry updates.
 pub(crate) fn bytes_of<T: Serialize>(plain: &T) -> Vec<u8> {
-    postcard::to_allocvec(plain).expect(PLAIN)
+    postcard::to_vec(plain).expect(PLAIN)
 }
 
 const PLAIN: &str = "it is plain data, and memory is all that a vector needs";
@@ -580,9 +580,8 @@ pub(crate) fn chunk(part: &[u8]) -> Result<Bytes, TooLarge> {
 fn with_update<U: Serialize>(head: &ObjectRecord<'_>, update: &U) -> Result<Bytes, TooLarge> {
     let mut bytes = begin(head);
     // Else a field behind a large value would copy it into a buffer of twice the size.
-    let size = postcard::serialize_with_flavor(update, postcard::ser_flavors::Size::default());
-    bytes.reserve_exact(size.expect(PLAIN));
-    let bytes = postcard::to_io(update, bytes);
+    bytes.reserve_exact(postcard::serialized_size(update).expect(PLAIN));
+    let bytes = postcard::serialize_with_flavor(update, bytes);
     checked("an update", bytes.expect(PLAIN), UPDATE_BYTES_MAX)
 }
 
@@ -596,7 +595,7 @@ fn begin(head: &ObjectRecord<'_>) -> Vec<u8> {
     // Room for a small record, which would take several allocations otherwise.
     let mut bytes = Vec::with_capacity(256);
     bytes.push(FORMAT_VERSION);
-    postcard::to_extend(head, bytes).expect(PLAIN)
+    postcard::serialize_with_flavor(head, bytes).expect(PLAIN)
 }
 
 fn checked(what: &'static str, record: Vec<u8>, limit: usize) -> Result<Bytes, TooLarge> {

@@ -1,5 +1,7 @@
 //! Encoding of a snapshot: items in sequence, each behind its length. Pure.
 
+use std::convert::Infallible;
+
 use bytes::{Buf, Bytes, BytesMut};
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
@@ -29,13 +31,15 @@ struct ItemEncoder<'a> {
 
 impl Flavor for ItemEncoder<'_> {
     type Output = Option<usize>;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.encoded.push(byte);
         Ok(())
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         let is_shared = bytes.len() >= SHARED_BYTES_MIN && std::ptr::eq(bytes, self.shared);
         if is_shared && self.shared_at.is_none() {
             self.shared_at = Some(self.encoded.len());
@@ -45,7 +49,7 @@ impl Flavor for ItemEncoder<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Option<usize>> {
+    fn finalize(self) -> Result<Option<usize>, Infallible> {
         Ok(self.shared_at)
     }
 }

@@ -40,7 +40,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
-    ("admin/buckets", &["milonga-admin"]),
+    ("admin/buckets", &["milonga-admin", "milonga-host"]),
     ("admin/schemas", &["milonga-host"]),
     (
         "admin/explorer",
@@ -1048,23 +1048,20 @@ fn cargo_tree(selected: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("names are text")
 }
 
-/// Features of each library, as `cargo tree` lists them for a selection of packages.
-fn features(selected: &[&str]) -> BTreeMap<String, String> {
+/// Each library with its features, as `cargo tree` lists them for a selection of packages. One that
+/// macros or build scripts use, too, may occur with two sets of features.
+fn libraries(selected: &[&str]) -> BTreeSet<String> {
     let text = cargo_tree(selected);
-    let lines = text.lines().filter(|line| !line.contains("(/"));
-    lines
-        .filter_map(|line| {
-            let mut words = line.split(' ').filter(|word| !word.starts_with('('));
-            let name = format!("{} {}", words.next()?, words.next()?);
-            Some((name, words.next().unwrap_or_default().to_owned()))
-        })
+    text.lines()
+        .filter(|line| !line.is_empty() && !line.contains("(/"))
+        .map(|line| line.trim_end_matches("(*)").trim_end().to_owned())
         .collect()
 }
 
 /// Cargo builds a library again for every set of features, with everything that depends on it.
 #[test]
 fn libraries_have_the_same_features_whatever_is_selected() {
-    let all = features(&["--workspace", "--edges", "normal,build,dev"]);
+    let all = libraries(&["--workspace", "--edges", "normal,build,dev"]);
     assert!(all.len() > 100, "{all:?}");
     let mut findings = vec![];
     // Without `wire`, whose few libraries are built in seconds.
@@ -1085,15 +1082,12 @@ fn libraries_have_the_same_features_whatever_is_selected() {
         "histories",
         "tests",
     ] {
-        let own = features(&["--package", package, "--edges", "normal,build"]);
-        let tested = features(&["--package", package, "--edges", "normal,build,dev"]);
-        for (library, features) in own {
-            for found in [&features, &tested[&library]] {
-                if *found != all[&library] {
-                    let wanted = &all[&library];
-                    findings.push(format!("{package}: {library} has {found}, not {wanted}"));
-                }
-            }
+        for edges in ["normal,build", "normal,build,dev"] {
+            let own = libraries(&["--package", package, "--edges", edges]);
+            findings.extend(
+                own.difference(&all)
+                    .map(|library| format!("{package} alone builds {library}")),
+            );
         }
     }
     assert!(findings.is_empty(), "{}", findings.join("\n"));

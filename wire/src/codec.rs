@@ -5,6 +5,8 @@
 //! ```
 //! Numbers are little-endian. The version is the head's first byte and is counted in its length.
 
+use std::convert::Infallible;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
@@ -328,8 +330,10 @@ impl<'a> BufferWriter<'a> {
 
 impl Flavor for BufferWriter<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         if let Some(room) = self.collected.get_mut(self.len..self.len + data.len()) {
             room.copy_from_slice(data);
             self.len += data.len();
@@ -341,7 +345,7 @@ impl Flavor for BufferWriter<'_> {
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         if self.len == COLLECTED_BYTES {
             self.flush();
         }
@@ -350,13 +354,13 @@ impl Flavor for BufferWriter<'_> {
         Ok(())
     }
 
-    fn finalize(mut self) -> postcard::Result<()> {
+    fn finalize(mut self) -> Result<(), Infallible> {
         self.flush();
         Ok(())
     }
 }
 
-fn malformed_head(error: &postcard::Error) -> DecodeError {
+fn malformed_head(error: &impl std::error::Error) -> DecodeError {
     DecodeError::Malformed {
         why: error.to_string(),
     }
@@ -411,7 +415,7 @@ mod tests {
             let frames: Vec<Frame> =
                 bodies.iter().map(|(head, body)| Frame::new(head, body.clone().into()).unwrap()).collect();
             for (frame, (head, _)) in frames.iter().zip(&bodies) {
-                let expected = postcard::to_extend(head, vec![FORMAT_VERSION]).unwrap();
+                let expected = postcard::serialize_with_flavor(head, vec![FORMAT_VERSION]).unwrap();
                 prop_assert_eq!(&frame.head[..], &expected[..]);
             }
             let bytes: Vec<u8> = frames.iter().flat_map(wire).collect();

@@ -433,10 +433,10 @@ mod tests {
         use serde::de::IntoDeserializer;
         use serde::de::value::{Error, StrDeserializer};
         let start = Incarnation(u64::MAX - 0xf);
-        let bytes = postcard::to_stdvec(&start).unwrap();
+        let bytes = postcard::to_vec(&start).unwrap();
         let text: StrDeserializer<'_, Error> = "fffffffffffffff0".into_deserializer();
 
-        assert_eq!(bytes, postcard::to_stdvec(&start.0).unwrap());
+        assert_eq!(bytes, postcard::to_vec(&start.0).unwrap());
         assert_eq!(postcard::from_bytes(&bytes), Ok(start));
         assert_eq!(Incarnation::deserialize(text), Ok(start));
         assert_eq!(start.to_string().parse(), Ok(start));
@@ -448,7 +448,7 @@ mod tests {
     #[test]
     fn an_id_is_sixteen_bytes_on_the_wire() {
         let id = ClusterId([7; 16]);
-        let bytes = postcard::to_stdvec(&id).unwrap();
+        let bytes = postcard::to_vec(&id).unwrap();
 
         assert_eq!(bytes, [&[16][..], &[7; 16]].concat());
         assert_eq!(postcard::from_bytes(&bytes), Ok(id));

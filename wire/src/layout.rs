@@ -451,7 +451,7 @@ impl Layout {
 
     /// The SHA-256 of its encoding. Through [`Layout::previous`] it covers earlier layouts, too.
     pub fn digest(&self) -> ContentDigest {
-        ContentDigest::of_record(&postcard::to_stdvec(self).expect("all of it can be encoded"))
+        ContentDigest::of_record(&postcard::to_vec(self).expect("all of it can be encoded"))
     }
 
     /// The value of [`Layout::previous`] in the next layout, if that has `level`.
@@ -803,7 +803,7 @@ pub(crate) mod tests {
             ..ClusterSettings::new(3)
         };
 
-        let bytes = postcard::to_stdvec(&settings).unwrap();
+        let bytes = postcard::to_vec(&settings).unwrap();
 
         assert_eq!(postcard::from_bytes(&bytes), Ok(settings));
     }

@@ -254,7 +254,7 @@ mod tests {
             if let VersionedLayout::V2 { level, .. } = &mut versioned {
                 *level = claimed;
             }
-            let bytes = postcard::to_stdvec(&versioned).unwrap();
+            let bytes = postcard::to_vec(&versioned).unwrap();
             postcard::from_bytes::<Layout>(&bytes).is_ok()
         };
 
@@ -268,7 +268,7 @@ mod tests {
         fn check<T: Serialize + serde::de::DeserializeOwned + PartialEq + std::fmt::Debug>(
             value: T,
         ) {
-            let mut bytes = postcard::to_stdvec(&value).unwrap();
+            let mut bytes = postcard::to_vec(&value).unwrap();
             assert_eq!(bytes[0], 0);
             assert_eq!(postcard::from_bytes(&bytes), Ok(value));
             bytes[0] = 99;

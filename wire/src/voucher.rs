@@ -119,7 +119,7 @@ impl VoucherKey {
 
 /// The bytes that a voucher signs. `step` counts the units that have stored the slice before.
 fn statement(slice: &BatchSlice, content: ContentDigest, chain: &Chain, step: usize) -> Vec<u8> {
-    postcard::to_extend(
+    postcard::serialize_with_flavor(
         &(slice, content, &chain.units, chain.writes, step),
         Vec::with_capacity(256),
     )

@@ -16,7 +16,7 @@ const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 pub(crate) fn open(bucket: &str, prefix: &str) -> Result<PrefixedObjects, StoreError> {
     // An error means that this process has a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = milonga_host::tls::ring_provider().install_default();
     let retry = RetryConfig {
         max_retries: RETRIES_MAX,
         retry_timeout: RETRY_TIME_MAX,

@@ -33,7 +33,7 @@ pub(crate) fn sizes_of(asked: Option<usize>, is_whole: bool) -> (usize, usize) {
 }
 
 pub(crate) fn encode_cursor(place: &impl Serialize) -> String {
-    URL_SAFE_NO_PAD.encode(postcard::to_stdvec(place).expect("it is plain data"))
+    URL_SAFE_NO_PAD.encode(postcard::to_vec(place).expect("it is plain data"))
 }
 
 pub(crate) fn decode_cursor<T: DeserializeOwned>(cursor: Option<&str>) -> Answer<Option<T>> {

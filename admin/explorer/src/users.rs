@@ -37,7 +37,7 @@ pub(crate) fn list_users(rights: &Rights, query: &UsersQuery) -> Answer<UsersPag
         roles: roles
             .map(|(name, grants)| (name.clone(), merge_grants(grants)))
             .collect(),
-        common: common.map(|it| merge_grants(it)).unwrap_or_default(),
+        common: common.map_or_default(|it| merge_grants(it)),
         users,
         shows_all,
     })

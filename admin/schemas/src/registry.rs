@@ -31,7 +31,7 @@ impl HttpRegistry {
         let roots = rustls_native_certs::load_native_certs().certs;
         let roots = roots.iter().map(|it| Certificate::from_der(it).to_owned());
         let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .unversioned_rustls_crypto_provider(Arc::new(milonga_host::tls::ring_provider()))
             .root_certs(roots.into());
 
         let config = Agent::config_builder()

@@ -443,7 +443,7 @@ impl<'a> ArchiverDuty<'a> {
         let offloads = self.run_offloads(copied.subscribe(), found.clone());
         tokio::select! {
             biased;
-            failed = self.run_rounds(&mut writer, reports, &copied) => Ok(failed?),
+            failed = self.run_rounds(&mut writer, reports, &copied) => failed.map_err(ArchiverError::from),
             never = offloads => match never {},
             never = self.run_verifications(store, found) => match never {},
         }
@@ -585,7 +585,7 @@ impl Drop for ArchiverDuty<'_> {
 #[expect(clippy::cast_precision_loss, reason = "metrics are floats")]
 fn export_metrics(status: Option<&ArchiverStatus>) {
     let is_active = status.is_some_and(|it| it.state == ArchiverState::Active);
-    let progress = status.map(|it| it.progress).unwrap_or_default();
+    let progress = status.map_or_default(|it| it.progress);
 
     gauge!("milonga_archive_active").set(u8::from(is_active));
     gauge!("milonga_archive_lag_seconds").set(Duration::from_millis(progress.lag_ms));

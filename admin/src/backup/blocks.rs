@@ -84,7 +84,7 @@ pub(super) fn pack(
     let write_block = |items: &[SortedItem<'_>]| {
         let head: Vec<_> = items.iter().map(|it| (it.stream, &it.item)).collect();
         content.clear();
-        postcard::to_io(&head, &mut content).expect("all lengths are known");
+        postcard::serialize_with_flavor(&head, &mut content).expect("all lengths are known");
         for item in items {
             content.extend_from_slice(item.payload);
         }

@@ -99,7 +99,7 @@ impl RowSet {
             .chain([IndexRow::OpenRound(trims.open.clone())]);
 
         let encode = |row| {
-            postcard::to_stdvec(&row)
+            postcard::to_vec(&row)
                 .expect("all lengths are known")
                 .into()
         };

@@ -149,7 +149,7 @@ pub(super) fn encode_plain(name: &str, head: &impl Serialize, payloads: &[u8]) -
 
 fn begin(format: ObjectFormat, content: &impl Serialize) -> Vec<u8> {
     let object = [&MAGIC[..], &(format as u32).to_le_bytes()].concat();
-    postcard::to_extend(content, object).expect("all lengths are known")
+    postcard::serialize_with_flavor(content, object).expect("all lengths are known")
 }
 
 fn end(mut object: Vec<u8>, rest: &[u8]) -> Bytes {
@@ -190,7 +190,7 @@ impl ObjectPacker<'_> {
 
     /// Returns the object, and the size of its front.
     pub(super) fn finish(mut self, head: &impl Serialize) -> (Bytes, u32) {
-        let head = postcard::to_stdvec(head).expect("all lengths are known");
+        let head = postcard::to_vec(head).expect("all lengths are known");
         let head = Bytes::from(self.pack(HEAD_NUMBER, &head));
 
         let mut front = begin(ObjectFormat::Packed, &(self.name, self.encryption, head));

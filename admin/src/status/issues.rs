@@ -791,8 +791,7 @@ pub(super) fn shared_places(layout: &Layout) -> Vec<ClusterIssue> {
                 let zone = place
                     .zone
                     .filter(|_| spread.regions == 1)
-                    .map(|zone| format!(".{zone}"))
-                    .unwrap_or_default();
+                    .map_or_default(|zone| format!(".{zone}"));
                 Some(format!("{}{zone}", place.region))
             };
             let rest =

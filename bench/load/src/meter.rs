@@ -124,7 +124,7 @@ struct MeterState {
 
 impl Meter {
     pub(crate) fn start(clock: &Clock, plan: RoundPlan) -> Arc<Self> {
-        const FAR: Duration = Duration::from_secs(86_400);
+        const FAR: Duration = Duration::from_hours(24);
         let from = clock.now().plus(plan.warm_up);
         let lasts = plan.operations.map_or(plan.lasts, |_| FAR);
         Arc::new(Self {

@@ -41,7 +41,7 @@ fn has_small_size(records: usize, bytes: usize) -> bool {
 
 /// The streams, the deadline and the class of an append. Appends with equal keys may share a batch
 /// (G1).
-pub(crate) type BatchKey = (SmallVec<[StreamId; 1]>, Duration, SpaceClass);
+pub(crate) type BatchKey = (SmallVec<StreamId, 1>, Duration, SpaceClass);
 
 /// The queued appends of one process.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ struct KeyQueue {
 /// One queued append.
 #[derive(Debug)]
 pub(crate) struct PendingAppend {
-    pub(crate) records: SmallVec<[Bytes; 1]>,
+    pub(crate) records: SmallVec<Bytes, 1>,
     pub(crate) bytes: usize,
     pub(crate) queued_at: Moment,
     pub(crate) reply: oneshot::Sender<SharedOutcome>,

@@ -66,7 +66,7 @@ impl Log {
 /// the readers on all other machines.
 pub async fn find_broken_link(log: &Log, layout: &Layout) -> Option<Unavailable> {
     let ejection = layout.ejection_of(&log.caller().name)?;
-    let observer = Some(&ejection.observer).filter(|_| ejection.symptom == Symptom::Unreachable)?;
+    let observer = (ejection.symptom == Symptom::Unreachable).then_some(&ejection.observer)?;
     let chains = layout.open_segment().chains.iter();
     let unit = chains
         .flat_map(|chain| layout.units_of(chain))

@@ -12,7 +12,7 @@ use milonga_objects::users::AccessPolicy;
 use milonga_wire::Position;
 use ring::digest::{SHA256, digest};
 
-const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+const LIFETIME: Duration = Duration::from_hours(12);
 /// An open page keeps its session in use.
 const IDLE_MAX: Duration = Duration::from_secs(3_600);
 const SESSIONS_MAX: usize = 10_000;

@@ -172,8 +172,8 @@ mod tests {
             let mut waiting: FuturesUnordered<_> = (0..20).map(wait).collect();
             assert_eq!(waiting.next().now_or_never(), None);
 
-            let _open = Some(sender)
-                .filter(|_| is_changed)
+            let _open = is_changed
+                .then_some(sender)
                 .inspect(|sender| sender.send_replace(()));
 
             let expected: Vec<_> = (0..20).map(|number| (number, is_changed)).collect();

@@ -164,15 +164,17 @@ impl FooterTrailer {
         let mut index = FileIndex {
             end: Position(u64_at(numbers, 24)),
             notes: take(u32_at(counts, 8) as usize * 8)?
-                .chunks_exact(8)
+                .as_chunks::<8>()
+                .0
+                .iter()
                 .map(|note| u64_at(note, 0))
                 .collect(),
             ..FileIndex::default()
         };
-        for junk in take(u32_at(counts, 0) as usize * 24)?.chunks_exact(24) {
+        for junk in take(u32_at(counts, 0) as usize * 24)?.as_chunks::<24>().0 {
             index.junk.insert(span(junk), Term(u64_at(junk, 16)));
         }
-        for damaged in take(u32_at(counts, 4) as usize * 16)?.chunks_exact(16) {
+        for damaged in take(u32_at(counts, 4) as usize * 16)?.as_chunks::<16>().0 {
             index.damaged.insert(span(damaged), ());
         }
 

@@ -64,7 +64,7 @@ pub(super) fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 
 /// Appends `value` as postcard.
 pub(super) fn put_encoded(out: &mut Vec<u8>, value: &impl Serialize) {
-    postcard::to_io(value, out).expect("a vector takes any plain value");
+    postcard::serialize_with_flavor(value, out).expect("a vector takes any plain value");
 }
 
 pub(super) fn aligned(len: u64) -> u64 {
@@ -173,7 +173,12 @@ impl FileHead {
         out[12..16].copy_from_slice(&self.word.to_le_bytes());
         out[16..32].copy_from_slice(&self.owner.cluster.0);
         out[32..48].copy_from_slice(&self.owner.identity.0);
-        for (slot, number) in out[48..Self::BYTES].chunks_exact_mut(8).zip(self.numbers) {
+        for (slot, number) in out[48..Self::BYTES]
+            .as_chunks_mut::<8>()
+            .0
+            .iter_mut()
+            .zip(self.numbers)
+        {
             slot.copy_from_slice(&number.to_le_bytes());
         }
     }
@@ -302,7 +307,7 @@ impl StoreState {
             self.noted,
             self.checkpoint,
         ];
-        for (slot, number) in out[4..].chunks_exact_mut(8).zip(numbers) {
+        for (slot, number) in out[4..].as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
             slot.copy_from_slice(&number.to_le_bytes());
         }
         out
@@ -554,8 +559,11 @@ pub(super) fn decode_before(bytes: &[u8]) -> Option<(Backpointers, usize)> {
         UNKNOWN => Some((Backpointers::Unknown, 1)),
         count if usize::from(count) <= BACKPOINTERS => {
             let end = 1 + 8 * usize::from(count);
-            let numbers = bytes.get(1..end)?.chunks_exact(8);
-            let positions = numbers.map(|number| Position(u64_at(number, 0))).collect();
+            let (numbers, _) = bytes.get(1..end)?.as_chunks::<8>();
+            let positions = numbers
+                .iter()
+                .map(|number| Position(u64_at(number, 0)))
+                .collect();
             Some((Backpointers::Known(positions), end))
         }
         _ => None,
@@ -603,8 +611,9 @@ pub(super) fn encode_listed(files: &[ListedFile]) -> Vec<u8> {
 }
 
 pub(super) fn decode_listed(bytes: &[u8]) -> Vec<ListedFile> {
-    let entries = bytes.chunks_exact(LISTED_BYTES);
+    let (entries, _) = bytes.as_chunks::<LISTED_BYTES>();
     entries
+        .iter()
         .map(|entry| ListedFile {
             number: u64_at(entry, 0),
             end: Position(u64_at(entry, 8)),

@@ -209,7 +209,7 @@ type KnownRange = (SlotContent, Position);
 #[derive(Debug, Default)]
 pub(super) struct Index {
     files: BTreeMap<u64, FileIndex>,
-    pages: BTreeMap<u64, SmallVec<[u64; 2]>>,
+    pages: BTreeMap<u64, SmallVec<u64, 2>>,
     junk: SpanMap<Term>,
     damaged: SpanMap<()>,
     pub(super) tails: Tails,
@@ -375,7 +375,7 @@ impl Index {
         let pages = self
             .pages
             .range(span.start.0 >> PAGE_BITS..=span.end.0 >> PAGE_BITS);
-        let mut numbers: SmallVec<[u64; 8]> = pages.flat_map(|(_, files)| files).copied().collect();
+        let mut numbers: SmallVec<u64, 8> = pages.flat_map(|(_, files)| files).copied().collect();
         numbers.sort_unstable();
         numbers.dedup();
         for number in numbers {

@@ -291,7 +291,7 @@ impl RecoveredDirectory {
                 .index
                 .file(*number)
                 .filter(|_| file.summary.state.noted > applied);
-            for at in index.map(|index| index.notes.clone()).unwrap_or_default() {
+            for at in index.map_or_default(|index| index.notes.clone()) {
                 let Some(note) = file
                     .read_note(&mut window, at)
                     .filter(|it| it.batch > applied)

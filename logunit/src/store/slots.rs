@@ -246,7 +246,7 @@ impl ClosedSlots {
         let firsts_end = starts_end + runs.checked_mul(4)?;
         let end = firsts_end + records.checked_mul(8)?;
 
-        let slot = |bytes: &[u8]| RecordSlot {
+        let slot = |bytes: &[u8; 8]| RecordSlot {
             at: u32_at(bytes, 0),
             len: [bytes[4], bytes[5], bytes[6]],
             links: bytes[7],
@@ -254,17 +254,23 @@ impl ClosedSlots {
         let frozen = Self {
             starts: bytes
                 .get(8..starts_end)?
-                .chunks_exact(8)
+                .as_chunks::<8>()
+                .0
+                .iter()
                 .map(|start| u64_at(start, 0))
                 .collect(),
             firsts: bytes
                 .get(starts_end..firsts_end)?
-                .chunks_exact(4)
+                .as_chunks::<4>()
+                .0
+                .iter()
                 .map(|first| u32_at(first, 0))
                 .collect(),
             slots: bytes
                 .get(firsts_end..end)?
-                .chunks_exact(8)
+                .as_chunks::<8>()
+                .0
+                .iter()
                 .map(slot)
                 .collect(),
         };

@@ -173,7 +173,9 @@ impl ClosedStreams {
         let blob = bytes.get(8 + table.len()..)?.get(..blob)?;
 
         let chunks: Vec<StreamChunk> = table
-            .chunks_exact(CHUNK_BYTES)
+            .as_chunks::<CHUNK_BYTES>()
+            .0
+            .iter()
             .map(|chunk| StreamChunk {
                 stream: StreamId(array(chunk, 0)),
                 first: Position(u64_at(chunk, 16)),
@@ -411,7 +413,7 @@ const UNKNOWN: u8 = 0x80;
 /// The last positions of one stream, newest first; at least one.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 struct Tail {
-    positions: SmallVec<[Position; BACKPOINTERS]>,
+    positions: SmallVec<Position, BACKPOINTERS>,
     /// True if earlier positions were forgotten and are unknown.
     unknown: bool,
 }

@@ -136,7 +136,7 @@ impl Tombstones {
         }
 
         let mut merged = span;
-        let mut parts = SmallVec::<[Series; 3]>::new();
+        let mut parts = SmallVec::<Series, 3>::new();
         while let Some(touched) = self.last_below(span.end.next().0)
             && touched.last().end >= span.start
         {

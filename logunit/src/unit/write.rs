@@ -317,7 +317,7 @@ impl Unit {
 }
 
 /// Parts of one slice; almost always one.
-type MissingParts = SmallVec<[Span; 1]>;
+type MissingParts = SmallVec<Span, 1>;
 
 /// Result of comparing a slice with the stored entries.
 enum SliceMatch {

@@ -74,7 +74,7 @@ pub(super) struct RestoreArguments {
 }
 
 pub(super) fn parse_interval(text: &str) -> Result<Duration, &'static str> {
-    let allowed = Duration::from_millis(100)..=Duration::from_secs(86_400);
+    let allowed = Duration::from_millis(100)..=Duration::from_hours(24);
     let interval = humantime::parse_duration(text).ok();
     interval
         .filter(|it| allowed.contains(it))

@@ -180,9 +180,9 @@ pub(super) fn this_process(log: &Log) -> String {
     format!("{host}:{process}:{}", &session[..8])
 }
 
-const WAIT_MAX: Duration = Duration::from_secs(365 * 86_400);
+const WAIT_MAX: Duration = Duration::from_hours(365 * 24);
 /// Longest time between SIGTERM and the end of a lease. Clocks count down from a year at most.
-const GRACE_MAX: Duration = Duration::from_secs(30 * 86_400);
+const GRACE_MAX: Duration = Duration::from_hours(30 * 24);
 
 #[derive(Serialize)]
 struct PrintedLock<'a> {

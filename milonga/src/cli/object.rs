@@ -23,7 +23,7 @@ use crate::output::{notice, printed};
 /// Objects that are checked at a time before their removal.
 const CONCURRENT_CHECKS: usize = 128;
 /// The age that the time marks of a Kafka namespace are sure to cover.
-const WEEK: Duration = Duration::from_secs(7 * 86_400);
+const WEEK: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ObjectCommand {

@@ -90,8 +90,7 @@ fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
             let why = status
                 .issues
                 .first()
-                .map(|issue| format!("{} {}", issue.subject, issue.text))
-                .unwrap_or_default();
+                .map_or_default(|issue| format!("{} {}", issue.subject, issue.text));
             Err(Failure::unavailable(format!("no layout was read: {why}")))
         }
         (Some(_), health) if waited && health != ClusterHealth::Ok => {

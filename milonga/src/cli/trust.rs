@@ -169,7 +169,7 @@ pub(super) async fn list(context: &CommandContext) -> Outcome {
             (_, true) => "retired",
         };
         let not_after = Certificate::from_der(&authority.certificate)?.not_after;
-        let kept = Some(authority.kept.len()).filter(|_| age > 0);
+        let kept = (age > 0).then_some(authority.kept.len());
         rows.push((state, "authority", authority.key, not_after, kept));
     }
     let revoked = record.revoked.iter().filter(|it| it.not_after >= now);

@@ -19,8 +19,10 @@ pub(crate) fn connect(certs: &Path, who: Option<&str>, host: &str, address: &str
         .add(CertificateDer::from_pem_slice(&read("ca.pem")).unwrap())
         .unwrap();
     // `etcdctl` 3.5.1 speaks this version.
-    let builder = ClientConfig::builder_with_protocol_versions(&[&version::TLS12]);
-    let builder = builder.with_root_certificates(roots);
+    let builder = ClientConfig::builder_with_provider(Arc::new(milonga_host::tls::ring_provider()))
+        .with_protocol_versions(&[&version::TLS12])
+        .unwrap()
+        .with_root_certificates(roots);
     let config = match who {
         Some(who) => {
             let certificate = CertificateDer::from_pem_slice(&read(&format!("{who}.pem"))).unwrap();

@@ -315,11 +315,7 @@ impl Service for MachineService {
             return respond.send(Err(Refusal::busy("requests to the machine")));
         };
         let caller = caller.clone();
-        let applied = self
-            .trust
-            .as_ref()
-            .map(|it| it.record())
-            .unwrap_or_default();
+        let applied = self.trust.as_ref().map_or_default(|it| it.record());
         self.log.host().tasks.spawn(async move {
             let answer = service.answer(&caller, &applied, request).await;
             respond.send(answer.map(Reply::Machine));

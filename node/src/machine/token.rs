@@ -51,7 +51,7 @@ impl JoinToken {
             certificate: der(&self.pair.certificate),
             key: der(&self.pair.key),
         };
-        let mut bytes = postcard::to_stdvec(&encoded).expect("all of it can be encoded");
+        let mut bytes = postcard::to_vec(&encoded).expect("all of it can be encoded");
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }

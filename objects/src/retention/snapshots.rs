@@ -499,7 +499,7 @@ impl SnapshotWriter {
         if let Some(reserve) = &self.reserve_bytes {
             let take = |left| room_after(left, candidate, bytes);
             if reserve
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .is_err()
             {
                 return Ok(None);

@@ -30,7 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// Bytes of the shared stream of leases that are worth a trim.
 const LEASES_BYTES: u64 = 16 << 10;
 /// A deleted stream is forgotten once it has been empty this long (GC-10).
-const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
+const FORGET_AFTER: Duration = Duration::from_hours(24);
 /// While more deleted streams than this wait to be forgotten, `FORGET_MANY_AFTER` applies.
 const DELETED_MAX: usize = 1_000;
 const FORGET_MANY_AFTER: Duration = Duration::from_secs(600);

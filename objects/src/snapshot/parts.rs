@@ -45,7 +45,7 @@ pub(super) struct PartCutter<'a> {
     rest: std::slice::Iter<'a, Bytes>,
     open: &'a [u8],
     window: BytesMut,
-    usual_bytes: u32,
+    usual_bytes: usize,
 }
 
 impl<'a> PartCutter<'a> {
@@ -56,7 +56,7 @@ impl<'a> PartCutter<'a> {
             rest: buffers.iter(),
             open: &[],
             window: BytesMut::new(),
-            usual_bytes: usual_bytes.clamp(PART_BYTES, PART_BYTES_MAX as u64) as u32,
+            usual_bytes: usual_bytes.clamp(PART_BYTES, PART_BYTES_MAX as u64) as usize,
         }
     }
 
@@ -73,7 +73,7 @@ impl<'a> PartCutter<'a> {
         }
 
         let usual = self.usual_bytes;
-        let mut cuts = FastCDC::new(&self.window, usual / 4, usual, PART_BYTES_MAX as u32);
+        let mut cuts = FastCDC::new(&self.window, usual / 4, usual, PART_BYTES_MAX);
         let part = &self.window[..cuts.next()?.length];
         crc.update(part);
         let summary = PartSummary::of(part);
@@ -121,5 +121,24 @@ impl PartSearch {
     /// True if the found parts would keep more garbage than the snapshot has bytes.
     pub(super) fn is_wasteful(&self) -> bool {
         self.garbage_bytes > self.live_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A snapshot reuses the parts of one that an earlier release wrote only if both cut alike.
+    #[test]
+    fn parts_end_where_every_release_ends_them() {
+        let numbers: Vec<u32> = (0..60_000).collect();
+        let content = [Bytes::from(format!("{numbers:?}"))];
+        let mut cutter = PartCutter::new(&content, content[0].len() as u64);
+        let mut crc = crc32fast::Hasher::new();
+
+        let parts = std::iter::from_fn(|| cutter.cut(&mut crc));
+
+        let lengths: Vec<usize> = parts.map(|part| part.bytes).collect();
+        assert_eq!(lengths, [158_935, 20_353, 66_363, 123_520, 39_719]);
     }
 }

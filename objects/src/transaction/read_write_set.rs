@@ -343,7 +343,7 @@ impl<'a> Transaction<'a> {
 
     fn version_of(&self, object: &ObjectId, part: &ObjectPart) -> PartVersion {
         let found = self.replay_state.object(object);
-        found.map(|it| it.version_of(part)).unwrap_or_default()
+        found.map_or_default(|it| it.version_of(part))
     }
 
     /// Updates an object if the transaction commits.

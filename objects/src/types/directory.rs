@@ -138,9 +138,7 @@ impl DirectoryState {
     /// A value that stays the same allocation while the directory in `state` only gains names.
     pub(crate) fn generation(state: &ReplayState) -> Arc<()> {
         let directory = state.typed::<Self>(*STREAM);
-        directory
-            .map(|it| Arc::clone(&it.state.generation))
-            .unwrap_or_default()
+        directory.map_or_default(|it| Arc::clone(&it.state.generation))
     }
 
     /// The object of that name.

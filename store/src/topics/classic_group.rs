@@ -23,7 +23,7 @@ use crate::topics::group_state::GroupState;
 pub const INITIAL_DELAY: Duration = Duration::from_millis(300);
 /// Bounds of the session timeout, after which a member without a heartbeat is removed.
 pub const SESSION_TIMEOUTS: (Duration, Duration) =
-    (Duration::from_secs(1), Duration::from_secs(1_800));
+    (Duration::from_secs(1), Duration::from_mins(30));
 
 /// The outcome of a join that was not refused.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -233,7 +233,7 @@ impl ClassicGroup {
         if joins.rebalance_ms == 0 {
             joins.rebalance_ms = joins.session_ms;
         }
-        joins.assignment = before.map(|before| before.assignment).unwrap_or_default();
+        joins.assignment = before.map_or_default(|before| before.assignment);
         let member = Member {
             saved: joins,
             is_waiting: true,

@@ -3,6 +3,8 @@
 
 use std::io::{Read, Write};
 
+use ruzstd::decoding::StreamingDecoder;
+
 /// Decompressed bytes of one batch. A larger one stays as it is.
 pub const BYTES_MAX: u64 = 16 << 20;
 /// Frames of one batch. Clients write one; each takes up to 4 MiB of memory for a while, however
@@ -28,9 +30,7 @@ pub fn decompress(method: i16, records: &[u8]) -> Option<Vec<u8>> {
             read(lz4_flex::frame::FrameDecoder::new(rest))
         }),
         4 => frames(records, |rest| {
-            let is_small = zstd_window(rest)? <= BYTES_MAX;
-            let decoder = is_small.then(|| ruzstd::decoding::StreamingDecoder::new(rest));
-            read(decoder?.ok()?)
+            read(StreamingDecoder::new_with_max_window_size(rest, BYTES_MAX).ok()?)
         }),
         _ => None,
     }
@@ -78,24 +78,6 @@ fn frames<'a>(
         }
     }
     None
-}
-
-/// The bytes that the decoder of a zstd frame keeps before it gives any of them out: a window, or
-/// all.
-///
-/// Source: RFC 8878, 3.1.1.1.
-fn zstd_window(frame: &[u8]) -> Option<u64> {
-    let (descriptor, rest) = frame.get(4..)?.split_first()?;
-    if descriptor & 0x20 == 0 {
-        let window = rest.first()?;
-        let base = 1 << (10 + (window >> 3));
-        return Some(base + base / 8 * u64::from(window & 7));
-    }
-    let dictionary_bytes = [0, 1, 2, 4][usize::from(descriptor & 3)];
-    let size_bytes = 1 << (descriptor >> 6);
-    let mut size = [0; 8];
-    size[..size_bytes].copy_from_slice(rest.get(dictionary_bytes..)?.get(..size_bytes)?);
-    Some(u64::from_le_bytes(size))
 }
 
 fn snappy(block: &[u8]) -> Option<Vec<u8>> {
@@ -150,7 +132,8 @@ mod tests {
     fn a_batch_cannot_make_its_decoder_large() {
         let one = |window| [b"\x28\xb5\x2f\xfd\0", &[window][..], b"\x19\0\0one"].concat();
         assert_eq!(decompress(4, &one(0)), Some(b"one".to_vec()));
-        assert_eq!(zstd_window(&one(14 << 3 | 1)), Some((16 << 20) * 9 / 8));
+        // A window of 16 MiB, and one that is an eighth larger.
+        assert_eq!(decompress(4, &one(14 << 3)), Some(b"one".to_vec()));
         assert_eq!(decompress(4, &one(14 << 3 | 1)), None);
         let many = one(0).repeat(FRAMES_MAX);
         assert_eq!(decompress(4, &many), Some(b"one".repeat(FRAMES_MAX)));

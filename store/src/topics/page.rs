@@ -237,7 +237,7 @@ impl IndexPage {
         };
 
         let packed: Vec<_> = self.batches.iter().map(pack).collect();
-        let encoded = postcard::to_stdvec(&(packed, &self.aborted));
+        let encoded = postcard::to_vec(&(packed, &self.aborted));
         encoded.expect("lists of numbers can be encoded").into()
     }
 

@@ -320,11 +320,11 @@ fn the_table_of_transactions_keeps_its_bytes() {
 fn the_expiries_of_level_two_keep_their_bytes() {
     let unchanged_since = FIRST;
 
-    let groups = postcard::to_stdvec(&CatalogUpdate::ExpireGroups {
+    let groups = postcard::to_vec(&CatalogUpdate::ExpireGroups {
         unchanged_since,
         with_shares: true,
     });
-    let ids = postcard::to_stdvec(&TransactionUpdate::ExpireIds { unchanged_since });
+    let ids = postcard::to_vec(&TransactionUpdate::ExpireIds { unchanged_since });
 
     assert_eq!(groups.unwrap(), [20, 100, 1]);
     assert_eq!(ids.unwrap(), [5, 100]);

@@ -277,7 +277,7 @@ impl PlanInputs<'_> {
 
         // As for any key: one that does not exist has no value, and zeros for the rest.
         let offset = self.catalog.offset_of(name);
-        let key = offset.map(|it| offset_as_key(name, it)).unwrap_or_default();
+        let key = offset.map_or_default(|it| offset_as_key(name, it));
         let found = match target {
             CompareTarget::Value => offset,
             CompareTarget::Version => Some(key.version),

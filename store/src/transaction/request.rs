@@ -379,7 +379,7 @@ impl StoreTransaction {
     }
 
     pub(super) fn digest(&self) -> [u8; 16] {
-        digest(&postcard::to_allocvec(self).expect("it is plain data"))
+        digest(&postcard::to_vec(self).expect("it is plain data"))
     }
 
     pub(super) fn branch(&self, succeeds: bool) -> &[BranchStep] {

@@ -62,7 +62,7 @@ fn conditions_receipts_and_times_keep_their_bytes() {
         plan.topic_conditions,
         CatalogUpdate::SetOffset(name, 5),
     );
-    let others = Bytes::from(postcard::to_allocvec(&others).unwrap());
+    let others = Bytes::from(postcard::to_vec(&others).unwrap());
     assert_eq!(
         format!("{others:x}"),
         include_str!("stored/conditions.hex").trim()

@@ -188,7 +188,7 @@ impl Recorder {
 
 /// Encodes a value with its length in front.
 fn frame(value: &impl Serialize) -> Result<Vec<u8>> {
-    let mut frame = postcard::to_extend(value, vec![0; 4])?;
+    let mut frame = postcard::serialize_with_flavor(value, vec![0; 4])?;
     let length = frame.len() - 4;
     if length > EVENT_BYTES_MAX {
         bail!("an event of {length} bytes");

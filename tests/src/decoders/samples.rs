@@ -147,7 +147,7 @@ pub(super) fn decided() -> DecidedLayout {
 }
 
 pub(super) fn layouts() -> Vec<Vec<u8>> {
-    vec![postcard::to_allocvec(&decided()).expect("it is plain data")]
+    vec![postcard::to_vec(&decided()).expect("it is plain data")]
 }
 
 pub(super) fn records() -> Vec<Vec<u8>> {

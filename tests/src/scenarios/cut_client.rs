@@ -222,7 +222,7 @@ async fn kill(
     let wait = Duration::from_millis(1_000 + random.below(3_000));
     world.clock().sleep(wait).await;
     let units = layout.units.iter().map(|unit| &unit.name);
-    let sequencer = Some(&layout.sequencer.name).filter(|_| !layout.standbys.is_empty());
+    let sequencer = (!layout.standbys.is_empty()).then_some(&layout.sequencer.name);
     let names: Vec<ServerName> = units
         .chain(sequencer)
         .filter(|name| **name != world.name(spared))

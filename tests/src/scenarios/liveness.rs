@@ -23,7 +23,7 @@ const APPENDS_WITHIN: Duration = Duration::from_secs(5);
 /// Round trips between regions that come on top: a removed unit returns in two terms and a reset.
 const WIDE_ROUND_TRIPS: u32 = 50;
 /// Removed units return one minute after they answer, and later if they failed repeatedly.
-const REPLICATION_WITHIN: Duration = Duration::from_secs(40 * 60);
+const REPLICATION_WITHIN: Duration = Duration::from_mins(40);
 
 /// Checks I19 with a caretaker of its own. If too few units are left for `min-replicas`, an
 /// operator lowers that first, as `cluster status` advises.

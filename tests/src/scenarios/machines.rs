@@ -36,7 +36,7 @@ const GRACE_SECONDS: u32 = 8;
 /// Time for the cluster to converge after each event. Under further faults it need not.
 const CONVERGENCE: Duration = Duration::from_secs(15);
 /// The same once all faults have stopped. A unit that has failed often waits long for its return.
-const LAST_CONVERGENCE: Duration = Duration::from_secs(40 * 60);
+const LAST_CONVERGENCE: Duration = Duration::from_mins(40);
 /// Longer than any client operation and any message delay.
 const QUIET: Duration = Duration::from_secs(130);
 

@@ -18,7 +18,7 @@ use crate::sim::{Level, Profile, World};
 /// Retention time.
 const AGE: Duration = Duration::from_secs(600);
 /// Duration of the appends.
-const PLAYED: Duration = Duration::from_secs(1_800);
+const PLAYED: Duration = Duration::from_mins(30);
 /// Tolerance for early deletion: correct clocks may differ, both when a time is recorded and when
 /// it is compared.
 const EARLY: Duration = Duration::from_secs(120);

@@ -255,8 +255,7 @@ pub fn chance(random: &Random, ppm: u64) -> bool {
 /// Returns what `draw` gives in half of all draws. It draws in the other half too, so that one
 /// choice does not shift the rest.
 fn maybe<T>(random: &Random, draw: impl FnOnce() -> T) -> Option<T> {
-    let wanted = flip(random);
-    Some(draw()).filter(|_| wanted)
+    flip(random).then_some(draw())
 }
 
 fn seconds(random: &Random, least: u64, most: u64) -> Duration {

@@ -316,7 +316,7 @@ async fn damaged_records_are_shown_without_a_panic_or_a_control_character() {
 fn wide_record(variant: u8, fields: impl serde::Serialize, rest: &[u8]) -> Vec<u8> {
     [
         &[1, 7, variant],
-        &postcard::to_stdvec(&fields).unwrap()[..],
+        &postcard::to_vec(&fields).unwrap()[..],
         rest,
     ]
     .concat()

@@ -152,9 +152,7 @@ impl TopicChange {
                 partition,
                 to,
             } => {
-                let part = partition
-                    .map(|it| format!("partition {it} of "))
-                    .unwrap_or_default();
+                let part = partition.map_or_default(|it| format!("partition {it} of "));
                 format!(
                     "reset group {group} in {part}topic {topic} to {}",
                     to.describe()

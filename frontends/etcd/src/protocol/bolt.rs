@@ -321,11 +321,11 @@ fn elements(page: &[u8]) -> Result<Vec<PairSlices<'_>>, BoltError> {
         _ => return Err(BoltError::Damaged("a page is of an unknown kind")),
     };
     let count = usize::from(u16_at(page.get(..PAGE_HEAD_BYTES).ok_or(SHORT)?, 10));
-    let heads = page[PAGE_HEAD_BYTES..].chunks_exact(ELEMENT_BYTES);
+    let (heads, _) = page[PAGE_HEAD_BYTES..].as_chunks::<ELEMENT_BYTES>();
 
     // Elements that shared their bytes would be larger than the file.
     let mut bytes_left = page.len();
-    let read = |(index, head): (usize, &'_ [u8])| {
+    let read = |(index, head): (usize, &[u8; ELEMENT_BYTES])| {
         // Counts from the element.
         let from = PAGE_HEAD_BYTES + index * ELEMENT_BYTES;
         let skip = if is_leaf { 4 } else { 0 };
@@ -342,7 +342,7 @@ fn elements(page: &[u8]) -> Result<Vec<PairSlices<'_>>, BoltError> {
         Some((key, if is_leaf { value } else { child }))
     };
 
-    let elements: Option<Vec<_>> = heads.take(count).enumerate().map(read).collect();
+    let elements: Option<Vec<_>> = heads.iter().take(count).enumerate().map(read).collect();
     elements
         .filter(|elements| elements.len() == count)
         .ok_or(SHORT)

@@ -11,7 +11,7 @@ use crate::protocol::sasl::jwt::{ExpectedClaims, KeySet, SignedToken};
 /// Age of the keys at which a login loads them again.
 const REFRESH_AFTER: Duration = Duration::from_secs(300);
 /// Age at which they no longer count, if the issuer cannot be reached.
-const KEYS_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
+const KEYS_AGE_MAX: Duration = Duration::from_hours(24);
 /// Pause between two loads. Any client can cause one, by naming an unknown key.
 const LOAD_PAUSE: Duration = Duration::from_secs(10);
 

@@ -128,6 +128,5 @@ fn added_at(policy: &AccessPolicy, user: &str) -> String {
     policy
         .users()
         .get(user)
-        .map(|it| it.created.0.to_string())
-        .unwrap_or_default()
+        .map_or_default(|it| it.created.0.to_string())
 }

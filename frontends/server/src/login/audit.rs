@@ -93,10 +93,7 @@ pub fn describe_pattern(pattern: &NamePattern) -> String {
 
 fn describe_grant(grant: &Grant) -> String {
     let names = describe_pattern(&grant.pattern);
-    let host = grant
-        .host
-        .map(|it| format!(" from {it}"))
-        .unwrap_or_default();
+    let host = grant.host.map_or_default(|it| format!(" from {it}"));
     format!(
         "{:?} {:?} {:?} {names}{host}",
         grant.effect, grant.operation, grant.kind

@@ -161,7 +161,7 @@ pub(crate) async fn failover(args: &FailoverArgs) -> Outcome<FailoverReport> {
         seconds: clock.now().since(began).as_secs_f64(),
         errors: kills.iter().map(|kill| kill.errors).sum(),
         unknown: kills.iter().map(|kill| kill.unknown).sum(),
-        stall_ms: longest.map(|kill| kill.stall_ms).unwrap_or_default(),
+        stall_ms: longest.map_or_default(|kill| kill.stall_ms),
         total_p50_ms: at(50),
         total_p99_ms: at(99),
         clients: args.clients,

@@ -70,7 +70,7 @@ pub(super) async fn print_roles(context: &CommandContext, users: &Users) -> Outc
 
 fn format_grants(grants: &[GrantRow]) -> String {
     let lines = grants.iter().map(|it| {
-        let host = it.host.map(|it| format!(" from {it}")).unwrap_or_default();
+        let host = it.host.map_or_default(|it| format!(" from {it}"));
         format!(
             "{:?} {}{host}: {:?} {:?}",
             it.kind, it.pattern, it.effect, it.operations

@@ -91,7 +91,7 @@ impl KeySource {
 fn download(url: &str) -> Result<String, ureq::Error> {
     let roots = rustls_native_certs::load_native_certs().certs;
     let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .unversioned_rustls_crypto_provider(Arc::new(milonga_host::tls::ring_provider()))
         .root_certs(
             roots
                 .iter()

@@ -264,7 +264,7 @@ impl<'a> NameLimit<'a> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct NameIntervals(Vec<(InlineName, Option<InlineName>)>);
 
-type InlineName = SmallVec<[u8; 24]>;
+type InlineName = SmallVec<u8, 24>;
 
 impl NameIntervals {
     /// The intervals that end above `name`.

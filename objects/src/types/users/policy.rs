@@ -148,7 +148,7 @@ impl AccessPolicy {
     /// The rates that were set for a user itself, or the default for `None`.
     pub fn own_rates(&self, user: Option<&str>) -> ByteRates {
         user.map_or(self.default_rates, |name| {
-            self.users.get(name).map(|it| it.rates).unwrap_or_default()
+            self.users.get(name).map_or_default(|it| it.rates)
         })
     }
 }
@@ -160,8 +160,8 @@ pub(super) fn grants_allow<'a>(
     operation: Operation,
     resource: Resource<'_>,
 ) -> bool {
-    let mut allowed = SmallVec::<[_; 8]>::new();
-    let mut denied = SmallVec::<[_; 8]>::new();
+    let mut allowed = SmallVec::<_, 8>::new();
+    let mut denied = SmallVec::<_, 8>::new();
     for grants in sets {
         grants.visit(resource.kind(), host, |it| {
             let is_named = it.operation == operation || it.operation == Operation::All;

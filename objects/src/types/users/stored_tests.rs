@@ -147,7 +147,7 @@ fn limits_keep_their_bytes_and_survive_a_snapshot() {
     let update = UsersUpdate::Change(PolicyChange::SetLimits(None, values.collect()));
     let mut state = UsersState::default();
 
-    let bytes = postcard::to_allocvec(&update).unwrap();
+    let bytes = postcard::to_vec(&update).unwrap();
     state.apply(Position::FIRST, update).unwrap();
 
     let head = [0, 13, 0, 12];

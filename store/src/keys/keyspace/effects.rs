@@ -96,8 +96,7 @@ impl Keyspace {
             let value_at = |revision| Some(version_at(versions, revision)?.1.value.clone());
             let lease = version_at(versions, *revision)
                 .and_then(|it| it.1.lease)
-                .map(|id| format!(", lease {id:016x}"))
-                .unwrap_or_default();
+                .map_or_default(|id| format!(", lease {id:016x}"));
             let branch = if is_else { ", else branch" } else { "" };
             Effect {
                 previous: value_at(before),

@@ -249,7 +249,7 @@ fn updates_and_snapshots_keep_their_bytes() {
     let mut keyspace = Keyspace::default();
     let mut lines = vec![];
     for update in sample_updates() {
-        lines.push(hex(&postcard::to_stdvec(&update).unwrap()));
+        lines.push(hex(&postcard::to_vec(&update).unwrap()));
         apply(&mut keyspace, 1, update).result.unwrap();
     }
     let image = image_of(&keyspace);

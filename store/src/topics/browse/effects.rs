@@ -197,9 +197,7 @@ impl Inspect for Catalog {
             CatalogUpdate::Commit { .. }
             | CatalogUpdate::SetOffset(..)
             | CatalogUpdate::CommitTransaction { .. } => {
-                return committed_by(&update)
-                    .map(describe_commit)
-                    .unwrap_or_default();
+                return committed_by(&update).map_or_default(describe_commit);
             }
             CatalogUpdate::DeleteOffsets { group, partitions } => {
                 return partitions

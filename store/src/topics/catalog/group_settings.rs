@@ -19,8 +19,7 @@ impl Catalog {
     pub fn group_settings(&self, group: &str) -> GroupSettings {
         self.configured_groups
             .get(group)
-            .map(GroupSettings::of)
-            .unwrap_or_default()
+            .map_or_default(GroupSettings::of)
     }
 
     /// The settings that were given to a group, without the defaults.

@@ -62,7 +62,7 @@ impl SavedMember {
     /// The member's metadata for a protocol; empty if it does not support that.
     pub fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|(known, _)| known == protocol);
-        found.map(|(_, bytes)| bytes.clone()).unwrap_or_default()
+        found.map_or_default(|(_, bytes)| bytes.clone())
     }
 }
 

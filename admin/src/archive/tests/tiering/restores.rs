@@ -153,7 +153,7 @@ async fn a_restore_fetches_no_offloaded_record_and_adds_only_its_hold() {
     for _ in 0..10 {
         let random = &original.log.host().random;
         let noise = (0..20_000).flat_map(|_| random.id());
-        let record: Bytes = [b'o'].into_iter().chain(noise).collect();
+        let record: Bytes = std::iter::once(b'o').chain(noise).collect();
         original.log.append_to(record, &[KEPT]).await.unwrap();
         original.append("s").await;
     }

@@ -20,7 +20,7 @@ use serde_json::Value;
 /// The issuer's clock may be ahead by this much.
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 /// No session is longer, whatever its token says.
-const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3_600);
+const LIFETIME_MAX: Duration = Duration::from_hours(24);
 /// As for the name of a user.
 const NAME_BYTES_MAX: usize = 255;
 

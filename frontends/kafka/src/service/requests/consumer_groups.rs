@@ -150,7 +150,7 @@ pub(super) async fn describe(
     let describe = |group: &ConsumerGroup| namespace.read_stale(|it| describe_group(group, it));
     for group_id in BTreeSet::from_iter(request.group_ids) {
         let found = context.services.groups.consumers.describe(&group_id).await;
-        let mut described = found.as_deref().map(describe).unwrap_or_default();
+        let mut described = found.as_deref().map_or_default(describe);
         described.error_code = KafkaError::group_code_of(&found);
         if matches!(found, Err(KafkaError::GroupNotFound)) {
             // Tools then ask for a classic group.

@@ -127,7 +127,7 @@ pub(super) async fn describe(
     for group_id in BTreeSet::from_iter(request.group_ids) {
         let found =
             synced.and_then(|()| namespace.read_stale(|it| it.shares.find(&group_id).cloned()));
-        let mut described = found.as_deref().map(describe_group).unwrap_or_default();
+        let mut described = found.as_deref().map_or_default(describe_group);
         if request.include_authorized_operations && found.is_ok() {
             described.authorized_operations = context.access.group_operations(&group_id);
         }

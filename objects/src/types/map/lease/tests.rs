@@ -508,9 +508,9 @@ fn encodings_of_lease_updates_never_change() {
         (put, &[7, 1, b'k', 1, b'v', 172, 2, 0]),
         (cas, &[7, 1, b'k', 1, b'v', 172, 2, 1, 0]),
     ] {
-        assert_eq!(postcard::to_allocvec(&update).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&update).unwrap(), bytes);
     }
-    let part = postcard::to_allocvec(&ObjectPart::Lease(lease)).unwrap();
+    let part = postcard::to_vec(&ObjectPart::Lease(lease)).unwrap();
     assert_eq!(part, [3, 172, 2]);
 }
 
