@@ -21,7 +21,7 @@ FOLDER = sys.argv[2]
 PROGRAMS = {
     "python": [sys.executable, f"{FOLDER}/python/orders.py"],
     "go": [f"{FOLDER}/go/orders"],
-    "java": ["java", "-cp", f"{FOLDER}/java/target/dependency/*", f"{FOLDER}/java/Orders.java"],
+    "java": ["java", "-cp", f"{FOLDER}/java/target/classes:{FOLDER}/java/target/dependency/*", "Orders"],
     "rust": [f"{FOLDER}/rust/orders"],
 }
 PARTITIONS = 3

@@ -265,7 +265,7 @@ bank_packages() {
 build_examples() {
     local repository=$here/../.. copy=$WORK/examples
     cp -R "$repository/examples" "$copy" && harness_packages --requirement "$copy/python/requirements.txt" || return
-    go -C "$copy/go" build && mvn -q -B -f "$copy/java" dependency:copy-dependencies || return
+    go -C "$copy/go" build && mvn -q -B -f "$copy/java" compile || return
     [ -n "${ORDERS:-}" ] || cargo build --locked --manifest-path "$repository/Cargo.toml" -p orders || return
     cp "${ORDERS:-${CARGO_TARGET_DIR:-$repository/target}/debug/orders}" "$copy/rust/orders"
 }
