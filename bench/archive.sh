@@ -1,6 +1,6 @@
 #!/bin/sh
 # Measures Kafka's producers on three machines with and without the archive, in turns.
-# Needs Linux, python3 with venv, curl, SeaweedFS's `weed`, and 20 GB in TMPDIR (default: /var/tmp).
+# Needs Linux, Python 3.15 with venv, curl, SeaweedFS's `weed`, and 20 GB in TMPDIR (default: /var/tmp).
 #
 #   bench/archive.sh target/dist/milonga FOLDER_WITH_WEED
 #   bench/archive.sh --help

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Measures Kafka's consumers of records that only the archive has, beside those of records on the disks.
-# Needs Linux, python3 with venv, curl, SeaweedFS's `weed`, and 10 GB in TMPDIR (default: /var/tmp).
+# Needs Linux, Python 3.15 with venv, curl, SeaweedFS's `weed`, and 10 GB in TMPDIR (default: /var/tmp).
 #
 #   bench/tiering.sh target/dist/milonga FOLDER_WITH_WEED
 #   bench/tiering.sh --help

@@ -5,7 +5,7 @@ set -euo pipefail
 mkdir -p "$1"
 cp "$(dirname "$0")"/*.go "$1"
 cd "$1"
-printf 'module load\ngo 1.26\n' >go.mod
+printf 'module load\ngo 1.27\n' >go.mod
 go get github.com/twmb/franz-go@v1.22.3 github.com/twmb/franz-go/pkg/kadm@v1.20.0 go.etcd.io/etcd/client/v3@v3.7.4 \
     github.com/lib/pq@v1.12.3
 go build -mod=mod -o load .

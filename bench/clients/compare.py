@@ -222,7 +222,7 @@ def main():
                     results[workload] = rows
                     if options.json:
                         write(options.json, json.dumps({"run": facts, "results": results}, indent=1))
-        except (AssertionError, OSError, subprocess.SubprocessError):  # The other groups do not depend on this one.
+        except AssertionError, OSError, subprocess.SubprocessError:  # The other groups do not depend on this one.
             traceback.print_exc()
             failed.append(group)
     if failed:

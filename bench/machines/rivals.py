@@ -129,7 +129,7 @@ def build_etcd():
     if not (folder / "etcd").exists():
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "main.go").write_text(ETCD_SOURCE)
-        (folder / "go.mod").write_text("module etcd\ngo 1.26\n")
+        (folder / "go.mod").write_text("module etcd\ngo 1.27\n")
         for command in ["get", f"go.etcd.io/etcd/server/v3@{ETCD_VERSION}"], ["build", "-mod=mod", "-o", "etcd", "."]:
             subprocess.run(["go", *command], cwd=folder, check=True)
     return folder / "etcd"

@@ -7,7 +7,7 @@ set -euo pipefail
 version=v3.7.4
 mkdir -p "$1"
 cd "$1"
-printf 'module etcd\ngo 1.26\n' >go.mod
+printf 'module etcd\ngo 1.27\n' >go.mod
 for program in server "${@:2}"; do go get "go.etcd.io/etcd/$program/v3@$version"; done
 for program in server "${@:2}"; do
     go build -mod=mod -o "${program/server/etcd}" "go.etcd.io/etcd/$program/v3"

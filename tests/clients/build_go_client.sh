@@ -6,7 +6,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$1"
 cd "$1"
-printf 'module client\ngo 1.26\n' >go.mod
+printf 'module client\ngo 1.27\n' >go.mod
 case $2 in
 sarama)
     cp "$here/sarama.go" .

@@ -55,7 +55,7 @@ def run_round(specifications, addresses, folder, kind, seed):
             KINDS[kind](comparison).run()
         except Diverged:
             comparison.has_diverged = True
-        except (AssertionError, OSError, LookupError):
+        except AssertionError, OSError, LookupError:
             comparison.failures[traceback.format_exc(-3)] = name
     return comparison
 

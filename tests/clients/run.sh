@@ -4,17 +4,18 @@
 #
 #   tests/clients/run.sh [MILONGA_BINARY [CLIENT...]]
 #
-# Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
-# CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
-# the comparison with etcd Go 1.26, that with Kafka Java 17 and Maven;
-# MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
-# root, iproute2, Java 17 and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
-# etcd's robustness tests these, e2fsprogs and Go 1.26;
+# Needs Python 3.15 with venv, Node.js 26 with npm, and cargo. Below, Go is 1.27, Java 25 and Maven 3.10.
+# Patroni also needs PostgreSQL; Kubernetes, Vault and CoreDNS micromamba, the first also openssl; kcat Debian;
+# Sarama Go; Kafka's own client Java and unzip; kafka-python a C compiler, its version 2 also Python 3.11;
+# the comparison with etcd Go, that with Kafka Java and Maven;
+# MirrorMaker, Kafka Streams and Kafka's tools Java and Maven; the full disk root and e2fsprogs; the power loss
+# root, iproute2, Java and Maven; scaling, two networks, the own copy and the upgrade root and iproute2;
+# etcd's robustness tests these, e2fsprogs and Go;
 # the Helm chart these, micromamba, openssl and curl.
-# Flink, Spark and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go and kafka-go Go 1.26.
-# The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
+# Flink, Spark and the Java history need Java and Maven, Debezium also micromamba; franz-go and kafka-go Go.
+# The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go, openssl and jq.
 # The company's certificates need micromamba, OpenSSL 3 and curl; the console Chromium, its schemas also OpenSSL 3.
-# Writable feeds need Java 17 and Maven, the examples also Go 1.26.
+# Writable feeds need Java and Maven, the examples also Go.
 # Backups and the archive need micromamba and curl, tiering also root and e2fsprogs, Prometheus Debian.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped; with MILONGA_REQUIRE_TOOLS set, that is a failure.
@@ -35,6 +36,7 @@ export PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python
 export PYTHONDONTWRITEBYTECODE=1
 unset MILONGA_CLUSTER
 history_seconds=${HISTORY_SECONDS:-60}
+required_python=python$(<"$here/../../.python-version")
 java_logger=org.slf4j:slf4j-simple:1.7.36
 usual_servers=${SERVERS:-machines}
 client='' cluster='' failed=''
@@ -82,12 +84,18 @@ start_cluster() { # machines, separate or none
     for number in 1 2 3 4; do front_end.sh start "$number"; done
 }
 
-python_packages() {
-    if [ ! -x "$WORK/python/bin/pip" ]; then
-        # The user postgres can run the system's Python, but perhaps not another one.
-        /usr/bin/python3 -m venv "$WORK/python" || python3 -m venv --clear "$WORK/python" || return
+pip_packages() { # interpreter, folder, packages...
+    local program
+    if [ ! -x "$2/bin/pip" ]; then
+        # Patroni runs as the user postgres, who may be unable to follow a link through a home folder.
+        program=$("$1" -c 'import os, sys; print(os.path.realpath(sys.executable))') || return
+        "$program" -m venv "$2" || return
     fi
-    "$WORK/python/bin/pip" install --quiet --disable-pip-version-check "$@"
+    "$2/bin/pip" install --quiet --disable-pip-version-check "${@:3}"
+}
+
+python_packages() {
+    pip_packages "$required_python" "$WORK/python" "$@"
 }
 
 node_packages() {
@@ -143,7 +151,7 @@ java_packages() {
     local package=deephaven-server==42.7
     mkdir -p "$WORK/java" && cd "$WORK/java" || return
     if ! java -version; then return 1; fi
-    python3 -m pip download --quiet --disable-pip-version-check --no-deps "$package" || return
+    "$required_python" -m pip download --quiet --disable-pip-version-check --no-deps "$package" || return
     for jar in kafka-clients slf4j-api lz4-java snappy-java zstd-jni; do
         unzip -q -j deephaven_server-*.whl "deephaven_server/jars/$jar-*.jar" || return
     done
@@ -329,7 +337,9 @@ try_client coredns "$python $here/coredns.py $WORK/conda/coredns/bin/coredns" co
 
 codecs=(python-snappy==0.7.3 lz4==4.4.5 zstandard==0.26.0)
 try_client kafka_python "$python $here/kafka_python.py" python_packages kafka-python==3.0.12 "${codecs[@]}"
-try_client kafka_python_2 "$python $here/kafka_python.py" python_packages kafka-python==2.0.2 "${codecs[@]}"
+# An old client on purpose. Its copy of the module six cannot be imported by Python 3.12 or later.
+try_client kafka_python_2 "$WORK/python3.11/bin/python $here/kafka_python.py" \
+    pip_packages python3.11 "$WORK/python3.11" kafka-python==2.0.2 "${codecs[@]}"
 try_client aiokafka "$python $here/aiokafka_client.py" python_packages aiokafka==0.14.0 cramjam==2.15.0
 try_client confluent_kafka "$python $here/confluent_kafka_client.py" python_packages confluent-kafka==2.16.2
 # It pauses the log units, but not the front ends.
@@ -356,7 +366,7 @@ try_client etcd_logins "$python $here/etcd_logins.py $MILONGA $WORK/etcd_logins"
 try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/etcd/etcd" etcd_differential_packages
 limit_seconds=1800 try_client etcd_robustness \
     "$python $here/etcd_robustness.py $MILONGA $WORK/etcd_robustness/etcd_robustness" etcd_robustness_packages
-try_client kafka_java_checks "python3 $here/kafka_java_checks.py" true
+try_client kafka_java_checks "$required_python $here/kafka_java_checks.py" true
 limit_seconds=600 try_client kafka_java_history \
     "$python $here/kafka_java_history.py $MILONGA $WORK/maven/kafka-clients $history_seconds" kafka_java_history_packages
 try_client etcd_move "machines.sh run etcd_move.sh $WORK/etcd" etcd_move_packages

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs Kubernetes' API server, Kafka Streams and the order service on five machines, with a fault each minute:
-# see docs/testing.md. Needs root, iproute2, e2fsprogs, openssl, curl, python3 with venv, micromamba, Java 17,
-# Maven, and 10 GB in TMPDIR (default: /var/tmp).
+# see docs/testing.md. Needs root, iproute2, e2fsprogs, openssl, curl, Python 3.15 with venv, micromamba, Java 25,
+# Maven 3.10, and 10 GB in TMPDIR (default: /var/tmp).
 #
 #   tests/soak/applications.sh target/release/milonga --seconds 7200
 set -euo pipefail

@@ -138,7 +138,7 @@ class NativeLoad:
             assert error.code in (503, 504), f"an append got {error.code}: {error.read()}"
             append.is_refused = error.code == 503
             assert not append.is_refused or append.position is None, f"{append} was read, and then refused"
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self.workers.count("native: appends without an answer")
         else:
             assert position >= self.end, f"an append got position {position} after one at {self.end - 1}"

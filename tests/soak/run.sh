@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs etcd, Kafka and native load on small disks, with kills and power cuts: see docs/testing.md.
-# Needs root, e2fsprogs, python3 with venv, and 3.5 GB in TMPDIR (default: /var/tmp).
+# Needs root, e2fsprogs, Python 3.15 with venv, and 3.5 GB in TMPDIR (default: /var/tmp).
 #
 #   tests/soak/run.sh target/release/milonga --seconds 3600
 #   tests/soak/run.sh --help

@@ -1,6 +1,6 @@
 module storage
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/client/v3 v3.7.4

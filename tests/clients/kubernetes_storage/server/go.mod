@@ -1,3 +1,3 @@
 module go.etcd.io/etcd/server/v3
 
-go 1.26.0
+go 1.27.0
