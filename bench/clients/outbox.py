@@ -13,7 +13,7 @@ from pathlib import Path
 import systems
 from harness.cluster import free_port
 
-DEBEZIUM = "3.7.1.Final"
+DEBEZIUM = "3.8.0.Final"
 SCHEMA = """
     CREATE TABLE stock (key text PRIMARY KEY, version bigint, value bytea);
     CREATE TABLE outbox (id bigserial, aggregatetype text, aggregateid text, payload text);
@@ -30,7 +30,7 @@ def install(cache):
     plugins = cache / f"debezium-{DEBEZIUM}"
     systems.install(plugins / "postgres", "maven_jars.sh", f"io.debezium:debezium-connector-postgres:{DEBEZIUM}")
 
-    runtime = f"org.apache.kafka:connect-runtime:{systems.KAFKA}", "org.slf4j:slf4j-simple:1.7.36"
+    runtime = "org.slf4j:slf4j-simple:2.0.20", f"org.apache.kafka:connect-runtime:{systems.KAFKA}"
     connect = systems.install(cache / f"connect-{systems.KAFKA}", "maven_jars.sh", *runtime)
     return systems.kafka_jars(cache), connect, plugins
 

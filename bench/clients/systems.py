@@ -17,7 +17,7 @@ from harness import MB, wait_until
 from harness.apache_kafka import format_broker
 from harness.cluster import Cluster, free_port, is_open, memory_bytes, spawn
 
-KAFKA, ETCD = "4.4.0", "3.7.4"
+KAFKA, ETCD = "4.4.0", "3.7.5"
 INSTALLERS = HERE.parents[1] / "tests/clients"
 NODES = 1, 2, 3
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "milonga-compare")

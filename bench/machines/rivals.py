@@ -9,7 +9,7 @@ from harness.cluster import is_open
 from harness.machines import PORTS, MachineCluster, address
 
 SERVER_PORTS = {"layout": 7001, "sequencer": 7011, "logunit": 7021}
-ETCD_VERSION = "v3.7.4"
+ETCD_VERSION = "v3.7.5"
 ETCD_SOURCE = """package main
 import ("os"; "go.etcd.io/etcd/server/v3/etcdmain")
 func main() { etcdmain.Main(os.Args) }

@@ -4,7 +4,7 @@
 #   build_etcd.sh FOLDER [etcdctl] [etcdutl]
 set -euo pipefail
 
-version=v3.7.4
+version=v3.7.5
 mkdir -p "$1"
 cd "$1"
 printf 'module etcd\ngo 1.27\n' >go.mod

@@ -1,4 +1,4 @@
-"""Sends the same random requests to Milonga and to etcd 3.7.4 over gRPC, and compares the answers.
+"""Sends the same random requests to Milonga and to etcd 3.7.5 over gRPC, and compares the answers.
 
     etcd_differential.py MILONGA ETCD [--seed N] [--rounds N]
 

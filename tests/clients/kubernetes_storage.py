@@ -12,7 +12,7 @@ import subprocess
 
 from harness.cluster import Cluster, spawn
 
-TESTS = 70
+TESTS = 78
 # It allows a compaction 100 ms, which is less than a failover takes.
 SKIP_WITH_KILLS = "-test.skip=^TestCompact$"
 SECONDS_BETWEEN_KILLS = 3

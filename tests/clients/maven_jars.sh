@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Copies Maven artifacts and their dependencies to a folder: maven_jars.sh FOLDER GROUP:ARTIFACT:VERSION...
+# If two artifacts need different versions of a library, the earlier one wins. So name a logger first.
 set -euo pipefail
 
 mkdir -p "$1"

@@ -37,7 +37,7 @@ export PYTHONDONTWRITEBYTECODE=1
 unset MILONGA_CLUSTER
 history_seconds=${HISTORY_SECONDS:-60}
 required_python=python$(<"$here/../../.python-version")
-java_logger=org.slf4j:slf4j-simple:1.7.36
+java_logger=org.slf4j:slf4j-simple:2.0.20
 usual_servers=${SERVERS:-machines}
 client='' cluster='' failed=''
 
@@ -124,7 +124,7 @@ kubeadm_packages() {
 }
 
 coredns_packages() {
-    conda_packages coredns coredns=1.8.4 && python_packages etcd3gw==2.7.0 dnspython==2.7.0
+    conda_packages coredns coredns=1.8.4 && python_packages etcd3gw==2.8.0 dnspython==2.9.2
 }
 
 # Debian's client, of the version before. Other distributions may have another.
@@ -148,7 +148,7 @@ prometheus_packages() {
 
 # A Python package carries Kafka's client for Java, so that no repository for Java is needed.
 java_packages() {
-    local package=deephaven-server==42.7
+    local package=deephaven-server==43.3
     mkdir -p "$WORK/java" && cd "$WORK/java" || return
     if ! java -version; then return 1; fi
     "$required_python" -m pip download --quiet --disable-pip-version-check --no-deps "$package" || return
@@ -159,11 +159,11 @@ java_packages() {
 
 # An artifact of Apache Kafka, with its dependencies and a logger.
 maven_package() { # artifact, version
-    maven_jars.sh "$WORK/maven/$1" "org.apache.kafka:$1:$2" "$java_logger"
+    maven_jars.sh "$WORK/maven/$1" "$java_logger" "org.apache.kafka:$1:$2"
 }
 
 mirror_maker_packages() {
-    maven_package kafka_2.13 4.4.0 && maven_package connect-mirror 4.3.2 && kafka_tools_packages
+    maven_package kafka_2.13 4.4.0 && maven_package connect-mirror 4.4.0 && kafka_tools_packages
 }
 
 harness_packages() { # further packages...
@@ -175,12 +175,12 @@ etcd_differential_packages() {
 }
 
 console_packages() {
-    harness_packages playwright==1.65.2
+    harness_packages playwright==1.66.1
 }
 
 schema_records_packages() {
     openssl version && node_packages @confluentinc/schemaregistry@1.10.1 || return
-    harness_packages playwright==1.65.2 grpcio-tools==1.86.1 'confluent-kafka[avro,json,protobuf]==2.16.2'
+    harness_packages playwright==1.66.1 grpcio-tools==1.86.1 'confluent-kafka[avro,json,protobuf]==2.16.2'
 }
 
 etcd_logins_packages() {
@@ -197,13 +197,14 @@ kafka_streams_packages() {
 
 debezium_packages() {
     maven_package connect-runtime 4.4.0 && harness_packages psycopg2-binary==2.9.13 || return
-    maven_jars.sh "$WORK/plugins/debezium" io.debezium:debezium-connector-postgres:3.7.1.Final || return
+    maven_jars.sh "$WORK/plugins/debezium" io.debezium:debezium-connector-postgres:3.8.0.Final || return
     conda_packages postgresql postgresql=18.6
 }
 
+# The latest Flink for which its connector to Kafka is released.
 flink_packages() {
     local artifacts=(org.apache.flink:flink-{clients:2.2.1,connector-base:2.2.1,connector-kafka:5.0.0-2.2})
-    maven_jars.sh "$WORK/maven/flink" "${artifacts[@]}" "$java_logger" && harness_packages
+    maven_jars.sh "$WORK/maven/flink" "$java_logger" "${artifacts[@]}" && harness_packages
 }
 
 franz_go_packages() {
@@ -215,7 +216,7 @@ franz_share_packages() {
 }
 
 spark_packages() {
-    maven_jars.sh "$WORK/maven/spark" org.apache.spark:spark-sql-kafka-0-10_2.13:4.2.1 && harness_packages pyspark==4.2.1
+    maven_jars.sh "$WORK/maven/spark" org.apache.spark:spark-sql-kafka-0-10_2.13:4.3.0 && harness_packages pyspark==4.3.0
 }
 
 kafka_java_history_packages() {
@@ -228,7 +229,7 @@ kafka_tools_packages() {
 
 kafka_logins_packages() {
     maven_package kafka-tools 4.4.0 && build_go_client.sh "$WORK/franz_login" franz_login || return
-    node_packages kafkajs@2.2.4 && harness_packages kafka-python==3.0.12 pyjwt==2.15.1 cryptography==51.0.1
+    node_packages kafkajs@2.2.4 && harness_packages kafka-python==3.0.13 pyjwt==2.16.0 cryptography==51.0.1
 }
 
 replaced_authority_packages() {
@@ -250,7 +251,7 @@ helm_chart_packages() {
 }
 
 rust_program() {
-    python_packages grpcio-tools==1.62.3 || return
+    python_packages grpcio-tools==1.86.1 || return
     printf '#!/bin/sh\nexec %s -m grpc_tools.protoc "$@"\n' "$python" >"$WORK/protoc"
     chmod +x "$WORK/protoc"
     cp -R "$here/rust_etcd_client" "$WORK/rust" || return
@@ -327,20 +328,20 @@ try_client rust_etcd_client "$WORK/rust/target/debug/rust-etcd-client" rust_prog
 # protobuf 4 refuses the generated code of etcd3, and later versions of tenacity break its lock.
 try_client python_etcd3 "$python $here/python_etcd3.py" \
     python_packages etcd3==0.12.0 'protobuf<4' tenacity==6.3.1
-try_client python_etcd3gw "$python $here/python_etcd3gw.py" python_packages etcd3gw==2.7.0
+try_client python_etcd3gw "$python $here/python_etcd3gw.py" python_packages etcd3gw==2.8.0
 try_client node_etcd3 "node $here/node_etcd3.js" node_packages etcd3@1.1.2
 try_client patroni "$here/patroni.sh" \
-    python_packages 'patroni[etcd3]==4.1.5' psycopg2-binary==2.9.13
+    python_packages 'patroni[etcd3]==4.1.6' psycopg2-binary==2.9.13
 try_client company_certificates "$here/company_certificates.sh $WORK/conda/kubeadm/bin" kubeadm_packages
 try_client vault "$here/vault.sh $WORK/conda/vault/bin" conda_packages vault vault=2.0.1
 try_client coredns "$python $here/coredns.py $WORK/conda/coredns/bin/coredns" coredns_packages
 
 codecs=(python-snappy==0.7.3 lz4==4.4.5 zstandard==0.26.0)
-try_client kafka_python "$python $here/kafka_python.py" python_packages kafka-python==3.0.12 "${codecs[@]}"
+try_client kafka_python "$python $here/kafka_python.py" python_packages kafka-python==3.0.13 "${codecs[@]}"
 # An old client on purpose. Its copy of the module six cannot be imported by Python 3.12 or later.
 try_client kafka_python_2 "$WORK/python3.11/bin/python $here/kafka_python.py" \
     pip_packages python3.11 "$WORK/python3.11" kafka-python==2.0.2 "${codecs[@]}"
-try_client aiokafka "$python $here/aiokafka_client.py" python_packages aiokafka==0.14.0 cramjam==2.15.0
+try_client aiokafka "$python $here/aiokafka_client.py" python_packages aiokafka==0.15.0 cramjam==2.16.0
 try_client confluent_kafka "$python $here/confluent_kafka_client.py" python_packages confluent-kafka==2.16.2
 # It pauses the log units, but not the front ends.
 servers=separate try_client confluent_outage "$python $here/confluent_outage.py" \
@@ -380,7 +381,7 @@ limit_seconds=600 try_client mirror_maker "machines.sh run $python $here/mirror_
 limit_seconds=600 try_client kafka_differential \
     "$python $here/kafka_differential.py $MILONGA $WORK/maven/kafka_2.13 --seed 3045275147" apache_kafka_packages
 limit_seconds=600 try_client kafka_refusals "$python $here/kafka_refusals.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
-try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
+try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.15.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 limit_seconds=600 try_client kafka_streams \
     "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages

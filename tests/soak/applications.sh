@@ -12,5 +12,5 @@ trap 'rm -rf "$packages"' EXIT
 
 micromamba create --quiet --yes --prefix "$packages/conda" --channel conda-forge \
     kubernetes-server=1.34.3 kubernetes-client=1.34.3 seaweedfs=4.18
-"$here/../clients/maven_jars.sh" "$packages/jars" org.apache.kafka:kafka-streams:4.4.0 org.slf4j:slf4j-simple:1.7.36
+"$here/../clients/maven_jars.sh" "$packages/jars" org.slf4j:slf4j-simple:2.0.20 org.apache.kafka:kafka-streams:4.4.0
 "$here/../clients/harness/python.sh" "$here/applications.py" --programs "$packages/conda/bin" --jars "$packages/jars" "$@"

@@ -25,6 +25,7 @@ type Config struct {
 	ListenPeerUrls, AdvertisePeerUrls     []url.URL
 	ListenClientUrls, AdvertiseClientUrls []url.URL
 	UnsafeNoFsync                         bool
+	QuotaBackendBytes                     int64
 	WatchProgressNotifyInterval           time.Duration
 	ClientTLSInfo                         transport.TLSInfo
 	ZapLoggerBuilder                      any
