@@ -1,5 +1,5 @@
 # The slow checks. They take longer than a hosted runner may run, and need root and the tools that
-# docs/testing.md lists.
+# docs/testing.md lists, with Python 3.15, Go 1.27, Java 25, Maven 3.10 and Node.js 26.
 name: nightly
 
 on:
@@ -9,6 +9,9 @@ on:
 
 permissions:
   contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.100"
 
 defaults:
   run:
@@ -20,14 +23,15 @@ jobs:
     runs-on: [self-hosted, linux]
     timeout-minutes: 1200
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade test builds the last release from the history.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           environment-file: .ci/tools.yml
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/nightly
         env:
           MILONGA_REQUIRE_TOOLS: "1"

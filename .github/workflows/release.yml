@@ -9,12 +9,15 @@ on:
 permissions:
   contents: read
 
+env:
+  RUSTUP_TOOLCHAIN: "1.100"
+
 jobs:
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: The tag names the version of the code
@@ -23,12 +26,12 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes curl debian-archive-keyring debootstrap kcat nghttp2-client
-          rustup component add llvm-tools
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
           cargo install --locked cargo-deb cargo-cyclonedx
       - run: deploy/release/build.sh
       - run: sudo deploy/release/try.sh target/packages/*.deb
       - run: cp "$RUNNER_TEMP/notes.md" target/
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: |
@@ -44,7 +47,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
       - run: gh release create "$GITHUB_REF_NAME" packages/* --draft --verify-tag --notes-file notes.md
