@@ -189,9 +189,11 @@ fn failures_and_their_fixes() {
 /// Commands that take long or need other machines are not run, but they and their flags must exist.
 #[test]
 fn commands_that_are_not_run_are_spelt_right() {
-    for page in files("docs", "md") {
-        let name = page.file_name().unwrap().to_str().unwrap();
-        page::check_flags(&format!("docs/{name}"));
+    for folder in ["docs", "docs/design"] {
+        for page in files(folder, "md") {
+            let name = page.file_name().unwrap().to_str().unwrap();
+            page::check_flags(&format!("{folder}/{name}"));
+        }
     }
 }
 
@@ -227,7 +229,7 @@ fn the_rust_of_the_pages_is_that_of_the_examples() {
 #[test]
 fn links_lead_to_files_and_headings() {
     let mut broken = vec![];
-    for page in [".", "docs", "findings"]
+    for page in [".", "docs", "docs/design", "findings"]
         .into_iter()
         .flat_map(|it| files(it, "md"))
     {
@@ -249,10 +251,15 @@ fn links_lead_to_files_and_headings() {
 
 #[test]
 fn the_indexes_list_every_page_and_every_finding() {
-    for (folder, extension) in [("docs", "md"), ("findings", "sh")] {
+    for (folder, subfolder, extension) in [
+        ("docs", "", "md"),
+        ("docs", "design/", "md"),
+        ("findings", "", "sh"),
+    ] {
         let index = read(&root().join(folder).join("README.md"));
-        for file in files(folder, extension) {
+        for file in files(&format!("{folder}/{subfolder}"), extension) {
             let name = file.file_name().unwrap().to_str().unwrap();
+            let name = format!("{subfolder}{name}");
             let is_listed = name == "README.md" || index.contains(&format!("]({name})"));
             assert!(is_listed, "{folder}/README.md lacks {name}");
         }

@@ -33,7 +33,7 @@ pub struct Mutations {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mutation {
-    /// Hazards that the guard prevents (`docs/hazards.md`).
+    /// Hazards that the guard prevents (`docs/design/hazards.md`).
     pub hazards: BTreeSet<String>,
     /// The guard, in words.
     pub guard: String,

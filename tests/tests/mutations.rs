@@ -44,7 +44,7 @@ fn every_edit_fits_its_file_and_its_test_is_there() {
 /// A hazard whose guard can be removed unnoticed comes back.
 #[test]
 fn every_hazard_has_a_mutation_or_a_reason_to_have_none() {
-    let table = std::fs::read_to_string(root().join("docs/hazards.md")).unwrap();
+    let table = std::fs::read_to_string(root().join("docs/design/hazards.md")).unwrap();
     let rows = table
         .lines()
         .filter_map(|line| line.strip_prefix("| H"))

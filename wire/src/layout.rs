@@ -162,7 +162,7 @@ impl Segment {
     }
 }
 
-/// Settings of the whole cluster, made by operators. `docs/formats.md` shows how to add one.
+/// Settings of the whole cluster, made by operators. `docs/design/formats.md` shows how to add one.
 #[derive(Clone, Debug, Eq, PartialEq)] // Encoded by `versioned.rs`.
 pub struct ClusterSettings {
     /// Wanted units per chain, at most 255. Shorter chains are healed with spares.

@@ -13,7 +13,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A set of formats. Each level includes the lower ones; `docs/formats.md` lists them.
+/// A set of formats. Each level includes the lower ones; `docs/design/formats.md` lists them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 

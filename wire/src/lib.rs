@@ -6,8 +6,8 @@
 //!
 //! - W1 Decoding is total: any bytes give a value or a [`DecodeError`], in bounded memory.
 //! - W2 A layout maps every position to exactly one chain ([`Layout::chain_of`]).
-//! - W3 Formats grow only by variants at the end of enums (`versioned.rs`, `docs/formats.md`);
-//!   every frame starts with [`FORMAT_VERSION`].
+//! - W3 Formats grow only by variants at the end of enums (`versioned.rs`,
+//!   `docs/design/formats.md`); every frame starts with [`FORMAT_VERSION`].
 
 mod access;
 mod archive;

@@ -2,8 +2,8 @@
 //!
 //! Postcard stores no names of fields, so each of these structs is encoded as an enum with one
 //! variant for each list of fields that it has had. The rest of the code knows only the present
-//! struct. A new field does not compile until the lists here account for it; `docs/formats.md` has
-//! the steps.
+//! struct. A new field does not compile until the lists here account for it;
+//! `docs/design/formats.md` has the steps.
 
 use std::sync::Arc;
 use std::time::Duration;

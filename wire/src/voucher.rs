@@ -5,7 +5,7 @@
 //! writer ── slice, voucher ─────────▶ unit        checks it with the sequencer's key
 //! ```
 //! With them, a faulty writer can do to a chain only what a slow or dead one can. The rules are
-//! VOUCH-1 to VOUCH-7 in `docs/protocol.md`.
+//! VOUCH-1 to VOUCH-7 in `docs/design/protocol.md`.
 //!
 //! Source: the capabilities of Gibson et al., *A Cost-Effective, High-Bandwidth Storage
 //! Architecture* (ASPLOS '98).

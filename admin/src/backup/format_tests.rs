@@ -1,4 +1,4 @@
-//! Frozen samples of the objects of a backup (docs/formats.md).
+//! Frozen samples of the objects of a backup (docs/design/formats.md).
 
 use bytes::Bytes;
 use milonga_client::control::transfer::SavedEntries;

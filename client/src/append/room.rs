@@ -16,8 +16,9 @@ impl Log {
     ///
     /// Use [`SpaceClass::Essential`] for small records that must go on then, and
     /// [`SpaceClass::Reserve`] only for those that lead to free space. Other records would use up
-    /// the space that is needed to get out of a full disk. The rule is 3.8 in `docs/protocol.md`.
-    /// Only trusted clients get the reserve (VOUCH-5); for others it means the essential class.
+    /// the space that is needed to get out of a full disk. The rule is 3.8 in
+    /// `docs/design/protocol.md`. Only trusted clients get the reserve (VOUCH-5); for others it
+    /// means the essential class.
     pub fn with_space(&self, mut space: SpaceClass) -> Self {
         if !self.caller().is_trusted() {
             space = space.min(SpaceClass::Essential);

@@ -6,7 +6,7 @@
 //!           client ──▶ all units   the entry that any of them holds; junk if none does
 //! read      client ──▶ one unit    the entry; the others confirm that they hold one, too
 //! ```
-//! The rules are PAR-1 to PAR-13 in `docs/protocol.md`.
+//! The rules are PAR-1 to PAR-13 in `docs/design/protocol.md`.
 
 use futures_util::future::join;
 use milonga_host::join_all;

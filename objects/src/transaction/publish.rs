@@ -53,7 +53,8 @@ impl Objects {
 
     /// Stops all copies of the object of `stream` forever, and then acts like
     /// [`Objects::publish_outcomes`]. After that, the stream may be trimmed up to where it ended
-    /// before this call. Retention does this for removed objects (10.4 in `docs/protocol.md`).
+    /// before this call. Retention does this for removed objects (10.4 in
+    /// `docs/design/protocol.md`).
     ///
     /// # Errors
     /// [`SnapshotError`]. Call it again: it appends only what is missing.

@@ -1,5 +1,5 @@
 //! Pins the bytes of each update and snapshot. If a test fails, stored bytes have changed their
-//! meaning: see `docs/formats.md`.
+//! meaning: see `docs/design/formats.md`.
 //!
 //! Fields of one type have different values, so that swapping them shows.
 

@@ -1,4 +1,4 @@
-//! Pins the bytes that transactions store. If a test fails, see `docs/formats.md`.
+//! Pins the bytes that transactions store. If a test fails, see `docs/design/formats.md`.
 
 use bytes::Bytes;
 use milonga_objects::Object;

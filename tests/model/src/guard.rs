@@ -3,7 +3,8 @@
 //! A guard is named after the rule that it enforces. Without it, the model is the naive protocol
 //! that one would write in a hurry; the tests show how that fails.
 //!
-//! Numbers are those of the rules in `docs/protocol.md`. PAR rules apply to parallel writes only.
+//! Numbers are those of the rules in `docs/design/protocol.md`. PAR rules apply to parallel
+//! writes only.
 
 /// One rule.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]

@@ -1,5 +1,5 @@
 //! Steps of writers that write to all units of a chain at once.
-//! `docs/protocol.md` has their rules, PAR-1 to PAR-13.
+//! `docs/design/protocol.md` has their rules, PAR-1 to PAR-13.
 //!
 //! ```text
 //! writer          unit A          unit B          resolver

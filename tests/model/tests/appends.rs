@@ -1,6 +1,6 @@
 //! Promises to writers whose appends were interrupted, with both kinds of writes.
 //!
-//! Numbers are those of the rules in docs/protocol.md.
+//! Numbers are those of the rules in docs/design/protocol.md.
 
 #![expect(
     clippy::print_stdout,

@@ -1,6 +1,6 @@
 //! Trims of single streams and the collection of garbage: all rules together, and each left out.
 //!
-//! The GC rules are those of docs/protocol.md.
+//! The GC rules are those of docs/design/protocol.md.
 
 #![expect(
     clippy::print_stdout,

@@ -1,6 +1,6 @@
 //! Machines that start from any earlier state of their directories, with both kinds of writes.
 //!
-//! Numbers are those of the rules in docs/protocol.md.
+//! Numbers are those of the rules in docs/design/protocol.md.
 
 #![expect(
     clippy::print_stdout,

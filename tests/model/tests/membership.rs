@@ -1,6 +1,6 @@
 //! Liveness: the caretaker brings a cluster back to service, with both kinds of writes.
 //!
-//! Numbers are those of the rules in docs/protocol.md.
+//! Numbers are those of the rules in docs/design/protocol.md.
 
 #![expect(
     clippy::print_stdout,

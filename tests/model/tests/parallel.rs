@@ -1,5 +1,5 @@
 //! Parallel writes: clean with every rule in force, and
-//! broken without any one of them. `PAR` numbers are those of the rules in docs/protocol.md.
+//! broken without any one of them. `PAR` numbers are those of the rules in docs/design/protocol.md.
 //!
 //! Source: Howard and others, *Flexible Paxos* (OPODIS '16).
 

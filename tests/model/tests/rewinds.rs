@@ -1,6 +1,6 @@
 //! A removed unit returns with the entries that it can prove, with both kinds of writes.
 //!
-//! Numbers are those of the rules in docs/protocol.md.
+//! Numbers are those of the rules in docs/design/protocol.md.
 
 #![expect(
     clippy::print_stdout,

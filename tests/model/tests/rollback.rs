@@ -1,7 +1,7 @@
 //! A machine that returns as an older copy, with both kinds of writes: the cases that the rules
 //! cover, and those that they do not.
 //!
-//! Numbers are those of the rules in docs/protocol.md.
+//! Numbers are those of the rules in docs/design/protocol.md.
 
 #![expect(
     clippy::print_stdout,

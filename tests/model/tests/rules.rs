@@ -1,7 +1,8 @@
 //! The protocol model: correct with every rule in force, and broken without any one of them.
 //!
 //! Each broken variant runs in the smallest scope that shows the failure, and every such scope is
-//! explored completely with all rules in force. Numbers are those of the rules in docs/protocol.md.
+//! explored completely with all rules in force. Numbers are those of the rules in
+//! docs/design/protocol.md.
 //!
 //! Source: CORFU (NSDI '12); Tango (SOSP '13); van Renesse and Schneider (OSDI '04).
 

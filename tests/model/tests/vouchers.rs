@@ -1,4 +1,4 @@
-//! Untrusted writers: all VOUCH rules of docs/protocol.md together, and each left out.
+//! Untrusted writers: all VOUCH rules of docs/design/protocol.md together, and each left out.
 
 #![expect(
     clippy::print_stdout,

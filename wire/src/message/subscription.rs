@@ -1,5 +1,5 @@
 //! Subscriptions: a reader registers streams at the sequencer, and asks which of them have moved.
-//! The rules are SUB-1 to SUB-6 in `docs/protocol.md`.
+//! The rules are SUB-1 to SUB-6 in `docs/design/protocol.md`.
 
 use std::collections::VecDeque;
 

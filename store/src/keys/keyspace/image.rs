@@ -5,7 +5,7 @@
 //! end, and reuses the parts of the previous one. Each item of a list is `Some`, and `None` ends
 //! it.
 //!
-//! Other items need a new variant of the head: see `docs/formats.md`.
+//! Other items need a new variant of the head: see `docs/design/formats.md`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -242,7 +242,7 @@ fn sample_updates() -> Vec<KeyspaceUpdate> {
     ]
 }
 
-/// If this fails, stored bytes have changed their meaning: see `docs/formats.md`.
+/// If this fails, stored bytes have changed their meaning: see `docs/design/formats.md`.
 #[test]
 fn updates_and_snapshots_keep_their_bytes() {
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|it| format!("{it:02x}")).collect() };

@@ -1,7 +1,7 @@
 //! The records of a keyspace in the log, and their outcomes. Pure.
 //!
 //! All these types are stored. An enum may gain a variant at its end, and nothing else may change:
-//! see `docs/formats.md`.
+//! see `docs/design/formats.md`.
 
 use std::collections::BTreeMap;
 
