@@ -1,5 +1,5 @@
 #!/bin/sh
-# Measures clusters of `milonga start` beside those of separate servers, and beside etcd: see docs/benchmarks.md.
+# Measures clusters of `milonga start` beside those of separate servers, and beside etcd: see bench/README.md.
 # Needs root, iproute2, Python 3.15 with venv, Go 1.27 (or --etcd), and 6 GB in TMPDIR (default: /var/tmp), on a disk.
 #
 #   bench/machines.sh --before OLD/milonga --after target/dist/milonga

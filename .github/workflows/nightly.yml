@@ -1,5 +1,5 @@
 # The slow checks. They take longer than a hosted runner may run, and need root and the tools that
-# docs/testing.md lists, with Python 3.15, Go 1.27, Java 25, Maven 3.10 and Node.js 26.
+# tests/README.md lists, with Python 3.15, Go 1.27, Java 25, Maven 3.10 and Node.js 26.
 name: nightly
 
 on:

@@ -189,7 +189,7 @@ fn failures_and_their_fixes() {
 /// Commands that take long or need other machines are not run, but they and their flags must exist.
 #[test]
 fn commands_that_are_not_run_are_spelt_right() {
-    for folder in ["docs", "docs/design"] {
+    for folder in ["bench", "docs", "docs/design", "tests"] {
         for page in files(folder, "md") {
             let name = page.file_name().unwrap().to_str().unwrap();
             page::check_flags(&format!("{folder}/{name}"));
@@ -229,7 +229,7 @@ fn the_rust_of_the_pages_is_that_of_the_examples() {
 #[test]
 fn links_lead_to_files_and_headings() {
     let mut broken = vec![];
-    for page in [".", "docs", "docs/design", "findings"]
+    for page in [".", "bench", "docs", "docs/design", "findings", "tests"]
         .into_iter()
         .flat_map(|it| files(it, "md"))
     {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs Kubernetes' API server, Kafka Streams and the order service on five machines, with a fault each minute:
-# see docs/testing.md. Needs root, iproute2, e2fsprogs, openssl, curl, Python 3.15 with venv, micromamba, Java 25,
+# see tests/README.md. Needs root, iproute2, e2fsprogs, openssl, curl, Python 3.15 with venv, micromamba, Java 25,
 # Maven 3.10, and 10 GB in TMPDIR (default: /var/tmp).
 #
 #   tests/soak/applications.sh target/release/milonga --seconds 7200

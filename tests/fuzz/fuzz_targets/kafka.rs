@@ -1,4 +1,4 @@
-//! Fuzz target for the decoder of the Kafka front end that `DECODER` names: see docs/testing.md.
+//! Fuzz target for the decoder of the Kafka front end that `DECODER` names: see tests/README.md.
 
 #![no_main]
 
