@@ -1,5 +1,5 @@
 # Builds and tries the packages for a tag, and attaches them to the draft of a release. A maintainer
-# publishes that: see docs/releases.md.
+# publishes that: see tests/README.md.
 name: release
 
 on:

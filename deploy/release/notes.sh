@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/../.."
 version=$1
 fail() {
-    echo "error: $1; see docs/releases.md" >&2
+    echo "error: $1; see tests/README.md" >&2
     exit 1
 }
 

@@ -28,7 +28,7 @@ async fn the_files_of_each_release_give_the_same_answers() {
         write_golden(&golden::folder().join(name)).await;
     }
     let own = golden::folder().join(VERSION);
-    assert!(own.exists(), "see docs/releases.md for a new version");
+    assert!(own.exists(), "see tests/README.md for a new version");
 
     for entry in std::fs::read_dir(golden::folder()).unwrap() {
         let release = entry.unwrap().path();
