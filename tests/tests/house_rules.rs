@@ -279,6 +279,9 @@ const TIME_AND_CHANCE: [&str; 3] = [
     "host/src/quic/quinn_runtime.rs", // Hands quinn the node's wall clock.
 ];
 
+/// The page whose walks name files and their functions.
+const WALKS: &str = "docs/design/walks.md";
+
 /// Words that hide the subject of a sentence, or stand for a term of the field.
 const BANNED: &str = "whoever, nobody, somebody, everybody, mend, mends, mended, mending, attend, attends, \
     attending, wish, wishes, wished, patience, opinion, opinions, settle, settles, settled, unsettled, \
@@ -790,10 +793,10 @@ fn listed_places_exist(files: &[File]) -> Vec<String> {
         .collect()
 }
 
-/// The walks of `ARCHITECTURE.md` have lines such as `└ chain.rs: write, read   comment`.
+/// The walks through the code have lines such as `└ chain.rs: write, read   comment`.
 fn walks_name_functions_that_exist(files: &[File]) -> Vec<String> {
-    let map = files.iter().find(|file| file.path == "ARCHITECTURE.md");
-    let steps = map
+    let page = files.iter().find(|file| file.path == WALKS);
+    let steps = page
         .map_or("", |file| &file.text)
         .lines()
         .filter_map(|line| line.split_once(".rs: "))
@@ -802,13 +805,17 @@ fn walks_name_functions_that_exist(files: &[File]) -> Vec<String> {
             let names = after.split("  ").next().unwrap_or_default();
             names.split(", ").map(move |name| (path, name))
         });
+    if steps.clone().next().is_none() {
+        return vec![format!("{WALKS} has no walks")];
+    }
+
     let missing = steps.filter(|(path, name)| {
         let places = [&*format!("{path}.rs"), &*format!("client/src/{path}.rs")];
         let mut found = files.iter().filter(|file| file.lies_in(&places));
         !found.any(|file| contains_word(&file.code_without_tests(), &format!("fn {name}")))
     });
     missing
-        .map(|(path, name)| format!("ARCHITECTURE.md: {path}.rs has no function `{name}`"))
+        .map(|(path, name)| format!("{WALKS}: {path}.rs has no function `{name}`"))
         .collect()
 }
 
@@ -1281,10 +1288,17 @@ fn the_walks_through_the_code_are_current() {
 #[test]
 fn a_function_that_has_left_its_walk_is_found() {
     let found = walks_name_functions_that_exist(&[
-        File::new("ARCHITECTURE.md", "└ log.rs: read, end   a, b\n"),
+        File::new(WALKS, "└ log.rs: read, end   a, b\n"),
         File::new("client/src/log.rs", "fn read() {} fn end_of() {}"),
     ]);
-    assert_eq!(found, ["ARCHITECTURE.md: log.rs has no function `end`"]);
+    assert_eq!(found, [format!("{WALKS}: log.rs has no function `end`")]);
+}
+
+/// Otherwise the rule would check nothing once the walks have moved to another page.
+#[test]
+fn a_page_without_walks_is_found() {
+    let found = walks_name_functions_that_exist(&[File::new(WALKS, "# Walks\n")]);
+    assert_eq!(found, [format!("{WALKS} has no walks")]);
 }
 
 #[test]

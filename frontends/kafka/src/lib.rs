@@ -13,7 +13,7 @@
 //! `protocol/` turns bytes into typed messages and back. `state/` has sessions, locks and checks.
 //! Both are pure. `service/` has the connections, handlers and background work. All that is stored
 //! is in [`milonga_store::topics`].
-//! `ARCHITECTURE.md` lists the steps by which a request is added.
+//! `docs/design/changes.md` lists the steps by which a request is added.
 
 mod listener;
 mod protocol;
