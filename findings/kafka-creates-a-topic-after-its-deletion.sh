@@ -10,7 +10,7 @@
 #   topics: ['opening']
 #   topics after the link is back: ['opening', 'passing']
 #
-# Needs Java 17, Maven and python3.
+# Needs Java 25, Maven 3.10 and Python 3.15.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -9; wait 2>/dev/null; rm -rf "$work"' EXIT

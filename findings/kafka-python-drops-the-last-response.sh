@@ -7,7 +7,7 @@
 #   the end comes later: the log has the reason
 #   the end comes together: the log has only a lost connection
 #
-# Needs Linux, Java 17, Maven and python3 with venv.
+# Needs Linux, Java 25, Maven 3.10 and Python 3.15 with venv.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -9; wait 2>/dev/null; rm -rf "$work"' EXIT

@@ -8,7 +8,7 @@
 #   cooperative-sticky, generations: 1, converted
 #   cooperative-sticky, generations: 2, refused
 #
-# Needs Java 17, Maven and python3 with venv.
+# Needs Java 25, Maven 3.10 and Python 3.15 with venv.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -9; wait 2>/dev/null; rm -rf "$work"' EXIT

@@ -10,7 +10,7 @@
 #   delivered: [('opening', None, 0), ('first', None, None), ('second', None, 2)]
 #   stored: [('opening', 0), ('first', 1), ('second', 2)]
 #
-# Needs Linux, Java 17, Maven and python3 with venv.
+# Needs Linux, Java 25, Maven 3.10 and Python 3.15 with venv.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -9; wait 2>/dev/null; rm -rf "$work"' EXIT

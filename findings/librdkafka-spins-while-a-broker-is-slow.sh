@@ -8,7 +8,7 @@
 #   enable.idempotence=False: 0% of a core
 #   enable.idempotence=True: 95% of a core
 #
-# Needs Linux, Java 17, Maven and python3 with venv.
+# Needs Linux, Java 25, Maven 3.10 and Python 3.15 with venv.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -9; wait 2>/dev/null; rm -rf "$work"' EXIT

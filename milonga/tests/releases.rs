@@ -20,8 +20,8 @@ use crate::support::{Ran, THIS_BUILD, command_of, golden, other_build};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// With `MILONGA_WRITE_GOLDEN=NAME`, this first adds the folder `NAME`. This build writes it, or the
-/// program in `MILONGA_OTHER_BUILD`.
+/// With `MILONGA_WRITE_GOLDEN=NAME`, this first adds the folder `NAME`. This build writes it, or
+/// the program in `MILONGA_OTHER_BUILD`.
 #[tokio::test]
 async fn the_files_of_each_release_give_the_same_answers() {
     if let Some(name) = std::env::var_os("MILONGA_WRITE_GOLDEN") {
