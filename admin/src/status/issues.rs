@@ -837,7 +837,7 @@ fn short_ranges(layout: &Layout) -> Vec<ClusterIssue> {
                 let text =
                     format!("cannot be read: {names} did not answer when the layout was made");
                 let fix = format!(
-                    "start {names} again; if none of them comes back, `milonga cluster declare-lost {span} --plan`"
+                    "start {names} again; if none of them comes back, start all other machines and units, and run `milonga cluster declare-lost {span} --plan`: it keeps the records that any of them has"
                 );
                 issues.push(issue("unreachable", subject, text, fix));
             } else if chain.units.len() < replicas {

@@ -454,7 +454,7 @@ pub(crate) async fn copy_gap(
 /// Prepares a spare for copies: it takes them once it knows the start of the open segment (U6, U7).
 /// From then on it counts itself as a member. That does no harm, since it is asked about a range
 /// only once it is listed there, and then it holds all of it (P6).
-async fn admit_spare(
+pub(super) async fn admit_spare(
     log: &Log,
     layout: &Layout,
     spare: &ServerEntry,

@@ -3,7 +3,8 @@
 //! Within a cluster, `heal.rs` copies closed segments to new units, and `repair.rs` replaces
 //! damaged records. `reset.rs` empties a removed unit, once `sole_copies.rs` has shown that it
 //! holds no last copy; `rewind.rs` lets it keep what `outlines.rs` finds in the log, and
-//! `learner.rs` keeps it up to date while it is ejected.
+//! `learner.rs` keeps it up to date while it is ejected. `salvage.rs` takes its records before
+//! their positions are given up.
 //! Between clusters, `backup.rs` restores a log from `saved.rs`, and `mirror.rs` follows one.
 //! `source.rs` reads a log for both. `moved_segments.rs` empties the units of a removed chain.
 
@@ -16,6 +17,7 @@ pub(crate) mod outlines;
 pub(crate) mod repair;
 pub(crate) mod reset;
 pub(crate) mod rewind;
+pub(crate) mod salvage;
 pub(crate) mod saved;
 pub(crate) mod sole_copies;
 pub(crate) mod source;
@@ -31,6 +33,8 @@ mod refill_tests;
 pub(crate) mod reset_tests;
 #[cfg(test)]
 mod rewind_tests;
+#[cfg(test)]
+mod salvage_tests;
 #[cfg(test)]
 mod tombstone_tests;
 #[cfg(test)]

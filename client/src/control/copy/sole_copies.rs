@@ -46,7 +46,7 @@ const STATUS_WINDOW: u64 = 8;
 /// Terms that are searched for the one in which a unit was removed.
 const TERMS: u64 = 32;
 /// A client whose append failed with its chain has repeated it within so many positions.
-const REAPPENDED_WITHIN: u64 = 1 << 16;
+pub(super) const REAPPENDED_WITHIN: u64 = 1 << 16;
 /// Missing records after which a quick comparison stops.
 const MISSING_MAX: usize = 1 << 14;
 /// Payload bytes after which a comparison for the status stops: caretakers repeat it all the time.
@@ -459,7 +459,7 @@ impl SoleCopies {
 /// Reads as much of the front of `rest` from `unit` as one answer brings, and removes it from
 /// `rest`. A slow unit is asked again, and gets more time: a failure would start the whole
 /// comparison over, and add to its load.
-async fn read_front(
+pub(super) async fn read_front(
     log: &Log,
     layout: &Layout,
     unit: &ServerEntry,

@@ -81,6 +81,18 @@ impl ReadableUnit {
         Ok(records)
     }
 
+    /// The head of the highest record that it can read.
+    pub(crate) async fn last_record(&self, log: &Log) -> Result<Option<EntryHead>, ServerFailure> {
+        for window in backwards(self.stored) {
+            for position in last_positions(self.records(log, window).await?) {
+                if let Some(head) = self.head(log, position).await? {
+                    return Ok(Some(head));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// The head of its record at `position`, if it can read one.
     async fn head(
         &self,
@@ -152,7 +164,7 @@ struct RecordProof<'a> {
 
 impl RecordProof<'_> {
     async fn fails(&self) -> Result<bool, Interruption> {
-        let Some(last) = self.last_record().await? else {
+        let Some(last) = self.unit.last_record(self.log).await? else {
             return Ok(false);
         };
         if self.is_confirmed(&last).await? == Some(true) {
@@ -176,17 +188,6 @@ impl RecordProof<'_> {
             Some(end) => Ok(self.differs_below(end).await?),
             None => Ok(true),
         }
-    }
-
-    async fn last_record(&self) -> Result<Option<EntryHead>, ServerFailure> {
-        for window in backwards(self.unit.stored) {
-            for position in last_positions(self.unit.records(self.log, window).await?) {
-                if let Some(head) = self.unit.head(self.log, position).await? {
-                    return Ok(Some(head));
-                }
-            }
-        }
-        Ok(None)
     }
 
     /// Compares the highest record below `end` at whose position a peer has one, too.

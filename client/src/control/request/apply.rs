@@ -22,6 +22,7 @@ use crate::control::copy::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
 };
 use crate::control::copy::moved_segments::{move_edit, move_segments};
+use crate::control::copy::salvage::salvage;
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
 use crate::control::health::survey::check_directories;
@@ -117,13 +118,7 @@ pub(crate) fn apply_request<'a>(
                 return Ok(newest);
             }
 
-            let made = match preview_change(log, old, request, &change).await {
-                Ok(_) => make_layout(log, old.term, &change, why)
-                    .await
-                    .map_err(ChangeRequestError::from),
-                Err(refused) => Err(refused),
-            };
-            let error = match made {
+            let error = match make_change(log, old, request, &change, why).await {
                 Ok(decided) if took_effect(&change, old, &decided.layout) => {
                     return check_start(request, decided);
                 }
@@ -153,6 +148,20 @@ pub(crate) fn apply_request<'a>(
         }
         Err(last.unwrap_or(ChangeRequestError::Superseded(TRIES)))
     })
+}
+
+/// Previews `change`, saves all that can be saved of the positions that it gives up, and makes the
+/// layout after `old`.
+async fn make_change(
+    log: &Log,
+    old: &Layout,
+    request: &ChangeRequest,
+    change: &LayoutEdit,
+    why: &str,
+) -> Result<Arc<DecidedLayout>, ChangeRequestError> {
+    let shown = preview_change(log, old, request, change).await?;
+    salvage(log, old, change, &shown.lost).await?;
+    Ok(make_layout(log, old.term, change, why).await?)
 }
 
 /// Checks that new positions begin where `request` says. Another client's change may have given up
