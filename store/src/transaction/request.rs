@@ -7,6 +7,7 @@ use prost::Message;
 use serde::Serialize;
 
 use super::error::{StoreError, shown};
+use super::steps::{decode_condition, decode_step};
 use crate::keys::check;
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{Keyspace, protobuf, receipt_key};
@@ -193,12 +194,20 @@ impl StoreTransaction {
     }
 
     fn if_key(mut self, compare: Compare) -> Self {
-        self.conditions.push(BranchCondition::Key(compare));
+        // `check_limits` refuses a malformed one.
+        let decoded = decode_condition(compare.clone());
+        self.conditions
+            .push(decoded.unwrap_or(BranchCondition::Key(compare)));
         self
     }
 
     pub(super) fn on_key(self, operation: Operation) -> Self {
-        self.with_step(BranchStep::Key(operation.into()))
+        // Records and commits have steps of their own, so no key that is put turns into one.
+        let decoded = match &operation {
+            Operation::Range(_) => decode_step(operation.clone().into()).ok(),
+            Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) => None,
+        };
+        self.with_step(decoded.unwrap_or(BranchStep::Key(operation.into())))
     }
 
     fn with_step(mut self, step: BranchStep) -> Self {
@@ -308,7 +317,7 @@ impl StoreTransaction {
         Ok(())
     }
 
-    fn check_branches(&self, steps_max: usize) -> Result<(), EtcdError> {
+    fn check_branches(&self, steps_max: usize) -> Result<(), StoreError> {
         let count = self
             .conditions
             .len()
@@ -318,14 +327,19 @@ impl StoreTransaction {
             .checked_sub(count)
             .ok_or(EtcdError::TooManyOperations)?;
 
+        for condition in &self.conditions {
+            if let BranchCondition::Key(compare) = condition {
+                decode_condition(compare.clone())?;
+            }
+        }
         for step in self.steps() {
-            if let BranchStep::Nested(nested) = step {
-                nested.check_branches(left)?;
-            } else if let BranchStep::Key(RequestOp {
-                request: Some(Operation::Put(put)),
-            }) = step
-            {
-                check::storable(&put.key)?;
+            match step {
+                BranchStep::Nested(nested) => nested.check_branches(left)?,
+                BranchStep::Key(RequestOp {
+                    request: Some(Operation::Put(put)),
+                }) => check::storable(&put.key)?,
+                BranchStep::Key(operation) => drop(decode_step(operation.clone())?),
+                BranchStep::Send(_) | BranchStep::Commit { .. } | BranchStep::ReadOffset(..) => {}
             }
         }
         Ok(())

@@ -85,7 +85,7 @@ fn decode_branches(request: TxnRequest) -> Result<StoreTransaction, StoreError> 
     })
 }
 
-fn decode_condition(compare: Compare) -> Result<BranchCondition, StoreError> {
+pub(super) fn decode_condition(compare: Compare) -> Result<BranchCondition, StoreError> {
     // etcd's STM compares each key that it puts. That of a send never exists.
     if !compare.range_end.is_empty()
         || !is_step(&compare.key)
@@ -118,7 +118,7 @@ fn decode_condition(compare: Compare) -> Result<BranchCondition, StoreError> {
     ))
 }
 
-fn decode_step(operation: RequestOp) -> Result<BranchStep, StoreError> {
+pub(super) fn decode_step(operation: RequestOp) -> Result<BranchStep, StoreError> {
     match operation.request.ok_or(EtcdError::EmptyKey)? {
         Operation::Txn(nested) => decode_branches(nested).map(BranchStep::Nested),
         Operation::Put(put) if is_step(&put.key) => decode_put(&put),

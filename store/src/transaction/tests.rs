@@ -593,3 +593,45 @@ async fn the_quota_refuses_puts_and_neither_records_nor_deletions() {
     );
     assert_eq!(shop.records("t", 0).await.len(), 2);
 }
+
+/// The key of an offset means in JSON and in Rust what it means to a client of etcd.
+#[tokio::test(start_paused = true)]
+async fn an_offset_is_read_and_compared_by_its_key() {
+    let shop = Shop::new().await;
+    let key = "milonga:offset/t/0/g";
+    let fenced = json!({"if": [{"key": key, "absent": true}], "else": [{"get": {"key": key}}]});
+    assert_eq!(
+        shop.run_json(fenced.clone()).await.unwrap()["succeeded"],
+        true
+    );
+
+    shop.put_all(&[(key, "17")]).await.unwrap();
+
+    let outcome = shop.run_json(fenced).await.unwrap();
+    assert_eq!(outcome["succeeded"], false);
+    assert_eq!(outcome["keys"][0]["value"], "17");
+    assert!(
+        shop.run(StoreTransaction::new().if_value(key, "17"))
+            .await
+            .succeeded
+    );
+    for (asked, expected) in [
+        (
+            json!({"if": [{"key": "milonga:offset/t/g", "absent": true}]}),
+            "is malformed",
+        ),
+        (
+            json!({"then": [{"get": {"key": "milonga:offset/t/g"}}]}),
+            "is malformed",
+        ),
+        (
+            json!({"then": [{"delete": {"key": key}}]}),
+            "only a Kafka client",
+        ),
+    ] {
+        let text = shop.run_json(asked).await.unwrap_err().to_string();
+        assert!(text.contains(expected), "{text}");
+    }
+    let keys = crate::KeyClient::open(shop.store.objects(), DEFAULT_KEYSPACE).await;
+    assert!(keys.unwrap().get(key).await.is_err());
+}
