@@ -69,7 +69,7 @@ async fn a_cluster_of_the_first_release_is_protected_before_its_level_is_raised(
         .refused(4, &["cluster upgrade"]);
     start(&mut fleet, 3, &[]);
     fleet.run(2, &["cluster", "upgrade"]).done();
-    assert_eq!(status(&fleet)["feature_level"], 2);
+    assert_eq!(status(&fleet)["feature_level"], 3);
     assert_eq!(count_keys(&fleet, 3), [100, 0]);
 }
 

@@ -7,10 +7,12 @@ use crate::keys::check;
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use crate::keys::limits::REQUEST_BYTES_MAX;
+use crate::keys::loss::check_whole;
 use crate::keys::messages::{
     DeleteRangeRequest, KeyValue, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use crate::topics::namespace_admin;
+use crate::transaction::steps::names_offset;
 
 /// The keys that etcd's clients see. All calls are linearizable with theirs.
 ///
@@ -25,7 +27,8 @@ pub struct KeyClient {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// Definite: the key is empty or reserved, the request exceeds 1.5 MiB, or an import runs.
+    /// Definite: the key is empty or reserved, the request exceeds 1.5 MiB, an import runs, or the
+    /// log has lost positions and no admin has accepted that.
     #[error(transparent)]
     Refused(#[from] EtcdError),
     /// The keyspace could not be read.
@@ -59,9 +62,12 @@ impl KeyClient {
             ..RangeRequest::default()
         };
         check::range(&request)?;
+        check_no_offset(&request.key)?;
 
         let read = |keyspace: &Keyspace| keyspace.range(&request);
-        Ok(self.view.read(read).await??.kvs.pop())
+        let mut found = self.view.read(read).await??;
+        check_whole::<KeyError>(&self.view).await?;
+        Ok(found.kvs.pop())
     }
 
     /// Sets `key` to `value`, without a lease. Returns the new revision.
@@ -93,6 +99,7 @@ impl KeyClient {
             ..DeleteRangeRequest::default()
         };
         check::delete(&request)?;
+        check_no_offset(&request.key)?;
         self.change(Operation::DeleteRange(request)).await
     }
 
@@ -105,8 +112,18 @@ impl KeyClient {
         };
         check::size(&request, REQUEST_BYTES_MAX)?;
 
+        check_whole::<KeyError>(&self.view).await?;
         let (_, outcome) = self.view.update(&KeyspaceUpdate::Txn(request)).await?;
         outcome.result?;
         Ok(outcome.revision)
     }
+}
+
+/// An offset is no stored key, so it would seem to be absent.
+fn check_no_offset(key: &[u8]) -> Result<(), EtcdError> {
+    if names_offset(key, &[]) {
+        let why = "this key stands for an offset; read it with `StoreTransaction::get`";
+        return Err(EtcdError::InvalidStep(why.to_owned()));
+    }
+    Ok(())
 }

@@ -4,6 +4,7 @@ pub mod check;
 pub mod error;
 pub mod keyspace;
 pub mod limits;
+pub mod loss;
 pub mod messages;
 pub mod revision_jump;
 

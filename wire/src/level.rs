@@ -45,8 +45,13 @@ impl FeatureLevel {
     /// Backups are compressed, and can be read by stream. Layouts name the cluster's archive.
     pub const ARCHIVE: Self = Self(2);
 
+    /// A port that requires logins stores that with the users, for all ports.
+    pub const STORED_LOGIN_REQUIREMENT: Self = Self(3);
+    /// A keyspace stores the losses of the log that an admin has accepted.
+    pub const LOSS_ALARM: Self = Self(3);
+
     /// The highest level that this program supports.
-    pub const NEWEST: Self = Self::CHAINED_LAYOUTS;
+    pub const NEWEST: Self = Self(3);
 
     /// This level and the higher ones that this program supports, in ascending order.
     pub fn and_higher(self) -> impl DoubleEndedIterator<Item = Self> {

@@ -124,7 +124,7 @@ to their successors while they run.")]
   milonga cluster declare-lost 1000..1010 --plan
   milonga cluster declare-lost 1000..1010 --yes-lose-data
 
-Entries that some unit still holds are recovered and stay readable.")]
+Records that any running unit still holds stay readable, also those of a removed one.")]
     DeclareLost {
         /// Range of positions; TO is excluded.
         #[arg(value_name = "FROM..TO", value_parser = parse_span)]
@@ -536,6 +536,7 @@ impl ChangeOptions {
 
 const AFTER_LOSS: &str = "objects go on without the lost records. Later ones that depend on them lose their effect, too: conditional writes, new holders of locks, batches of idempotent Kafka producers, \
     and all of an object that was created there. Later etcd revisions and Kafka offsets are renumbered: restart lock holders, watchers and producers, reset consumer groups, and create change feeds of etcd again. \
+    etcd's keys may be incomplete, so they are refused with the alarm CORRUPT until `etcdctl alarm disarm`. \
     Lost changes of users are undone, also revocations, new passwords and the need to log in: check `milonga user list`. If their snapshot is lost, front ends refuse all clients. \
     An object that has lost its snapshot cannot be read: restore a backup, or `milonga object remove` it; `milonga log trim 0 --force` replaces a lost directory of objects by an empty one, and lost users by none";
 

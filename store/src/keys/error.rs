@@ -145,8 +145,10 @@ pub enum EtcdError {
     /// A password or a token came over a connection without TLS.
     #[error("etcdserver: passwords and tokens are not accepted in plain text; connect with TLS")]
     SecretInPlainText,
-    /// The settings of this front end require logins, so no request can disable them.
-    #[error("etcdserver: this front end requires logins, since it has TLS or --require-login")]
+    /// The settings of a port require logins, so no request can disable them.
+    #[error(
+        "etcdserver: a port requires logins, since it has TLS or --require-login; see `milonga user allow-anonymous`"
+    )]
     LoginsRequiredByPort,
     /// A lease has got a key that was not checked against the client's rights (AUTH-22).
     #[error("etcdserver: the lease has got other keys meanwhile; repeat the request")]
@@ -172,6 +174,10 @@ pub enum EtcdError {
     /// The request would take the user beyond a limit, which the text names; nothing was changed.
     #[error("milonga: {0}")]
     OverLimit(String),
+    /// The log has lost positions, so keys may be missing or outdated (ETCD-17). An admin accepts
+    /// that with `etcdctl alarm disarm`.
+    #[error("etcdserver: corrupt cluster")]
+    Corrupt,
 }
 
 impl From<LimitError> for EtcdError {

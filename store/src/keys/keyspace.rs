@@ -40,7 +40,7 @@ use milonga_client::SpaceClass;
 use milonga_objects::{
     ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion, SnapshotSteps,
 };
-use milonga_wire::Position;
+use milonga_wire::{Position, Span};
 
 use self::change_times::ChangeTimes;
 use self::receipts::ReceiptTable;
@@ -92,6 +92,8 @@ pub struct Keyspace {
     settings: SettingTable,
     receipts: ReceiptTable,
     times: ChangeTimes,
+    /// The lost positions of the log when an admin last ended the alarm (ETCD-17).
+    pub(super) accepted_losses: Vec<Span>,
     /// Replaced whenever versions are removed, so that a snapshot in steps notices that.
     generation: Arc<()>,
 }
@@ -121,6 +123,7 @@ impl Default for Keyspace {
             settings: SettingTable::EMPTY,
             receipts: ReceiptTable::default(),
             times: ChangeTimes::default(),
+            accepted_losses: vec![],
             generation: Arc::default(),
         }
     }
@@ -340,6 +343,10 @@ impl Keyspace {
                 self.settings.apply(update);
                 Ok(UpdateEffect::Done)
             }
+            KeyspaceUpdate::AcceptLosses(lost) => {
+                self.accepted_losses = lost;
+                Ok(UpdateEffect::Done)
+            }
             _ if self.import.is_some() => Err(EtcdError::Importing),
             KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),
             KeyspaceUpdate::Planned { request, receipt } => {
@@ -449,6 +456,7 @@ impl Object for Keyspace {
             | KeyspaceUpdate::Compact { .. }
             | KeyspaceUpdate::DropHistory { .. }
             | KeyspaceUpdate::Retain { .. }
+            | KeyspaceUpdate::AcceptLosses(_)
             | KeyspaceUpdate::Release { .. } => SpaceClass::Reserve,
         }
     }

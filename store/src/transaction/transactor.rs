@@ -22,6 +22,7 @@ use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{
     CompactedBytes, KeyCondition, Keyspace, KeyspaceUpdate, UpdateEffect, has_put,
 };
+use crate::keys::loss::check_whole;
 use crate::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
 use crate::level::has_transactions;
 use crate::limits::{Admitted, StoreLimits};
@@ -208,6 +209,7 @@ impl Transactor {
             // Objects that are loaded together decide each other's transactions.
             Box::pin(self.objects.sync()).await?;
         }
+        check_whole::<StoreError>(keyspace).await?;
         let decided = log.layout().await.map_err(PlayError::from)?;
         let context = AttemptContext {
             keyspace,
@@ -237,7 +239,10 @@ impl Transactor {
                 .run(|write| self.attempt(write, transaction, context))
                 .await?;
             let (mut outcome, has_update, sent) = match done.value {
-                AttemptResult::Answered(outcome) => return Ok(outcome),
+                AttemptResult::Answered(outcome) => {
+                    check_whole::<StoreError>(keyspace).await?;
+                    return Ok(outcome);
+                }
                 AttemptResult::Planned(outcome, has_update, sent) => (outcome, has_update, sent),
                 AttemptResult::Unopened(batches) => {
                     Box::pin(open_partitions(context.catalog, &batches)).await?;

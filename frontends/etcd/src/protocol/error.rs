@@ -67,6 +67,7 @@ impl GrpcError for EtcdError {
             | Self::TooManyLogins
             | Self::OverLimit(_)
             | Self::RateExceeded => Code::ResourceExhausted,
+            Self::Corrupt => Code::DataLoss,
             Self::InvalidToken => Code::Unauthenticated,
             Self::SortedRangeStream | Self::FilteredRangeStream => Code::Unimplemented,
             Self::PermissionDenied | Self::DeniedStep(_) => Code::PermissionDenied,

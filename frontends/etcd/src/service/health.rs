@@ -161,6 +161,9 @@ impl Health {
         let read = self.replica.read(|keyspace| keyspace.check_revision(0));
         let read = self.replica.host().clock.within(LOST_AFTER, read).await;
         read.map_err(|_| EtcdError::LogLost)???;
+        if self.replica.has_loss_alarm().await? {
+            return Err(unhealthy("ALARM CORRUPT"));
+        }
         if scope == HealthScope::LinearizableReads {
             return Ok(());
         }

@@ -235,6 +235,10 @@ impl Locks {
                     let leader = known.or_else(|| oldest(keyspace, &prefix));
                     (keyspace.revision(), leader)
                 };
+                replica
+                    .check_whole()
+                    .await
+                    .map_err(GrpcError::into_status)?;
                 let (revision, leader) = replica.view().read_stale(read);
 
                 if leader.is_some() && leader != shown {

@@ -69,6 +69,9 @@ impl Maintenance {
             Err(error) => Some(error.to_string()),
         };
 
+        let is_corrupt = lost.is_none() && self.replica.has_loss_alarm().await?;
+        let corrupt = is_corrupt.then(|| format!("memberID:{member} alarm:CORRUPT "));
+
         let applied = self.replica.view().played().0;
         // etcdctl 3.6 divides by it.
         let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
@@ -80,7 +83,7 @@ impl Maintenance {
             db_size: size(bytes),
             db_size_in_use: size(in_use),
             leader: if lost.is_some() { 0 } else { member },
-            errors: lost.into_iter().chain(alarm).collect(),
+            errors: lost.into_iter().chain(alarm).chain(corrupt).collect(),
             raft_index: applied,
             raft_applied_index: applied,
             raft_term: header.raft_term,
@@ -88,22 +91,39 @@ impl Maintenance {
         })
     }
 
-    /// Lists `NOSPACE` while space is lacking. No request raises or ends an alarm.
+    /// Lists `NOSPACE` while space is lacking, and `CORRUPT` after a loss. No request raises an
+    /// alarm, and only the second needs one to end.
     pub(super) async fn alarms(
         self: Arc<Self>,
         _: Access,
         request: AlarmRequest,
     ) -> Answer<AlarmResponse> {
         let revision = self.replica.read(Keyspace::revision).await?;
-        let is_asked = AlarmAction::try_from(request.action) == Ok(AlarmAction::Get)
-            && request.alarm() != AlarmType::Corrupt;
-        let alarm = (is_asked && self.health.lacks_space().await?).then_some(AlarmMember {
-            member_id: self.replica.member_id(),
-            alarm: AlarmType::Nospace as i32,
+        let is_asked = |alarm| [AlarmType::None, alarm].contains(&request.alarm());
+        let is_corrupt = is_asked(AlarmType::Corrupt) && self.replica.has_loss_alarm().await?;
+
+        let mut alarms = vec![];
+        match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => {
+                let is_full = is_asked(AlarmType::Nospace) && self.health.lacks_space().await?;
+                alarms.extend(is_full.then_some(AlarmType::Nospace));
+                alarms.extend(is_corrupt.then_some(AlarmType::Corrupt));
+            }
+            Ok(AlarmAction::Deactivate) if is_corrupt => {
+                self.replica.accept_losses().await?;
+                alarms.push(AlarmType::Corrupt);
+            }
+            Ok(AlarmAction::Activate | AlarmAction::Deactivate) | Err(_) => {}
+        }
+
+        let member_id = self.replica.member_id();
+        let alarms = alarms.into_iter().map(|alarm| AlarmMember {
+            member_id,
+            alarm: alarm as i32,
         });
         Ok(AlarmResponse {
             header: Some(self.replica.header(revision)),
-            alarms: alarm.into_iter().collect(),
+            alarms: alarms.collect(),
         })
     }
 

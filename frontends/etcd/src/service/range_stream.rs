@@ -43,11 +43,13 @@ impl Keys {
     async fn begin_range(&self, request: &RangeRequest) -> Answer<RangeCursor> {
         check::range_stream(request)?;
         let begin = |keyspace: &Keyspace| RangeCursor::begin(keyspace, request);
-        if request.serializable {
-            self.read_serializable(begin).await
+        let cursor = if request.serializable {
+            self.read_serializable(begin).await?
         } else {
-            self.replica.read(begin).await?
-        }
+            self.replica.read(begin).await??
+        };
+        self.replica.check_whole().await?;
+        Ok(cursor)
     }
 }
 

@@ -13,6 +13,7 @@ use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, U
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
 use milonga_store::keys::limits::RequestLimits;
+use milonga_store::keys::loss::has_loss_alarm;
 use milonga_store::settings::{Configurable, SettingFlags, StoreSetting};
 use milonga_store::topics::namespace_admin;
 use milonga_wire::Refusal;
@@ -241,6 +242,28 @@ impl Replica {
     pub(super) fn read_local<T>(&self, read: impl FnOnce(&Keyspace) -> T) -> Answer<T> {
         let read = self.view.read_local(read);
         read.map_err(|error| unavailable(&error))
+    }
+
+    /// True if the log has lost positions, and no admin has accepted that: etcd's alarm `CORRUPT`.
+    pub(super) async fn has_loss_alarm(&self) -> Answer<bool> {
+        let has_alarm = has_loss_alarm(&self.view).await;
+        has_alarm.map_err(|error| unavailable(&error))
+    }
+
+    /// Refuses the use of keys during that alarm (ETCD-17).
+    pub(super) async fn check_whole(&self) -> Answer<()> {
+        if self.has_loss_alarm().await? {
+            return Err(EtcdError::Corrupt);
+        }
+        Ok(())
+    }
+
+    /// Ends that alarm.
+    pub(super) async fn accept_losses(&self) -> Answer<()> {
+        let decided = self.view.log().layout().await;
+        let decided = decided.map_err(|error| unavailable(&error.into()))?;
+        let update = KeyspaceUpdate::AcceptLosses(decided.layout.lost.clone());
+        self.update(&update).await.map(drop)
     }
 
     /// Appends an update. Returns the revision after it, and its answer.

@@ -191,8 +191,17 @@ impl<S> UnaryMethod<S> {
         if needed.is_administrative() || !admission.rights().is_some_and(|it| needed.is_met(it)) {
             admission = access.admit(&needed).await?;
         }
+        let keyspace = needed.names_keys().then_some(&self.context.replica);
+        if let Some(replica) = keyspace {
+            replica.check_whole().await?;
+        }
+
         let answer = call(Arc::clone(&self.service), access, request).await?;
         admission.confirm_answer(&needed).await?;
+        // The request may have been the first to learn of a loss.
+        if let Some(replica) = keyspace {
+            replica.check_whole().await?;
+        }
         Ok(answer)
     }
 }

@@ -74,6 +74,10 @@ impl WatchSession {
         let mut policy_changes = self.access.policy_changes();
 
         loop {
+            self.replica
+                .check_whole()
+                .await
+                .map_err(GrpcError::into_status)?;
             let revision = self.deliver_some().await?;
             self.answer_progress_requests(revision).await?;
             if clock.now() >= progress {

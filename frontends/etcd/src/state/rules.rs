@@ -105,6 +105,11 @@ impl Requirement {
         }
     }
 
+    /// True if the request reads or changes keys that it names.
+    pub(crate) fn names_keys(&self) -> bool {
+        matches!(self, Self::Keys(_))
+    }
+
     /// True if the request names a key for that action.
     pub(crate) fn includes(&self, action: Action) -> bool {
         matches!(self, Self::Keys(uses) if uses.iter().any(|it| it.0 == action))

@@ -16,7 +16,7 @@ use milonga_objects::cursors::Cursor;
 use milonga_objects::limits::{LimitError, PoolError};
 use milonga_objects::{DecideError, PlayError, UpdateError};
 use milonga_store::{EtcdError, StoreError};
-use milonga_wire::{Position, ServerName};
+use milonga_wire::{Position, Refusal, ServerName};
 use serde_json::{Value, json};
 
 use super::request::RequestError;
@@ -185,6 +185,7 @@ fn status_of(why: &Unavailable) -> StatusCode {
         | Unavailable::Archive(_)
         | Unavailable::HandedOver(_)
         | Unavailable::Inconsistent(_) => StatusCode::SERVICE_UNAVAILABLE,
+        Unavailable::Refused(_, Refusal::DiskFull) => StatusCode::INSUFFICIENT_STORAGE,
         Unavailable::Refused(_, refusal) => match RefusalClass::of(refusal) {
             RefusalClass::Temporary => StatusCode::SERVICE_UNAVAILABLE,
             RefusalClass::Conflict => StatusCode::CONFLICT,
@@ -234,7 +235,7 @@ fn status_of_transaction(error: &StoreError) -> StatusCode {
         }
         StoreError::Keys(EtcdError::RequestTooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
         StoreError::Keys(EtcdError::NoSpace) => StatusCode::INSUFFICIENT_STORAGE,
-        StoreError::Keys(EtcdError::Importing)
+        StoreError::Keys(EtcdError::Importing | EtcdError::Corrupt)
         | StoreError::Unavailable(_)
         | StoreError::Open(_) => StatusCode::SERVICE_UNAVAILABLE,
         StoreError::Invalid(_) | StoreError::Keys(_) => StatusCode::BAD_REQUEST,
@@ -285,5 +286,22 @@ fn explain_append(error: &AppendError) -> String {
         AppendError::Unknown { saved, why, .. } => format!(
             "the outcome is unknown ({why}); `GET /v1/log/appends/{saved}` resolves the records in doubt; then resend all that still have no position"
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After 400 a correct client would drop its order.
+    #[test]
+    fn a_transaction_at_a_full_disk_gets_the_status_for_lack_of_space() {
+        let full = Unavailable::Refused("unit-1".to_owned(), Refusal::DiskFull);
+        let error = StoreError::Write(DecideError::Update(UpdateError::NotAppended(full)));
+
+        assert_eq!(
+            status_of_transaction(&error),
+            StatusCode::INSUFFICIENT_STORAGE
+        );
     }
 }

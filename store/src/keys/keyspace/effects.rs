@@ -34,6 +34,7 @@ impl Inspect for Keyspace {
             }
             KeyspaceUpdate::KeepTimes { .. } => Effect::whole("keep times").housekeeping(),
             KeyspaceUpdate::Configure(update) => update.describe(),
+            KeyspaceUpdate::AcceptLosses(_) => Effect::whole("accept losses"),
             KeyspaceUpdate::Import { .. } => Effect::whole("import"),
             KeyspaceUpdate::Join { member, .. } => Effect::whole("heartbeat")
                 .with_detail(member.name)

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use milonga_objects::limits::Room;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, SnapshotSteps};
-use milonga_wire::Position;
+use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
 use super::{KeyVersion, Keyspace, Lease, MemberInfo};
@@ -34,6 +34,8 @@ enum SnapshotHead {
     /// Written only if an update of feature level 2 has left a trace. The receipts come before the
     /// leases, and the marks of times after the versions.
     V2(HeadV1, HeadAdditions),
+    /// The same with the accepted losses. Written only if there are some.
+    V3(HeadV1, HeadAdditions, Vec<Span>),
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -176,7 +178,9 @@ impl Keyspace {
             receipt_count: self.receipts.all.len(),
             mark_count: self.times.marks.len(),
         };
-        to.write(&if additions == HeadAdditions::NONE {
+        to.write(&if !self.accepted_losses.is_empty() {
+            SnapshotHead::V3(head, additions, self.accepted_losses.clone())
+        } else if additions == HeadAdditions::NONE {
             SnapshotHead::V1(head)
         } else {
             SnapshotHead::V2(head, additions)
@@ -225,9 +229,10 @@ impl Keyspace {
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let (head, additions) = match from.read_required()? {
-            SnapshotHead::V1(head) => (head, HeadAdditions::NONE),
-            SnapshotHead::V2(head, additions) => (head, additions),
+        let (head, additions, accepted_losses) = match from.read_required()? {
+            SnapshotHead::V1(head) => (head, HeadAdditions::NONE, vec![]),
+            SnapshotHead::V2(head, additions) => (head, additions, vec![]),
+            SnapshotHead::V3(head, additions, accepted) => (head, additions, accepted),
         };
         let mut keyspace = Self {
             revision: head.revision,
@@ -236,6 +241,7 @@ impl Keyspace {
             retained: head.retained,
             import: head.import,
             settings: additions.settings,
+            accepted_losses,
             ..Self::default()
         };
 

@@ -30,6 +30,7 @@ impl Keyspace {
                 settings: self.settings.clone(),
                 receipts: std::mem::take(&mut self.receipts),
                 times: std::mem::take(&mut self.times),
+                accepted_losses: std::mem::take(&mut self.accepted_losses),
                 ..Self::default()
             };
             return Ok(UpdateEffect::Done);

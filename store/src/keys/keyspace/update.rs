@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use milonga_wire::Position;
+use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
 use super::receipts::TransactionReceipt;
@@ -111,6 +111,9 @@ pub enum KeyspaceUpdate {
     },
     /// Stores a setting for all front ends, and for other writers of keys.
     Configure(SettingUpdate),
+    /// Ends the alarm for these spans, which are all that the log has lost. Needs
+    /// [`FeatureLevel::LOSS_ALARM`](milonga_wire::FeatureLevel::LOSS_ALARM).
+    AcceptLosses(Vec<Span>),
 }
 
 /// The updates of a client that concern all keys of a lease.

@@ -2,6 +2,7 @@
 
 mod changes;
 mod limits;
+mod losses;
 mod methods;
 mod snapshots;
 mod steps;
