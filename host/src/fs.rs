@@ -172,12 +172,29 @@ pub fn open_regular(path: &Path) -> io::Result<fs::File> {
     regular_file(opened, path).map(fs::File::from)
 }
 
+/// Gives the text of `source` in UTF-8, without a byte order mark. With that mark, it may be in
+/// UTF-16; without, all bytes pass unchanged.
+pub fn decode_text<R: io::Read>(source: R) -> impl io::Read {
+    encoding_rs_io::DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(source)
+}
+
+/// Reads a file that a person may have written, also from a pipe.
+///
+/// # Errors
+/// Those of `open` and `read`, or the file is no text.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    io::read_to_string(decode_text(fs::File::open(path)?))
+}
+
 /// Reads a regular file as text.
 ///
 /// # Errors
 /// As [`open_regular`].
 pub fn read_regular(path: &Path) -> io::Result<String> {
-    io::read_to_string(open_regular(path)?)
+    io::read_to_string(decode_text(open_regular(path)?))
 }
 
 /// Maps a regular file into memory, so that a file larger than memory can be read without copies.

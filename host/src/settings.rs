@@ -36,18 +36,26 @@ pub struct SettingsReader {
     problems: BTreeMap<String, String>,
 }
 
+/// Parses `text`, the content of the file at `path`.
+///
+/// # Errors
+/// The text is not TOML. The error names the line without quoting it, since it may have a secret.
+pub fn parse_table(path: &Path, text: &str) -> Result<Table, InvalidSettings> {
+    text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start));
+        let line = before.unwrap_or_default().matches('\n').count() + 1;
+        let why = error.message().replace('\n', " ");
+        InvalidSettings(format!("{}: line {line}: {why}", path.display()))
+    })
+}
+
 impl SettingsReader {
     /// Parses `text`, the content of the file at `path`, or nothing. Flags override it.
     ///
     /// # Errors
     /// The text is not TOML.
     pub fn new(path: &Path, text: String, flags: Table) -> Result<Self, InvalidSettings> {
-        let file: Table = text.parse().map_err(|error: toml::de::Error| {
-            let before = error.span().and_then(|span| text.get(..span.start));
-            let line = before.unwrap_or_default().matches('\n').count() + 1;
-            let why = error.message().replace('\n', " ");
-            InvalidSettings(format!("{}: line {line}: {why}", path.display()))
-        })?;
+        let file = parse_table(path, &text)?;
         Ok(Self {
             path: path.to_owned(),
             text,

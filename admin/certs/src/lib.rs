@@ -455,7 +455,7 @@ fn with_earlier_limits(dir: &Path, member: &ClusterMember) -> ClusterMember {
 pub fn show(file: &Path) -> Result<CertificateDetails, CertificateError> {
     let hint = "give a .pem file that `milonga certs` has written";
     // Unlike the credentials of a process, it is read once, and may come through a pipe.
-    details(&fs::read_to_string(file).map_err(|why| file_error(file, why, hint))?)
+    details(&milonga_host::fs::read_text(file).map_err(|why| file_error(file, why, hint))?)
 }
 
 /// Signs any identity, including one of another cluster, which tests need.

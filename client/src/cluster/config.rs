@@ -55,7 +55,7 @@ impl ClusterConfig {
     /// # Errors
     /// [`ConfigError`].
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let text = milonga_host::fs::read_text(path)
             .map_err(|why| ConfigError::Unreadable(path.to_owned(), why))?;
         Ok(Self::parse(text, path)?)
     }

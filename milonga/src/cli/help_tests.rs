@@ -54,7 +54,9 @@ fn hides_something(argument: &Arg) -> bool {
         || argument.is_hide_env_set()
         || argument.get_all_aliases() != argument.get_visible_aliases()
         || argument.get_all_short_aliases() != argument.get_visible_short_aliases()
-        || argument.get_possible_values().iter().any(is_hidden)
+        // The values of a switch are only the ways in which its variable says yes and no.
+        || argument.get_action().takes_values()
+            && argument.get_possible_values().iter().any(is_hidden)
 }
 
 /// Clap finds contradictions only in a built command.

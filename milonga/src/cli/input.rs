@@ -5,12 +5,18 @@ use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
+use milonga_host::fs::decode_text;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
 
 use crate::failure::{Failure, Outcome};
 
-/// Opens a file; `-` is standard input.
+/// Opens a file of text, as [`decode_text`] gives it; `-` is standard input.
 pub(super) fn open(file: &Path) -> Outcome<Box<dyn Read + Send>> {
+    Ok(Box::new(decode_text(open_bytes(file)?)))
+}
+
+/// Opens a file whose bytes are a value.
+fn open_bytes(file: &Path) -> Outcome<Box<dyn Read + Send>> {
     if file == Path::new("-") {
         return Ok(Box::new(std::io::stdin()));
     }
@@ -29,7 +35,7 @@ pub(super) fn given_value(text: String) -> Outcome<Bytes> {
 /// Reads a value that fits into one record; `-` is standard input.
 pub(super) fn read_value(file: &Path) -> Outcome<Bytes> {
     let mut bytes = vec![];
-    let read = open(file)?
+    let read = open_bytes(file)?
         .take(ENTRY_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes);
     read.map_err(|why| Failure::file(file, why))?;

@@ -92,15 +92,15 @@ impl LineReader {
         }
 
         let mut line = vec![];
-        let mut bounded = (&mut self.reader).take(ENTRY_BYTES_MAX as u64 + 1);
+        let mut bounded = (&mut self.reader).take(ENTRY_BYTES_MAX as u64 + 2);
         let read = bounded.read_until(b'\n', &mut line);
         if read.map_err(|why| Failure::file(&self.file, why))? == 0 {
             return Ok(None);
         }
 
         self.read += 1;
-        if line.last() == Some(&b'\n') {
-            line.pop();
+        if line.pop_if(|last| *last == b'\n').is_some() {
+            line.pop_if(|last| *last == b'\r');
         }
         if line.len() > ENTRY_BYTES_MAX {
             return Err(Failure::failed(format!(
@@ -174,11 +174,11 @@ mod tests {
         }
     }
 
-    /// Only the line feed is removed, and the last line needs none.
+    /// Only the line's end is removed, and the last line needs none.
     #[test]
     fn a_line_may_hold_any_bytes_up_to_the_limit() {
         let longest = vec![b'x'; ENTRY_BYTES_MAX];
-        let text = [b"a\r\n\n\xff\0\n", &longest[..], b"\nlast"].concat();
+        let text = [b"a\r\r\n\n\xff\0\n", &longest[..], b"\r\nlast"].concat();
         let mut lines = of(text, 0);
         let first = lines.batch().unwrap();
         let second = lines.batch().unwrap();
@@ -186,6 +186,27 @@ mod tests {
         assert_eq!(first[..3], [&b"a\r"[..], b"", b"\xff\0"].map(Bytes::from));
         assert_eq!((first[3].len(), first.len()), (ENTRY_BYTES_MAX, 4));
         assert_eq!(second, [Bytes::from("last")]);
+    }
+
+    #[test]
+    fn a_file_gives_the_same_lines_however_an_editor_has_saved_it() {
+        let plain = "ann:schön\nbob:\n";
+        let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
+        let utf16 = |order: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(order).collect();
+
+        for saved in [
+            plain.into(),
+            windows.clone().into(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write::<_, Vec<u8>>(&file, saved).unwrap();
+
+            let lines = LineReader::open(file.path(), 0).unwrap().batch().unwrap();
+
+            assert_eq!(lines, ["ann:schön", "bob:"]);
+        }
     }
 
     /// Lines before it are appended, the error names its number, and its length costs no memory.

@@ -1,7 +1,7 @@
 //! All that `milonga topic` and `milonga group` share: their namespace, offsets and errors.
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use milonga_explorer::{ExploreError, NamespaceReport};
@@ -165,10 +165,8 @@ impl OffsetArgument {
             OffsetChoice::At(offset)
         } else if let Some(Ok(count)) = text.strip_prefix('-').map(str::parse) {
             OffsetChoice::BeforeEnd(count)
-        } else if let Ok(time) = humantime::parse_rfc3339(text) {
-            OffsetChoice::Since(signed_ms(
-                time.duration_since(UNIX_EPOCH).unwrap_or_default(),
-            ))
+        } else if let Ok(time) = text.parse::<jiff::Timestamp>() {
+            OffsetChoice::Since(time.as_millisecond().max(0))
         } else {
             return humantime::parse_duration(text).map(Self::Age).or(Err(
                 "expected `start`, `end`, an offset, `-10` for the last ten, an age like `2h`, or a time like `2027-01-03T09:00:00Z`",
@@ -208,7 +206,7 @@ mod tests {
             assert!(OffsetArgument::parse(text).is_err(), "{text}");
         }
         assert_eq!(
-            OffsetArgument::parse("1970-01-01T00:00:02Z"),
+            OffsetArgument::parse("1970-01-01T01:00:02+01:00"),
             Ok(OffsetArgument::Fixed(OffsetChoice::Since(2_000)))
         );
     }

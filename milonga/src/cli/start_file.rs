@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use milonga_host::settings::parse_table;
 use toml::{Table, Value};
 
 use crate::failure::{Failure, Outcome};
@@ -51,9 +52,7 @@ pub(super) fn add_keys(
 
     let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
     let text = milonga_host::fs::read_regular(path).map_err(|why| invalid(why.to_string()))?;
-    let keys = text
-        .parse::<Table>()
-        .map_err(|why| invalid(why.to_string()))?;
+    let keys = parse_table(path, &text)?;
 
     let file = StartFile {
         start: milonga.find_subcommand("start").expect("it was parsed"),
@@ -136,6 +135,7 @@ impl StartFile<'_> {
 
         for (key, value) in keys.iter().filter(|(key, _)| *key != "listen") {
             match (key.as_str(), value) {
+                // The parser of listeners refuses this, with the reason.
                 ("require-login", Value::Boolean(false)) => parts.push(format!("{key}=false")),
                 _ => parts.extend(self.spell(find_flag(command, key)?, value)?),
             }
@@ -244,7 +244,6 @@ mod tests {
         [kafka.listeners.outside]
         listen = "0.0.0.0:29092"
         client-ca = "ca.pem"
-        require-login = false
     "#;
 
     #[test]
@@ -252,7 +251,7 @@ mod tests {
         assert_eq!(
             added(FILE, "").unwrap(),
             "--dir=./data --kafka=0.0.0.0:9092 \
-             --kafka-listener=outside=0.0.0.0:29092,client-ca=./ca.pem,require-login=false \
+             --kafka-listener=outside=0.0.0.0:29092,client-ca=./ca.pem \
              --kafka-option=partitions=8 --listen=10.0.0.1:7000 --peers=a:1 --peers=b:1 --require-login"
         );
     }
@@ -284,8 +283,10 @@ mod tests {
                 "cannot be turned off",
             ),
             ("dir = ", "line 1"),
+            ("\njoin = \"secret", "line 2"),
         ] {
             let error = added(text, "").unwrap_err();
+            assert!(!error.contains("secret"), "{error}");
             assert!(
                 error.contains("machine.toml: ") && error.contains(reason),
                 "{error}"

@@ -39,7 +39,7 @@ fn connect_as_admin(context: &CommandContext) -> Outcome<Log> {
 }
 
 fn read_text(file: &Path) -> Outcome<String> {
-    std::fs::read_to_string(file).map_err(|why| Failure::file(file, why))
+    milonga_host::fs::read_text(file).map_err(|why| Failure::file(file, why))
 }
 
 /// `milonga certs revoke`.

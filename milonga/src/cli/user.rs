@@ -4,6 +4,7 @@ mod grants;
 mod limits;
 mod list;
 
+use std::io::Read;
 use std::path::Path;
 
 use clap::Subcommand;
@@ -14,7 +15,7 @@ use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, Users};
 use self::grants::GrantArguments;
 use self::limits::{LimitArguments, UsageArguments};
 use super::context::CommandContext;
-use super::input::read_value;
+use super::input::open;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 
@@ -73,7 +74,8 @@ pub(super) enum UserCommand {
     #[command(after_help = "Example:
   milonga user require-login")]
     RequireLogin,
-    /// Undoes `require-login`. Ports with TLS or `--require-login` still refuse anonymous clients.
+    /// Ends the requirement to log in. Ports with TLS still refuse anonymous clients. So does one
+    /// with `--require-login`, and its next start requires logins at all ports again.
     #[command(after_help = "Example:
   milonga user allow-anonymous")]
     AllowAnonymous,
@@ -169,7 +171,7 @@ impl UserCommand {
                 PolicyChange::RequireLogin(true),
             ),
             Self::AllowAnonymous => (
-                "only ports with TLS or --require-login require a login".to_owned(),
+                "only ports with TLS or --require-login require a login; the next start with that flag requires it at all ports again".to_owned(),
                 PolicyChange::RequireLogin(false),
             ),
         };
@@ -235,7 +237,12 @@ impl PasswordArguments {
             return Ok(vec![]);
         }
 
-        let input = read_value(Path::new("-"))?;
+        let (file, mut input) = (Path::new("-"), vec![]);
+        // One byte more than the longest line, which is refused below.
+        let read = open(file)?
+            .take(PASSWORD_BYTES_MAX as u64 + 3)
+            .read_to_end(&mut input);
+        read.map_err(|why| Failure::file(file, why))?;
         let line = input.strip_suffix(b"\n").unwrap_or(&input);
         let password = line.strip_suffix(b"\r").unwrap_or(line);
         let is_text = str::from_utf8(password).is_ok_and(|it| !it.contains(char::is_control));

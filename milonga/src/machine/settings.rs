@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use clap::builder::BoolishValueParser;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use milonga_client::Options;
 use milonga_host::CredentialFiles;
@@ -124,14 +125,14 @@ pub(super) struct FrontendSettings {
     pub(super) asked: FrontendFlags,
     /// Serves remote clients of the front ends without encryption. Unless logins are required, they
     /// may do anything.
-    #[arg(long, env = "MILONGA_PLAINTEXT")]
+    #[arg(long, env = "MILONGA_PLAINTEXT", value_parser = BoolishValueParser::new())]
     pub(super) plaintext: bool,
     /// Accepts passwords and tokens from remote clients in spite of `--plaintext`.
-    #[arg(long, env = "MILONGA_PLAINTEXT_PASSWORDS")]
+    #[arg(long, env = "MILONGA_PLAINTEXT_PASSWORDS", value_parser = BoolishValueParser::new())]
     plaintext_passwords: bool,
-    /// Refuses anonymous clients, also local ones. With TLS, clients may then log in without a
-    /// certificate. See `milonga user`.
-    #[arg(long, env = "MILONGA_REQUIRE_LOGIN")]
+    /// Makes all ports of the cluster refuse anonymous clients, until `milonga user
+    /// allow-anonymous`. With TLS, clients may then log in without a certificate.
+    #[arg(long, env = "MILONGA_REQUIRE_LOGIN", value_parser = BoolishValueParser::new())]
     require_login: bool,
     /// Certificate that the front ends show, followed by intermediate ones [default: that of the
     /// machine].
@@ -158,7 +159,7 @@ pub(super) struct FrontendSettings {
     client_name: Option<String>,
     /// Starts even if the listeners of the running machines have other names or another security.
     /// Pass it to the first machine when you change those.
-    #[arg(long, env = "MILONGA_CHANGE_LISTENERS")]
+    #[arg(long, env = "MILONGA_CHANGE_LISTENERS", value_parser = BoolishValueParser::new())]
     pub(super) change_listeners: bool,
 }
 

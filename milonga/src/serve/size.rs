@@ -1,21 +1,18 @@
 //! Sizes in the values of flags.
 
-/// Parses a number of bytes, e.g. `512MiB`.
+use bytesize::ByteSize;
+
+/// Parses a number of bytes, e.g. `512MiB`, `1.5GiB` or `10GB`.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit());
-    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
-    let shift = match unit.trim() {
-        "" | "B" => Some(0),
-        "KiB" | "K" => Some(10),
-        "MiB" | "M" => Some(20),
-        "GiB" | "G" => Some(30),
-        "TiB" | "T" => Some(40),
-        _ => None,
-    };
-    let bytes = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
-    match bytes {
-        Some(bytes) if bytes > 0 => Ok(bytes),
-        Some(_) | None => Err("expected a size, e.g. `512MiB` or `20GiB`".to_owned()),
+    // A letter alone stands for a power of two, as in the flags of Java and of Docker.
+    let is_letter = text.ends_with(['K', 'M', 'G', 'T', 'k', 'm', 'g', 't']);
+    let unit = if is_letter { "iB" } else { "" };
+    match format!("{}{unit}", text.trim()).parse() {
+        // The largest number stands for all that are too large.
+        Ok(ByteSize(0 | u64::MAX)) | Err(_) => {
+            Err("expected a size, e.g. `512MiB` or `20GB`".to_owned())
+        }
+        Ok(ByteSize(bytes)) => Ok(bytes),
     }
 }
 
@@ -39,7 +36,18 @@ mod tests {
         assert_eq!(parse_size("20GiB"), Ok(20 << 30));
         assert_eq!(parse_size("512 MiB"), Ok(512 << 20));
         assert_eq!(parse_size("7"), Ok(7));
-        for bad in ["", "0", "GiB", "1.5GiB", "9999999999TiB", "7 parsecs"] {
+        assert_eq!(parse_size("1.5GiB"), Ok(3 << 29));
+        assert_eq!(parse_size("10GB"), Ok(10_000_000_000));
+        assert_eq!(parse_size("2G"), Ok(2 << 30));
+        for bad in [
+            "",
+            "0",
+            "GiB",
+            "-1GiB",
+            "1,5GiB",
+            "9999999999TiB",
+            "7 parsecs",
+        ] {
             assert!(parse_size(bad).is_err(), "{bad}");
         }
     }

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use milonga_client::{Log, Position, agreed_time};
 use milonga_host::clock::millis;
 
@@ -17,13 +20,23 @@ pub(crate) enum TimeArgument {
 pub(crate) fn parse_time(text: &str) -> Result<TimeArgument, &'static str> {
     let ago = humantime::parse_duration(text.trim_end_matches(" ago"));
     ago.map(TimeArgument::Ago)
-        .or_else(|_| humantime::parse_rfc3339_weak(text).map(TimeArgument::At))
-        .or_else(|_| {
-            humantime::parse_rfc3339_weak(&format!("{text} 00:00:00")).map(TimeArgument::At)
-        })
-        .map_err(
-            |_| "expected a time in UTC, e.g. `2026-11-23T12:00:00`, or how long ago, e.g. `2h`",
-        )
+        .ok()
+        .or_else(|| parse_wall_time(text).map(TimeArgument::At))
+        .ok_or("expected a time, e.g. `2026-11-23T12:00` in UTC or with `+01:00`, or how long ago, e.g. `2h`")
+}
+
+/// Parses a date, or a date with a time. Without an offset, it is in UTC.
+fn parse_wall_time(text: &str) -> Option<SystemTime> {
+    // The library would take a number of eight digits for a date, and ignore the name of a zone.
+    if !text.contains('-') || text.contains('[') {
+        return None;
+    }
+
+    let in_utc = |time: DateTime| Offset::UTC.to_timestamp(time);
+    let time = text
+        .parse::<Timestamp>()
+        .or_else(|_| text.parse().and_then(in_utc));
+    SystemTime::try_from(time.ok()?).ok()
 }
 
 impl TimeArgument {
@@ -64,6 +77,10 @@ mod tests {
         assert_eq!(at("1970-01-02"), Ok(86_400_000));
         assert_eq!(at("2h ago"), at("2h"));
         assert_eq!(at("1h"), Ok(6_400_000));
-        assert!(parse_time("noon").is_err());
+        assert_eq!(at("1970-01-01T01:01+01:00"), Ok(60_000));
+        assert_eq!(at("1970-01-01 00:01"), Ok(60_000));
+        for bad in ["noon", "19700102", "1970-01-01T12:00[Europe/Paris]"] {
+            assert!(parse_time(bad).is_err(), "{bad}");
+        }
     }
 }

@@ -61,7 +61,9 @@ impl JoinToken {
     /// # Errors
     /// [`InvalidToken`].
     pub fn decode(text: &str) -> Result<Self, InvalidToken> {
-        let text = text.trim().strip_prefix(PREFIX).ok_or(InvalidToken)?;
+        // A mail or a chat may have wrapped it.
+        let text: String = text.split_whitespace().collect();
+        let text = text.strip_prefix(PREFIX).ok_or(InvalidToken)?;
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidToken)?;
         let (bytes, sum) = bytes.split_last_chunk().ok_or(InvalidToken)?;
         if crc32fast::hash(bytes).to_le_bytes() != *sum {
@@ -108,10 +110,12 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_out_as_it_went_in() {
+    fn a_token_comes_out_as_it_went_in_also_if_a_mail_has_wrapped_it() {
         let token = token();
+        let mut wrapped = token.encode() + "\n";
+        wrapped.insert_str(72, "\r\n  ");
 
-        let decoded = JoinToken::decode(&format!("{}\n", token.encode())).unwrap();
+        let decoded = JoinToken::decode(&wrapped).unwrap();
 
         assert_eq!(decoded.addresses, token.addresses);
         assert_eq!(decoded.authorities, token.authorities);

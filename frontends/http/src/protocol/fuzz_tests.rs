@@ -80,7 +80,9 @@ fn mutated_bodies_take_bounded_memory() {
     fuzz("first\n\nthird\r\n", |body| {
         let request = AppendRequest::decode(Some("lines=true")).unwrap();
         let lines = request.records(body.to_vec().into()).unwrap();
-        assert_eq!(lines.join(&b'\n'), body.strip_suffix(b"\n").unwrap_or(body));
+        if let Ok(text) = str::from_utf8(body) {
+            assert!(lines.into_iter().eq(text.lines()));
+        }
         true
     });
 }

@@ -86,8 +86,10 @@ impl AppendRequest {
         }
 
         let count_max = LINES_MAX / self.streams.len().max(1);
-        let text = body.strip_suffix(b"\n").unwrap_or(&body);
-        let lines = text.split(|byte| *byte == b'\n');
+        let lines = body.split_inclusive(|byte| *byte == b'\n').map(|line| {
+            let without_end = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n"));
+            without_end.unwrap_or(line)
+        });
         if lines.clone().nth(count_max).is_some() {
             return Err(RequestError::TooManyLines(count_max));
         }

@@ -53,13 +53,11 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
             Failure::file(path, text)
         };
         let text = text.map_err(|why| wrong(&why))?;
-        // Some editors begin a file with a byte order mark.
-        let text = text.trim_start_matches('\u{feff}');
         if text.trim().is_empty() {
             continue;
         }
 
-        let pair: KeyValue = serde_json::from_str(text).map_err(|why| wrong(&why))?;
+        let pair: KeyValue = serde_json::from_str(&text).map_err(|why| wrong(&why))?;
         let (key, value) = pair.bytes().map_err(|why| wrong(&why))?;
         if pair.lease.is_some() {
             done.passed_over += 1;
