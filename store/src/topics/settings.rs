@@ -30,6 +30,7 @@ pub const WRITABLE: &str = "milonga.writable";
 pub(super) const WRITABLE_ROW: SettingRow = (WRITABLE, "false", Boolean, Works);
 
 const UNLIMITED: &str = "9223372036854775807";
+const WEEK_MS: &str = "604800000";
 /// The highest `max.decompressed.message.bytes`, which stands for no limit.
 const RECORD_BYTES_MAX: i64 = INT - 8;
 const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
@@ -70,7 +71,7 @@ pub(super) const SETTINGS: [SettingRow; 37] = [
     ("remote.log.delete.on.disable", "false", Boolean, Works),
     ("remote.storage.enable", "false", Boolean, Works),
     ("retention.bytes", "-1", Number(i64::MIN, LONG), Works),
-    ("retention.ms", "604800000", Number(-1, LONG), Works),
+    ("retention.ms", WEEK_MS, Number(-1, LONG), Works),
     ("segment.bytes", "1073741824", Number(1 << 20, INT), Harmless),
     ("segment.index.bytes", "10485760", Number(4, INT), Harmless),
     ("segment.jitter.ms", "0", Number(0, LONG), Harmless),
@@ -193,18 +194,39 @@ pub(crate) fn check_takes_dead_letters(settings: &TopicSettings) -> Result<(), &
 
 pub(super) fn has_policy(settings: &TopicSettings, policy: &str) -> bool {
     let own = settings.get("cleanup.policy").map(String::as_str);
-    items(own.unwrap_or_else(|| default_of("cleanup.policy"))).any(|it| it == policy)
+    items(own.unwrap_or_else(|| default_of(settings, "cleanup.policy"))).any(|it| it == policy)
 }
 
 pub(super) fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> T {
     let own = settings.get(name).and_then(|value| value.parse().ok());
-    let value = own.or_else(|| default_of(name).parse().ok());
+    let value = own.or_else(|| default_of(settings, name).parse().ok());
     value.expect("the table has a number for it")
 }
 
-fn default_of(name: &str) -> &'static str {
-    let found = defaults().find(|(known, _)| *known == name);
-    found.expect("the table has the settings that are read").1
+/// The value of a setting that a topic with these `settings` was not given.
+///
+/// A change feed keeps every change for Kafka's usual week, and then the last one of each key,
+/// unless its own settings say how long records stay. It takes a value of any size that its source
+/// does.
+pub(super) fn default_of(settings: &TopicSettings, name: &str) -> &'static str {
+    let is_compacted_feed = || {
+        settings.contains_key(CHANGES)
+            && !settings.keys().any(|own| is_retention(own))
+            && !tiering::is_tiered(settings)
+    };
+    match name {
+        "cleanup.policy" if is_compacted_feed() => "compact",
+        "min.compaction.lag.ms"
+            if is_compacted_feed() && !settings.contains_key("max.compaction.lag.ms") =>
+        {
+            WEEK_MS
+        }
+        "max.message.bytes" if settings.contains_key(CHANGES) => "16777216",
+        _ => {
+            let found = defaults().find(|(known, _)| *known == name);
+            found.expect("the table has the settings that are read").1
+        }
+    }
 }
 
 /// Checks one value, and returns it in the form in which Kafka shows it.

@@ -76,7 +76,9 @@ impl ShownSetting {
 /// All settings of a topic that was given `own`, in the order of their names.
 pub fn show_topic(own: &TopicSettings) -> Vec<ShownSetting> {
     let show = |row| show_own(row, own, SOURCE_TOPIC);
-    let mut all = Vec::from(settings::SETTINGS.map(show));
+    let mut all = Vec::from(settings::SETTINGS.map(|(name, _, kind, support)| {
+        show((name, settings::default_of(own, name), kind, support))
+    }));
     if let Some(source) = own.get(CHANGES).cloned() {
         let meaning = "The source whose changes this topic receives.";
         let shown = ShownSetting::fixed(CHANGES, source, SOURCE_TOPIC, TYPE_STRING, meaning);

@@ -8,7 +8,7 @@ mod sasl;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
-use futures_util::stream::FuturesOrdered;
+use futures_util::stream::{FuturesOrdered, Peekable};
 use futures_util::{FutureExt, StreamExt};
 use milonga_frontend_server::login::Peer;
 use milonga_frontend_server::roles::RefusedClient;
@@ -34,8 +34,6 @@ use crate::service::services::Services;
 use crate::service::user_quotas::Direction;
 use crate::state::retries::ConnectionSequences;
 
-/// Longest wait of a request for a quota. Clients give up after 30 seconds.
-const QUOTA_WAIT_MAX: Duration = Duration::from_secs(25);
 /// Requests of one connection, and their bytes, that are written at the same time.
 const WRITES_MAX: usize = 64;
 const WRITING_BYTES_MAX: usize = 32 << 20;
@@ -73,9 +71,6 @@ pub enum ConnectionError {
     /// The client's login or rights cannot be checked now. Clients connect again.
     #[error("the client cannot be checked: {0}")]
     Unchecked(String),
-    /// The user is so far beyond its quota that the request would time out.
-    #[error("the user has exceeded its quota")]
-    OverQuota,
     /// The user has all the connections that it may, or does not read its other responses.
     #[error(transparent)]
     OverLimit(#[from] PoolError),
@@ -179,16 +174,17 @@ async fn serve_frames(
         let client = login.client.principal.name().unwrap_or(host);
         if let Some(pause) = pause_for_quota(services, &access, client, header.api) {
             writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
-            access = Box::pin(await_quota(services, &login, pause)).await?;
+            match Box::pin(await_quota(services, &login, pause, &request, &mut frames)).await? {
+                Some(newest) => access = newest,
+                None => return Ok(()),
+            }
         }
 
         if !is_still_in(services, period, header.api).await {
             finish_writes(clock, &mut writes, &mut writer).await?;
             return Err(ConnectionError::Outage);
         }
-        if header.api != ApiKey::Produce && bytes > REQUEST_BYTES_MAX {
-            return Err(Malformed("it has more than 16 MiB").into());
-        }
+        check_size(&request)?;
 
         library = library.or_else(|| named_library(&request));
         let context = RequestContext {
@@ -224,12 +220,19 @@ async fn serve_frames(
             biased;
             answer = requests::answer(context, &request) => answer?,
             // A share fetch would lock records for a client that has left, and use up a delivery.
-            None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
-                if header.api == ApiKey::ShareFetch => return Ok(()),
+            () = until_client_left(&mut frames), if header.api == ApiKey::ShareFetch => return Ok(()),
         };
         drop((request, memory));
         send_if_current(services, &login, &mut writer, answer).await?;
     }
+}
+
+/// Only writes may be larger than the limit for all requests.
+fn check_size(request: &RequestFrame) -> Result<(), Malformed> {
+    if request.header.api != ApiKey::Produce && request.bytes > REQUEST_BYTES_MAX {
+        return Err(Malformed("it has more than 16 MiB"));
+    }
+    Ok(())
 }
 
 /// True if a request may begin while earlier writes are in progress. Those would count twice in a
@@ -357,21 +360,36 @@ fn pause_for_quota(
     (!pause.is_zero()).then_some(pause)
 }
 
-/// Returns the permissions after the pause. A long pause ends the connection without the request,
-/// since its client would repeat that meanwhile.
+/// Returns the permissions after the pause; none if the client has given up its wait for the
+/// answer, since it then repeats the request.
 async fn await_quota(
     services: &Services,
     login: &ConnectionLogin<'_>,
     pause: Duration,
-) -> Result<Access, ConnectionError> {
-    let clock = services.namespace.clock();
-    if pause > QUOTA_WAIT_MAX {
-        clock.sleep(QUOTA_WAIT_MAX).await;
-        return Err(ConnectionError::OverQuota);
+    request: &RequestFrame,
+    frames: &mut Peekable<RequestFrames<'_>>,
+) -> Result<Option<Access>, ConnectionError> {
+    tokio::select! {
+        biased;
+        () = services.namespace.clock().sleep(pause) => {}
+        () = until_client_left(frames), if awaits_answer(request) => return Ok(None),
     }
+    Ok(Some(services.logins.rights(&login.client).await?.into()))
+}
 
-    clock.sleep(pause).await;
-    Ok(services.logins.rights(&login.client).await?.into())
+/// Returns once the connection has ended with no further request before that.
+async fn until_client_left(frames: &mut Peekable<RequestFrames<'_>>) {
+    if let Some(Ok(_)) = std::pin::Pin::new(frames).peek().await {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// False for a write with `acks=0`, whose client takes it for stored once it is sent.
+fn awaits_answer(request: &RequestFrame) -> bool {
+    request.header.api != ApiKey::Produce
+        || request
+            .decode::<ProduceRequest>()
+            .is_ok_and(|write| write.acks != 0)
 }
 
 /// Sends the response to a write, if it has one.

@@ -12,7 +12,6 @@ use std::iter::Peekable;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use milonga_client::Unavailable;
@@ -42,8 +41,6 @@ const PAUSE: Duration = Duration::from_secs(2);
 const FAILURES_PER_WARNING: u64 = 30;
 /// Bytes that are copied at a time.
 const BYTES_MAX: usize = 512 << 10;
-/// Bytes of the largest change that fits into a record of the log together with its change ids.
-const CHANGE_BYTES_MAX: usize = 1_000_000;
 /// A feed writes into the reserve of a full disk until that has shrunk by this fraction.
 const RESERVE_FRACTION: u64 = 8;
 
@@ -202,24 +199,6 @@ impl Feeds {
     }
 }
 
-/// Empties the value of a change that is too large, or even its key. A header counts the omitted
-/// bytes.
-fn shorten(mut record: TopicRecord) -> TopicRecord {
-    let whole = record.bytes();
-    if whole > CHANGE_BYTES_MAX {
-        record.value = record.value.map(|_| Bytes::new());
-    }
-    if record.bytes() > CHANGE_BYTES_MAX {
-        record.key = record.key.map(|_| Bytes::new());
-    }
-    let omitted = whole - record.bytes();
-    if omitted > 0 {
-        let omitted = omitted.to_string().into();
-        record.headers.push(("omitted-bytes".to_owned(), omitted));
-    }
-    record
-}
-
 /// The last change that each partition has learnt of.
 async fn last_changes(
     partitions: &[Arc<PartitionHandle>],
@@ -323,7 +302,7 @@ async fn feed(
         let numbered = next.into_iter().map(|(at, record)| {
             let id = ChangeId::after(last, at);
             last = Some(id);
-            (id, shorten(record))
+            (id, record)
         });
         let new: Vec<_> = numbered.filter(|(id, _)| Some(*id) > fed).collect();
 

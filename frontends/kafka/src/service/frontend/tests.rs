@@ -661,6 +661,30 @@ async fn a_client_above_its_quota_waits() {
     }
 }
 
+/// AUTH-19. Each write takes 40 seconds of the quota. Only a client that waits for answers repeats
+/// the writes that it has got none for.
+#[tokio::test(start_paused = true)]
+async fn a_quota_drops_no_write_that_its_client_takes_for_stored() {
+    for (acks, stored) in [(0, 3), (-1, 2)] {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let log = connect(&cluster);
+        let front = Frontend::open(&log, options(1, Some(250))).await.unwrap();
+        create(&front, "t").await;
+        let records = of_records(&[TopicRecord::new("k", "v".repeat(10_000))]);
+        let write = produce_with_acks(0, &records, acks);
+        let (mut client, server) = duplex(1 << 20);
+
+        for _ in 0..3 {
+            client.write_all(&write).await.unwrap();
+        }
+        client.shutdown().await.unwrap();
+        front.serve(server, "there").await.unwrap();
+
+        log.host().clock.sleep(SECOND).await;
+        assert_eq!(bounds(&front, "t").await.1, stored, "acks={acks}");
+    }
+}
+
 /// KAFKA-8.
 #[tokio::test(start_paused = true)]
 async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
@@ -770,6 +794,35 @@ async fn a_change_feed_has_the_changes_of_a_map() {
     stock.delete("shoes").await.unwrap();
     clock.sleep(SECOND * 20).await;
     assert_eq!(bounds(&other, "changes").await, (0, 3));
+}
+
+/// KAFKA-7. The value needs several records of the log.
+#[tokio::test(start_paused = true)]
+async fn a_feed_has_every_live_key_with_its_whole_value_after_any_time() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let clock = front.log().host().clock.clone();
+    let source = BTreeMap::from([("milonga.changes".to_owned(), "etcd:".to_owned())]);
+    front.topics().create("t", None, source).await.unwrap();
+    let objects = Objects::new(&connect(&cluster));
+    let keys = milonga_store::KeyClient::open(&objects, "etcd")
+        .await
+        .unwrap();
+    let large = "v".repeat(1_400_000);
+    for (key, value) in [("a", "replaced"), ("a", "kept"), ("b", &large)] {
+        keys.put(key, value.to_owned()).await.unwrap();
+        clock.sleep(SECOND * 5).await;
+    }
+
+    for (days, lengths) in [(6, &[8, 4, large.len()][..]), (8, &[4, large.len()])] {
+        let then_ms = clock.wall_ms() + days * 86_400_000;
+        front.services.cleaner.clean_up_at(then_ms).await.unwrap();
+
+        let (stored, _) = read_all(&front, "t", 0).await;
+        let fed = stored.iter().flat_map(|(_, batch)| values(batch));
+        let found: Vec<_> = fed.map(|value| value.len()).collect();
+        assert_eq!(found, lengths, "after {days} days");
+    }
 }
 
 /// KAFKA-7. Regression: a partition that started over ignored all later changes, or the others did.
@@ -1009,13 +1062,17 @@ fn produce(number: i32) -> Vec<u8> {
 }
 
 fn produce_batch(number: i32, batch: &Bytes) -> Vec<u8> {
+    produce_with_acks(number, batch, -1)
+}
+
+fn produce_with_acks(number: i32, batch: &Bytes, acks: i16) -> Vec<u8> {
     let mut produce = Writer::default();
     produce.i16(0);
     produce.i16(3);
     produce.i32(number);
     produce.nullable_string(None);
     produce.nullable_string(None);
-    produce.i16(-1);
+    produce.i16(acks);
     produce.i32(30_000);
     produce.array([()], |produce, ()| {
         produce.string("t");
