@@ -61,7 +61,13 @@ fn check_ids(expected: (Option<String>, i32), own: (String, i32)) -> Result<(), 
 fn offer() -> ApiVersionsResponse {
     let range = |api: &ApiKey| ApiVersionRange {
         api_key: *api as i16,
-        min_version: *api.versions().start(),
+        // librdkafka before 2.11.1 compresses only if version 0 is offered, but never uses it.
+        // Kafka 4 offers it for the same reason (KAFKA-18659).
+        min_version: if *api == ApiKey::Produce {
+            0
+        } else {
+            *api.versions().start()
+        },
         max_version: *api.versions().end(),
     };
     let supported = |&(name, level): &(&str, i16)| SupportedFeature {
@@ -100,6 +106,17 @@ mod tests {
         let bytes = response.join_rest();
         assert_eq!(bytes.len(), 2 + 4 + 6 * ApiKey::ALL.len());
         assert_eq!(bytes[..2], [0, 35]);
+    }
+
+    #[test]
+    fn produce_is_offered_from_the_version_that_old_clients_need_to_compress() {
+        let offered = offer().api_keys;
+
+        let produce = offered
+            .iter()
+            .find(|api| api.api_key == ApiKey::Produce as i16);
+
+        assert_eq!(produce.unwrap().min_version, 0);
     }
 
     /// As in Kafka 4.4.0.
