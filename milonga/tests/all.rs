@@ -26,6 +26,7 @@ mod kafka;
 mod leases;
 mod listeners;
 mod log_api;
+mod login_requirement;
 mod machines;
 mod majority;
 mod metrics;

@@ -52,7 +52,8 @@ fn findings(fleet: &Fleet, list: &str) -> Vec<String> {
 #[test]
 fn a_machine_with_other_listeners_starts_only_to_begin_a_change() {
     let mut fleet = Fleet::new();
-    start(&mut fleet, 1, "--new-cluster --require-login");
+    let passwords = "--plaintext --plaintext-passwords";
+    start(&mut fleet, 1, &format!("--new-cluster {passwords}"));
     let join = format!("--join {}", fleet.token(1));
 
     // An attempt that reaches no machine must not count as a start.
@@ -66,12 +67,15 @@ fn a_machine_with_other_listeners_starts_only_to_begin_a_change() {
     early.wait().unwrap();
     fleet.signal(1, Signal::CONT);
 
-    let words = ["default (plaintext, require-login)", "--change-listeners"];
+    let words = [
+        "default (plaintext, plaintext-passwords)",
+        "--change-listeners",
+    ];
     check_refused(&fleet, 2, &join, &words);
     assert_eq!(fleet.list(1, "name"), ["node-1"]);
 
     // The token is still unused.
-    start(&mut fleet, 2, &format!("{join} --require-login"));
+    start(&mut fleet, 2, &format!("{join} {passwords}"));
     fleet.stop(2, Signal::TERM);
     check_refused(&fleet, 2, "", &words);
 
@@ -85,13 +89,11 @@ fn a_machine_with_other_listeners_starts_only_to_begin_a_change() {
 
 /// LISTEN-1.
 #[test]
-fn each_listener_of_etcd_has_its_own_logins_and_its_own_list_of_members() {
+fn each_listener_of_etcd_has_its_own_list_of_members() {
     let mut fleet = Fleet::new();
     let listener = |fleet: &Fleet, number| {
         let address = fleet.port(number, OUTSIDE);
-        format!(
-            "--require-login --etcd-listener outside={address},advertise=db-{number}:1,require-login=false"
-        )
+        format!("--etcd-listener outside={address},advertise=db-{number}:1")
     };
     let first = listener(&fleet, 1) + " --new-cluster";
     start(&mut fleet, 1, &first);
@@ -107,7 +109,11 @@ fn each_listener_of_etcd_has_its_own_logins_and_its_own_list_of_members() {
 
     let urls = [0, 1].map(|index| outside[index]["clientURLs"].clone());
     assert_eq!(urls, [json!(["http://db-1:1"]), json!(["http://db-2:1"])]);
-    assert_eq!(list(ETCD)["message"], "etcdserver: user name is empty");
+    let inside = list(ETCD)["members"].to_string();
+    assert!(
+        inside.contains(&fleet.port(2, ETCD)) && !inside.contains("db-"),
+        "{inside}"
+    );
 }
 
 /// SETTING-1.

@@ -200,8 +200,10 @@ fn a_certificate_of_an_authority_for_users_has_no_role() {
 
     for (flags, expected) in [
         (&[][..], [0, 200]),
-        (&["--require-login"], [401, 200]),
         (&["--client-ca", &ca], [0, 401]),
+        (&["--require-login"], [401, 200]),
+        // AUTH-43: clients without a certificate may still come to log in.
+        (&[], [401, 200]),
     ] {
         let flags = [&["--tls-cert", &cert, "--tls-key", &key], flags].concat();
         let front = Frontend::start_command("http", &cluster.file("milonga.toml"), &flags);

@@ -66,6 +66,13 @@ def add_user(command, name, *grant):
     subprocess.run([*command, "user", "grant", name, *grant], check=True, timeout=60)
 
 
+def add_console_with_logins(cluster, *flags):
+    """Its flag keeps it closed, while the other ports are opened again."""
+    console = cluster.add_front_end("console", "--require-login", *flags)
+    cluster.run("user", "allow-anonymous")
+    return console
+
+
 def tab_to(viewer, target):
     """Presses Tab until `target` has the focus, which must be visible."""
     for _ in range(60):
@@ -282,7 +289,7 @@ class ConsoleChecks:
 
     def check_grants(self):
         add_user(self.cluster.command(), "clerk", "read", "--topic", "orders", "--key", "/shop/*", "--group", "billing")
-        with self.viewer(self.cluster.add_front_end("console", "--require-login")) as viewer:
+        with self.viewer(add_console_with_logins(self.cluster)) as viewer:
             viewer.open("topics")
             assert viewer.fetch("api/topics")[0] == 401
             viewer.log_in("clerk", "wrong")

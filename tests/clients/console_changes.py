@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 from confluent_kafka import TopicPartition
-from console import PASSWORD, add_user
+from console import PASSWORD, add_console_with_logins, add_user
 from harness import wait_until
 from harness.browser import PHONE, Viewer, chromium
 from harness.cluster import Cluster
@@ -31,7 +31,7 @@ class ChangeChecks:
     def __init__(self, browser, cluster, screenshots):
         self.browser, self.cluster, self.screenshots = browser, cluster, screenshots
         self.kafka, self.audit = Kafka(*cluster.serving("kafka")), cluster.home / "console.audit"
-        self.console = cluster.add_front_end("console", "--require-login", "--audit", self.audit)
+        self.console = add_console_with_logins(cluster, "--audit", self.audit)
         add_user(cluster.command(), "ann", "admin", "--topic", "shop-*", "--group", "shop-*", "--key", "/shop/*")
 
     def viewer(self, console=None, **options):

@@ -1,6 +1,6 @@
 """Clients on two networks use one cluster, each through its own listeners, while a machine is killed. Needs root.
 
-Inside, clients speak plain text to the machines' addresses. Outside, they log in over TLS, at second addresses of
+Inside, clients log in with plain text at the machines' addresses. Outside, they do so over TLS, at second addresses of
 the machines. The router lets neither side reach the addresses of the other.
 
     tests/clients/run.sh MILONGA two_networks
@@ -36,7 +36,7 @@ class ClusterWithListeners(MachineCluster):
     def launch(self, machine, *flags):
         for protocol, port in OUTSIDE_PORTS.items():
             flags += f"--{protocol}-listener", f"outside={outside_host(machine)}:{port},require-login"
-        super().launch(machine, *flags, "--zone", f"eu.z{machine.number}")
+        super().launch(machine, *flags, "--plaintext-passwords", "--zone", f"eu.z{machine.number}")
 
 
 class Side:
@@ -45,10 +45,10 @@ class Side:
     def __init__(self, name, machine, hosts, ports, authority=None):
         self.name, self.machine, self.hosts, self.ports, self.authority = name, machine, hosts, ports, authority
         self.consumed, self.token = set(), None
-        settings = {"log_level": 0}
+        settings = {"log_level": 0, "security.protocol": "sasl_plaintext"}
+        settings |= {"sasl.mechanism": "SCRAM-SHA-256", "sasl.username": USER, "sasl.password": PASSWORD}
         if authority:
             settings |= {"security.protocol": "sasl_ssl", "ssl.ca.location": str(authority)}
-            settings |= {"sasl.mechanism": "SCRAM-SHA-256", "sasl.username": USER, "sasl.password": PASSWORD}
 
         with machine.inside():
             self.kafka = Kafka(SimpleNamespace(address=f"{hosts[0]}:{ports['kafka']}"), settings=settings)
@@ -56,8 +56,7 @@ class Side:
             self.producer = self.kafka.producer()
             self.consumer = self.kafka.consumer({"group.id": name, "auto.offset.reset": "earliest"})
             self.consumer.subscribe([name])
-            if authority:
-                self.token = self.call_etcd("auth/authenticate", name=USER, password=PASSWORD)["token"]
+            self.token = self.call_etcd("auth/authenticate", name=USER, password=PASSWORD)["token"]
 
     def call_etcd(self, method, host=None, **fields):
         place = host or self.hosts[0], self.ports["etcd"]

@@ -62,16 +62,10 @@ pub struct ListenerSecurity {
 }
 
 impl ListenerSecurity {
-    /// `tls_cert` does not count: clients trust both authorities while that changes.
+    /// `tls_cert` does not count: clients trust both authorities while that changes. Nor does
+    /// `require_login`, which holds at all ports if one has it.
     fn admits_clients_of(self, other: Self) -> bool {
-        let refuses_some = if self.tls {
-            other.require_login && !self.require_login
-        } else {
-            self.require_login && !other.require_login
-        };
-
         self.tls == other.tls
-            && !refuses_some
             && self.plaintext_passwords >= other.plaintext_passwords
             && self.client_ca >= other.client_ca
             && self.oauth >= other.oauth
@@ -115,10 +109,17 @@ impl FrontendDescription {
         self.serves.is_some() && (&self.protocol, &self.serves) == (&other.protocol, &other.serves)
     }
 
-    /// Its listeners without their addresses.
+    /// Its listeners without their addresses, and without `require_login`, which one port asks for
+    /// on behalf of all.
     pub fn profile(&self) -> ListenerProfile {
-        let listeners = self.listeners.iter();
-        ListenerProfile(listeners.map(|it| (it.name.clone(), it.security)).collect())
+        let listeners = self.listeners.iter().map(|listener| {
+            let security = ListenerSecurity {
+                require_login: false,
+                ..listener.security
+            };
+            (listener.name.clone(), security)
+        });
+        ListenerProfile(listeners.collect())
     }
 }
 
@@ -161,7 +162,7 @@ pub enum FrontendCondition {
 mod tests {
     use super::*;
 
-    /// LISTEN-1. `require-login` shuts clients out in plain text, and lets more in with TLS.
+    /// LISTEN-1.
     #[test]
     fn a_listener_stands_in_only_for_one_whose_clients_it_admits() {
         let of = |tls, require_login| ListenerSecurity {
@@ -180,7 +181,7 @@ mod tests {
 
         assert_eq!(
             admitted,
-            [[1, 1, 0, 0], [0, 1, 0, 0], [0, 0, 1, 0], [0, 0, 1, 1]]
+            [[1, 1, 0, 0], [1, 1, 0, 0], [0, 0, 1, 1], [0, 0, 1, 1]]
         );
         let with_tokens = ListenerSecurity {
             oauth: true,

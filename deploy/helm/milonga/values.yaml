@@ -28,6 +28,7 @@ outside:
   # the same domain, in OUTSIDE_DOMAIN. Empty for no such listeners.
   domain: ""
   # Options of the listeners. They use TLS, whatever `plaintext` says, unless they have "plaintext".
+  # "require-login" holds for all ports of the cluster.
   options: [require-login]
   serviceType: LoadBalancer
   # Each Service also has the annotation by which ExternalDNS publishes its name.

@@ -56,10 +56,7 @@ impl ConsoleServer {
             let console = Arc::new(state);
             if !console.is_log_unavailable() {
                 // An outage may begin before the first request (CONSOLE-4).
-                let _ = console
-                    .clock
-                    .within(deadline, console.logins.policy())
-                    .await;
+                let _ = console.clock.within(deadline, console.logins.load()).await;
             }
             Self {
                 console,

@@ -72,6 +72,7 @@ impl Fixture {
         let logins = LoginOptions {
             requires_login,
             audit: Some(Arc::new(move |event| drop(audit.send(event)))),
+            ..LoginOptions::default()
         };
         let first = Box::pin(Watcher::new(log.clone()).observe()).await;
         let settings = ConsoleSettings {

@@ -265,7 +265,7 @@ impl Port {
             Some(certificates) => Either::Right(TlsListener::new(
                 tcp,
                 certificates,
-                logins.requires_login,
+                logins,
                 handshakes_max,
                 log.host().clock.clone(),
             )),

@@ -20,6 +20,7 @@ mod error;
 pub mod grant_rows;
 pub mod passwords;
 mod queues;
+mod requirement;
 mod reserve;
 mod rights;
 mod session_ages;
@@ -48,6 +49,7 @@ use self::audit::{AuditEvent, AuditSink};
 pub use self::auditor::Auditor;
 pub use self::denials::Denial;
 pub use self::error::LoginError;
+pub use self::requirement::LoginRequirement;
 pub use self::rights::{CertifiedName, Client, Peer, Principal, Rights, ServedData, UserLogin};
 use self::sessions::SessionTracker;
 pub use self::tokens::TokenCache;
@@ -69,6 +71,8 @@ pub struct LoginOptions {
     /// Refuses anonymous clients at all listeners. Otherwise they may do everything, unless their
     /// [`Peer`] or the cluster's users require logins.
     pub requires_login: bool,
+    /// The cluster's own requirement. All ports of a front end share one.
+    pub requirement: LoginRequirement,
     /// Gets failed logins, denials and changes of users, which the process also logs.
     pub audit: Option<AuditSink>,
 }
@@ -106,6 +110,7 @@ pub struct Logins {
     users: Users,
     served: Arc<ServedData>,
     requires_login: bool,
+    requirement: LoginRequirement,
     auditor: Arc<Auditor>,
     pace: LoginPace,
     /// The last time that a request waited in vain to renew a copy without users.
@@ -121,12 +126,15 @@ pub struct Logins {
 
 impl Logins {
     /// Adds the users to the `objects` from which the front end serves its data. From now on it
-    /// checks them every ten seconds, to end unused sessions.
+    /// checks them every ten seconds, to end unused sessions and to store that logins are needed.
     pub fn new(objects: &Objects, served: ServedData, options: LoginOptions) -> Self {
         let users = Users::of(objects);
         let host = objects.log().host();
+        let requirement = options.requirement;
+        requirement.follow(&users);
         Self {
-            sessions: SessionTracker::start(&users),
+            sessions: SessionTracker::start(&users, requirement.clone()),
+            requirement,
             reserve_turn: tokio::sync::Mutex::default(),
             users,
             served: Arc::new(served),
@@ -137,6 +145,16 @@ impl Logins {
             renewals: Mutex::default(),
             unknown_names: Mutex::default(),
         }
+    }
+
+    /// Loads the users, and stores this front end's requirement of logins if it can (AUTH-43).
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn load(&self) -> Result<(), PlayError> {
+        self.policy().await?;
+        Box::pin(self.requirement.store()).await;
+        Ok(())
     }
 
     /// The rights with which a request begins (AUTH-5). It usually sends nothing.

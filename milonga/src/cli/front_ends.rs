@@ -77,7 +77,7 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
 
     let early = role.must_hand_over().then(catch_signals);
     let (config, budget) = (context.cluster.config()?, read_limits().budget_alone());
-    let listener = role.listen(&log, &config, budget, None).await?;
+    let listener = role.listen(&log, &config, budget, None, false).await?;
     let mut opened = role.open(&log, listener).await?;
     let shutdown = early.unwrap_or_else(catch_signals)?;
 

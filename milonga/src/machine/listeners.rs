@@ -22,13 +22,14 @@ const LAST_START: &str = "listeners.json";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Refuses a change that the machines at `peers` contradict, and otherwise notes it (LISTEN-3).
+/// Returns true if any start of this machine, or one of those, has required logins.
 pub(super) async fn check_change(
     settings: &MachineSettings,
     front_ends: &PlannedFrontends,
     directory: &MachineDirectory,
     log: &Log,
     peers: &[Address],
-) -> Outcome {
+) -> Outcome<bool> {
     let mut own = front_ends.describe();
     own.retain(|it| it.serves.is_some());
     let last = milonga_host::fs::read_regular(&directory.path().join(LAST_START)).ok();
@@ -36,8 +37,10 @@ pub(super) async fn check_change(
     // An attempt to join may have written it without reaching any machine.
     let is_member = directory.state().stage == Stage::Member;
     let last = last.filter(|_| is_member);
-    if last.as_ref() == Some(&own) {
-        return Ok(());
+    let mut had_logins = last.iter().flatten().any(requires_login);
+    note_logins(&mut own, had_logins);
+    if last.as_ref() == Some(&own) || own.is_empty() && had_logins {
+        return Ok(had_logins);
     }
 
     // A member without the file was last started by release 0.3, with unknown flags.
@@ -47,6 +50,9 @@ pub(super) async fn check_change(
         let last = last.unwrap_or_default();
         own.iter()
             .try_for_each(|front_end| check_front_end(front_end, &last, &running))?;
+
+        had_logins |= running.iter().any(|(_, other)| requires_login(other));
+        note_logins(&mut own, had_logins);
     }
 
     let text = serde_json::to_string_pretty(&own).expect("all of it can be encoded");
@@ -54,7 +60,19 @@ pub(super) async fn check_change(
     if let Err(error) = directory.write(LAST_START, &text) {
         tracing::warn!(%error, "the listeners of this start are not noted");
     }
-    Ok(())
+    Ok(had_logins)
+}
+
+fn requires_login(front_end: &FrontendDescription) -> bool {
+    let mut listeners = front_end.listeners.iter();
+    listeners.any(|listener| listener.security.require_login)
+}
+
+/// Keeps the fact that logins were required in the file, so that it outlasts any number of starts.
+fn note_logins(front_ends: &mut [FrontendDescription], were_required: bool) {
+    for listener in front_ends.iter_mut().flat_map(|own| &mut own.listeners) {
+        listener.security.require_login |= were_required;
+    }
 }
 
 /// The front ends that serve on other machines, with the addresses of those.

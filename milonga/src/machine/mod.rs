@@ -139,7 +139,8 @@ async fn start(
         vec![],
         Options::default(),
     );
-    listeners::check_change(settings, &front_ends, &directory, &log, &peers).await?;
+    let inherits_logins =
+        listeners::check_change(settings, &front_ends, &directory, &log, &peers).await?;
 
     let directory = Arc::new(Mutex::new(directory));
     let trust = Arc::new(CertificatesInUse::new(&directory, &files, &endpoint)?);
@@ -158,6 +159,7 @@ async fn start(
             &clients,
             FrontendOwner::Machine,
             Some(&endpoint.credentials.trust()),
+            inherits_logins,
         ),
         files: Arc::new(DirectoryInUse {
             directory,

@@ -34,7 +34,7 @@ use crate::failure::{Failure, Outcome};
 /// Reads the configuration file of a server, if it has one. Flags override it.
 pub(crate) fn settings(file: Option<&Path>, flags: toml::Table) -> Outcome<SettingsReader> {
     let text =
-        file.map(|file| std::fs::read_to_string(file).map_err(|why| Failure::file(file, why)));
+        file.map(|file| milonga_host::fs::read_text(file).map_err(|why| Failure::file(file, why)));
     let path = file.unwrap_or(Path::new(""));
     let text = text.transpose()?;
     Ok(SettingsReader::new(path, text.unwrap_or_default(), flags)?)

@@ -100,6 +100,9 @@ enum SnapshotHead {
     V1(Arc<AccessPolicy>, Option<HashBytes>),
     /// The same with the limits. Written only if some are set.
     V2(Arc<AccessPolicy>, Option<HashBytes>, LimitTable),
+    /// The same, and whether a port's requirement of logins still holds. Written only if one was
+    /// ever stored.
+    V3(Arc<AccessPolicy>, Option<HashBytes>, LimitTable, bool),
 }
 
 impl UsersState {
@@ -202,7 +205,9 @@ impl Object for UsersState {
 
     fn snapshot(&self, to: &mut ImageWriter) {
         let (policy, decoy_key) = (self.policy.clone(), self.decoy_key.clone());
-        to.write(&if policy.limits.is_empty() {
+        to.write(&if let Some(holds) = policy.port_requirement {
+            SnapshotHead::V3(policy, decoy_key, self.policy.limits.clone(), holds)
+        } else if policy.limits.is_empty() {
             SnapshotHead::V1(policy, decoy_key)
         } else {
             SnapshotHead::V2(policy, decoy_key, self.policy.limits.clone())
@@ -215,6 +220,11 @@ impl Object for UsersState {
             SnapshotHead::V1(policy, decoy_key) => (policy, decoy_key),
             SnapshotHead::V2(mut policy, decoy_key, limits) => {
                 Arc::make_mut(&mut policy).limits = limits;
+                (policy, decoy_key)
+            }
+            SnapshotHead::V3(mut policy, decoy_key, limits, holds) => {
+                let edited = Arc::make_mut(&mut policy);
+                (edited.limits, edited.port_requirement) = (limits, Some(holds));
                 (policy, decoy_key)
             }
         };

@@ -81,7 +81,7 @@ impl Auth {
         _: EmptyRequest,
     ) -> Answer<HeaderResponse> {
         let newest = self.newest(&access).await?;
-        if !newest.policy().requires_login() {
+        if !newest.policy().has_admin_required_login() {
             let root = newest
                 .policy()
                 .users()
@@ -100,7 +100,8 @@ impl Auth {
         _: EmptyRequest,
     ) -> Answer<HeaderResponse> {
         let newest = self.newest(&access).await?;
-        if newest.requires_login() && !newest.policy().requires_login() {
+        let policy = newest.policy();
+        if policy.has_port_required_login() || newest.requires_login() && !policy.requires_login() {
             return Err(EtcdError::LoginsRequiredByPort);
         }
         self.change(&access, PolicyChange::RequireLogin(false))

@@ -90,7 +90,7 @@ impl Frontend {
             let replica = Replica::open(log, name, &info).await?;
             let served = ServedData::Store(replica.view().stream(), DEFAULT_NAMESPACE.to_owned());
             let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
-            logins.policy().await?;
+            logins.load().await?;
 
             let quota = Quota::new(&replica);
             let keys = Keys::new(&replica, &quota, name);

@@ -79,6 +79,7 @@ impl Fixture {
         let options = LoginOptions {
             requires_login: true,
             audit: Some(Arc::new(note)),
+            ..LoginOptions::default()
         };
         let api = Arc::new(ApiState::new(&log, &memory, options));
         let users = Users::of(&milonga_objects::Objects::new(&log));

@@ -82,7 +82,7 @@ impl Services {
             ServedData::Topics(namespace.name.clone()),
             options.logins,
         );
-        logins.policy().await.map_err(OpenError::from)?;
+        logins.load().await.map_err(OpenError::from)?;
 
         let address = options.listener.address.clone();
         let follower = Arc::new(LogFollower::new(namespace.clone(), address));

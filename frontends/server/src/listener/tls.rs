@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::certificates::{PortCertificates, explain};
-use crate::login::CertifiedName;
+use crate::login::{CertifiedName, LoginOptions};
 
 /// Concurrent handshakes; above that, the oldest are aborted.
 pub(super) const HANDSHAKES_MAX: usize = 256;
@@ -39,7 +39,8 @@ type Accepted = (TlsConnection, SocketAddr);
 pub(super) struct TlsListener {
     tcp: TcpListener,
     certificates: PortCertificates,
-    is_certificate_optional: bool,
+    /// Clients need no certificate if these, or the cluster's, require logins.
+    logins: LoginOptions,
     clock: Clock,
     handshakes: PendingHandshakes<Accepted>,
     warned: Option<Moment>,
@@ -57,14 +58,14 @@ impl TlsListener {
     pub(super) fn new(
         tcp: TcpListener,
         certificates: PortCertificates,
-        is_certificate_optional: bool,
+        logins: LoginOptions,
         handshakes_max: usize,
         clock: Clock,
     ) -> Self {
         Self {
             tcp,
             certificates,
-            is_certificate_optional,
+            logins,
             clock,
             handshakes: PendingHandshakes::new(handshakes_max),
             warned: None,
@@ -78,10 +79,12 @@ impl TlsListener {
     ) -> BoxFuture<'static, io::Result<Accepted>> {
         let clock = self.clock.clone();
         let certificates = self.certificates.clone();
-        let config = certificates.server_config(self.is_certificate_optional);
+        let logins = self.logins.clone();
         Box::pin(async move {
             let accepted = async {
                 refuse_plain_text(&mut tcp, &clock).await?;
+                let is_optional = logins.requires_login || logins.requirement.is_stored().await;
+                let config = certificates.server_config(is_optional);
                 TlsAcceptor::from(Arc::new(config)).accept(tcp).await
             };
             let stream = clock

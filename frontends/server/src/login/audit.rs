@@ -70,7 +70,9 @@ pub fn describe(change: &PolicyChange) -> String {
             "set the limits of {}",
             user.as_deref().unwrap_or("all users")
         ),
-        PolicyChange::RequireLogin(true) => "require logins".to_owned(),
+        PolicyChange::RequireLogin(true) | PolicyChange::RequireLoginForPort => {
+            "require logins".to_owned()
+        }
         PolicyChange::RequireLogin(false) => "allow anonymous clients".to_owned(),
     };
     whole.chars().take(DESCRIPTION_CHARS_MAX).collect()

@@ -16,6 +16,7 @@ use milonga_objects::{DecideError, PlayError, UpdateError};
 use milonga_wire::{Position, Refusal, SpaceClass};
 
 use super::error::LoginError;
+use super::requirement::LoginRequirement;
 use super::reserve::ReserveBudget;
 use super::session_ages::{MARK_EVERY, MARKED_AGE_MAX, SessionAges};
 
@@ -29,8 +30,9 @@ pub(super) struct SessionTracker {
 }
 
 impl SessionTracker {
-    /// Ends unused sessions in the background, until the result is dropped.
-    pub(super) fn start(users: &Users) -> Arc<Self> {
+    /// Ends unused sessions in the background, until the result is dropped. Each round also stores
+    /// the `requirement`, if that is still to be done.
+    pub(super) fn start(users: &Users, requirement: LoginRequirement) -> Arc<Self> {
         let tracker = Arc::new(Self {
             users: users.clone(),
             ages: Mutex::default(),
@@ -46,6 +48,7 @@ impl SessionTracker {
             .tasks
             .spawn_essential("expiry of sessions", async move {
                 loop {
+                    Box::pin(requirement.store()).await;
                     clock.sleep(MARK_EVERY).await;
                     let Some(tracker) = weak.upgrade() else {
                         return;

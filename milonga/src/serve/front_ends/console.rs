@@ -69,7 +69,7 @@ impl FrontendRole for ConsoleOptions {
     fn port(&self) -> (SocketAddr, PortOptions) {
         // Without this, a port with TLS would need a certificate in each browser.
         let mut port = self.port.clone();
-        port.require_login |= port.is_encrypted(self.listen) || !self.listen.ip().is_loopback();
+        port.is_login_implied = port.is_encrypted(self.listen) || !self.listen.ip().is_loopback();
         (self.listen, port)
     }
 

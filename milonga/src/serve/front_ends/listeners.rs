@@ -12,7 +12,8 @@ use crate::failure::{Failure, Outcome, first_paragraph};
 const NAMED_MAX: usize = 15;
 const NAME_BYTES_MAX: usize = 32;
 /// The flags of a port that a listener has for itself.
-const PORT_FLAGS: [&str; 7] = [
+const PORT_FLAGS: [&str; 8] = [
+    "require-login",
     "tls",
     "plaintext",
     "plaintext-passwords",
@@ -61,33 +62,20 @@ impl ListenerPlan {
 pub(super) struct NamedListeners {
     /// A further listener, for clients on another network; may be repeated. Its options are
     /// `advertise=HOST:PORT`, and the flags below for TLS and logins without their dashes. Of those
-    /// it inherits only `--require-login`, unless it has `require-login=false`.
+    /// it inherits none, but `require-login` holds for all ports.
     #[arg(long = "listener", value_name = LISTENER_FORM, value_parser = parse_listener)]
-    given: Vec<GivenListener>,
-}
-
-#[derive(Clone, Debug)]
-struct GivenListener {
-    plan: ListenerPlan,
-    /// `None` follows the listener `default`.
-    require_login: Option<bool>,
+    given: Vec<ListenerPlan>,
 }
 
 impl NamedListeners {
     /// All listeners, beginning with `default`.
     pub(super) fn beside(&self, default: ListenerPlan) -> Vec<ListenerPlan> {
-        let inherited = default.port.require_login;
-        let named = self.given.iter().map(|given| {
-            let mut plan = given.plan.clone();
-            plan.port.require_login = given.require_login.unwrap_or(inherited);
-            plan
-        });
-        std::iter::once(default).chain(named).collect()
+        std::iter::once(default).chain(self.given.clone()).collect()
     }
 
     /// Advertises `host` for those that listen at all addresses, and name none.
     pub(super) fn advertise_by_default(&mut self, host: &str) {
-        for GivenListener { plan, .. } in &mut self.given {
+        for plan in &mut self.given {
             if plan.listen.ip().is_unspecified() {
                 let address = format!("{host}:{}", plan.listen.port());
                 plan.advertise.get_or_insert(address);
@@ -103,9 +91,9 @@ impl NamedListeners {
             )));
         }
 
-        for (index, GivenListener { plan, .. }) in self.given.iter().enumerate() {
+        for (index, plan) in self.given.iter().enumerate() {
             let name = &plan.name;
-            if self.given[..index].iter().any(|it| it.plan.name == *name) {
+            if self.given[..index].iter().any(|other| other.name == *name) {
                 return Err(Failure::usage(format!(
                     "two listeners are called `{name}`; rename one"
                 )));
@@ -121,7 +109,7 @@ impl NamedListeners {
     }
 }
 
-fn parse_listener(text: &str) -> Result<GivenListener, String> {
+fn parse_listener(text: &str) -> Result<ListenerPlan, String> {
     let mut parts = text
         .split(',')
         .map(|it| it.split_once('=').unwrap_or((it, "")));
@@ -131,17 +119,23 @@ fn parse_listener(text: &str) -> Result<GivenListener, String> {
     })?;
     check_name(name)?;
 
-    let (mut advertise, mut require_login) = (None, None);
+    let mut advertise = None;
     let mut flags = vec![];
     for (key, value) in parts {
         match (key, value) {
             ("advertise", _) => advertise = Some(value.to_owned()),
-            ("require-login", "" | "true" | "false") => require_login = Some(value != "false"),
+            ("require-login", "true") => flags.push(format!("--{key}")),
+            ("require-login", "false") => {
+                return Err(
+                    "logins are required at all ports or at none; leave out `require-login=false`"
+                        .to_owned(),
+                );
+            }
             (_, "") if PORT_FLAGS.contains(&key) => flags.push(format!("--{key}")),
             _ if PORT_FLAGS.contains(&key) => flags.push(format!("--{key}={value}")),
             _ => {
                 return Err(format!(
-                    "`{key}` is no option of a listener; expected `advertise`, `require-login`, `{}`",
+                    "`{key}` is no option of a listener; expected `advertise`, `{}`",
                     PORT_FLAGS.join("`, `")
                 ));
             }
@@ -153,15 +147,11 @@ fn parse_listener(text: &str) -> Result<GivenListener, String> {
         .try_get_matches_from(flags)
         .and_then(|it| PortOptions::from_arg_matches(&it))
         .map_err(|error| first_paragraph(&error))?;
-    let plan = ListenerPlan {
+    Ok(ListenerPlan {
         name: name.to_owned(),
         listen,
         advertise,
         port,
-    };
-    Ok(GivenListener {
-        plan,
-        require_login,
     })
 }
 
@@ -187,9 +177,7 @@ mod tests {
 
     fn securities(default: &str, named: &[&str]) -> Vec<String> {
         let given = named.iter().map(|it| parse_listener(it).unwrap()).collect();
-        let default = parse_listener(default).unwrap();
-        let mut main = default.plan;
-        main.port.require_login = default.require_login == Some(true);
+        let main = parse_listener(default).unwrap();
 
         let all = NamedListeners { given }.beside(main).into_iter();
         all.map(|it| it.describe(it.listen).security.to_string())
@@ -198,17 +186,12 @@ mod tests {
 
     /// A listener that was added without thought must not open the cluster.
     #[test]
-    fn a_listener_inherits_the_demand_for_logins_and_no_permission() {
-        let named = [
-            "remote=10.0.0.1:2",
-            "local=127.0.0.1:3",
-            "open=10.0.0.1:4,plaintext,require-login=false",
-        ];
+    fn a_listener_inherits_no_permission() {
+        let named = ["remote=10.0.0.1:2", "local=127.0.0.1:3,require-login"];
 
-        let found = securities("main=10.0.0.1:1,plaintext,require-login", &named);
+        let found = securities("main=10.0.0.1:1,plaintext,plaintext-passwords", &named);
 
-        let login = "plaintext, require-login";
-        assert_eq!(found, [login, "tls, require-login", login, "plaintext"]);
+        assert_eq!(found[1..], ["tls", "plaintext, require-login"]);
     }
 
     #[test]
@@ -219,6 +202,7 @@ mod tests {
             ("a b=10.0.0.1:1", "letters"),
             ("default=10.0.0.1:1", "another name"),
             ("a=10.0.0.1:1,threads=2", "`threads` is no option"),
+            ("a=10.0.0.1:1,require-login=false", "all ports or at none"),
             ("a=10.0.0.1:1,tls,plaintext", "cannot be used with"),
             ("a=10.0.0.1:1,tls-cert=a.pem", "--tls-key"),
         ] {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use axum::http::Uri;
 use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::listener::PortSecurity;
-use milonga_frontend_server::login::LoginOptions;
+use milonga_frontend_server::login::{LoginOptions, LoginRequirement};
 use milonga_host::SharedTrust;
 use milonga_wire::ListenerSecurity;
 
@@ -20,10 +20,13 @@ use crate::serve::local_path::local_path;
 #[derive(Clone, Debug, clap::Args)]
 #[allow(clippy::struct_excessive_bools)] // They are flags.
 pub(crate) struct PortOptions {
-    /// Refuses anonymous clients, also local ones. With TLS, clients may then log in without a
-    /// certificate. See `milonga user`.
+    /// Makes all ports of the cluster refuse anonymous clients, until `milonga user
+    /// allow-anonymous`. With TLS, clients may then log in without a certificate.
     #[arg(long)]
     pub(super) require_login: bool,
+    /// Like `require_login`, for this port alone.
+    #[arg(skip)]
+    pub(super) is_login_implied: bool,
     /// Requires TLS from local clients, too.
     #[arg(long)]
     tls: bool,
@@ -78,6 +81,7 @@ impl PortOptions {
 pub(super) fn protect(
     address: SocketAddr,
     options: &PortOptions,
+    requirement: &LoginRequirement,
     log: &Log,
     config: &ClusterConfig,
     trust: &SharedTrust,
@@ -97,7 +101,8 @@ pub(super) fn protect(
     Ok(PortSecurity {
         tls: tls.transpose()?,
         logins: LoginOptions {
-            requires_login: options.require_login,
+            requires_login: options.require_login || options.is_login_implied,
+            requirement: requirement.clone(),
             audit: audit.transpose()?,
         },
         allows_plain_secrets: options.plaintext_passwords,

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_client::{ClusterConfig, Log, SpaceClass};
 use milonga_frontend_server::listener::ClientListener;
+use milonga_frontend_server::login::LoginRequirement;
 use milonga_host::{BoxFuture, SharedTrust};
 use milonga_node::{FrontendBudget, ServingCheck};
 use milonga_wire::FrontendDescription;
@@ -124,16 +125,29 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
 }
 
 impl dyn FrontendRole + '_ {
+    /// True if any of its listeners has `--require-login`.
+    pub(crate) fn asks_for_logins(&self) -> bool {
+        self.listeners().iter().any(|plan| plan.port.require_login)
+    }
+
     /// Opens the ports, for [`FrontendRole::open`]. Without the `trust` of a machine, those with
-    /// TLS follow the trust record through `log`.
+    /// TLS follow the trust record through `log`. With `requires_login`, they act as if they had
+    /// that flag.
     pub(crate) async fn listen(
         &self,
         log: &Log,
         config: &ClusterConfig,
         budget: FrontendBudget,
         trust: Option<&SharedTrust>,
+        requires_login: bool,
     ) -> Outcome<ClientListener> {
-        let plans = self.listeners();
+        let mut plans = self.listeners();
+        let requires_login = requires_login || self.asks_for_logins();
+        for plan in &mut plans {
+            plan.port.require_login = requires_login;
+        }
+        let requirement = LoginRequirement::new(requires_login);
+
         let is_encrypted = plans.iter().any(|it| it.port.is_encrypted(it.listen));
         let own = SharedTrust::default();
         if trust.is_none() && is_encrypted {
@@ -142,7 +156,9 @@ impl dyn FrontendRole + '_ {
 
         let trust = trust.unwrap_or(&own);
         let descriptors = budget.descriptors / plans.len();
-        let protection = |plan: &ListenerPlan| protect(plan.listen, &plan.port, log, config, trust);
+        let protection = |plan: &ListenerPlan| {
+            protect(plan.listen, &plan.port, &requirement, log, config, trust)
+        };
 
         let (main, named) = plans.split_first().expect("`default` is the first");
         let (security, bytes) = (protection(main)?, budget.message_bytes);

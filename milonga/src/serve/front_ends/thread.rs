@@ -9,6 +9,8 @@ use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log};
 use milonga_host::{BoxFuture, SharedTrust, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
+use milonga_objects::Objects;
+use milonga_objects::users::Users;
 use milonga_wire::FrontendDescription;
 use tokio::sync::oneshot;
 
@@ -16,6 +18,16 @@ use super::role::{FrontendRole, OpenFrontend};
 use crate::failure::{Failure, FailureKind};
 use crate::output::notice;
 use crate::serve::{runtime_with, threads};
+
+/// Like [`classify`], for a step that reads the log: only a wrong flag is its own fault.
+fn classify_in_log(failure: Failure) -> FrontendFailure {
+    let is_in_log = failure.code != FailureKind::Usage;
+    let mut failure = classify(failure);
+    if is_in_log && failure.fault == FrontendFault::Other {
+        failure.fault = FrontendFault::Blocked;
+    }
+    failure
+}
 
 /// The command that runs a front end beside servers.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -26,22 +38,44 @@ pub(crate) enum FrontendOwner {
     Dev,
 }
 
+/// The reason why all ports of a process require logins from their start on, before any of them has
+/// stored that for the cluster.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum LoginDemand {
+    None,
+    /// One of them has the flag.
+    Flag,
+    /// An earlier start of this machine had the flag, or another machine has it. That counts only
+    /// until the cluster has stored the requirement; afterwards an admin may have ended it.
+    Inherited,
+}
+
 pub(crate) struct FrontendThread {
     role: Arc<dyn FrontendRole>,
     config: ClusterConfig,
     owner: FrontendOwner,
     /// The trust record of its machine, if it has one.
     trust: Option<SharedTrust>,
+    logins: LoginDemand,
 }
 
 impl FrontendThread {
-    /// Prepares all front ends of this process.
+    /// Prepares all front ends of this process. With `inherits_logins`, an earlier start or another
+    /// machine has required logins.
     pub(crate) fn for_all(
         roles: Vec<Arc<dyn FrontendRole>>,
         config: &ClusterConfig,
         owner: FrontendOwner,
         trust: Option<&SharedTrust>,
+        inherits_logins: bool,
     ) -> Vec<Arc<dyn Frontend>> {
+        let logins = if roles.iter().any(|role| role.asks_for_logins()) {
+            LoginDemand::Flag
+        } else if inherits_logins {
+            LoginDemand::Inherited
+        } else {
+            LoginDemand::None
+        };
         let thread = |role| -> Arc<dyn Frontend> {
             let config = config.clone();
             Arc::new(Self {
@@ -49,6 +83,7 @@ impl FrontendThread {
                 config,
                 owner,
                 trust: trust.cloned(),
+                logins,
             })
         };
         roles.into_iter().map(thread).collect()
@@ -83,20 +118,30 @@ impl FrontendThread {
     /// Only its port and its flags can fail permanently. Any other cause lies in the log, and is
     /// the same for all machines, whose servers are needed to remove it.
     async fn start(&self, log: &Log, run: &FrontendRun) -> Result<OpenFrontend, FrontendFailure> {
+        let requires_login = match self.logins {
+            LoginDemand::None => false,
+            LoginDemand::Flag => true,
+            LoginDemand::Inherited => {
+                let users = Users::of(&Objects::new(log));
+                let is_stored = users.read(|users| users.policy().has_port_ever_required_login());
+                !is_stored
+                    .await
+                    .map_err(|error| classify_in_log(error.into()))?
+            }
+        };
         let listener = self
             .role
-            .listen(log, &self.config, run.budget, self.trust.as_ref())
+            .listen(
+                log,
+                &self.config,
+                run.budget,
+                self.trust.as_ref(),
+                requires_login,
+            )
             .await
             .map_err(classify)?;
 
-        self.role.open(log, listener).await.map_err(|failure| {
-            let is_in_log = failure.code != FailureKind::Usage;
-            let mut failure = classify(failure);
-            if is_in_log && failure.fault == FrontendFault::Other {
-                failure.fault = FrontendFault::Blocked;
-            }
-            failure
-        })
+        self.role.open(log, listener).await.map_err(classify_in_log)
     }
 
     async fn serve(&self, log: &Log, run: &FrontendRun) -> Result<(), FrontendFailure> {

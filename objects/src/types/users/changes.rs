@@ -61,6 +61,9 @@ pub enum PolicyChange {
     /// Sets limits of a user, or the default ones; `None` removes a value. Needs
     /// [`FeatureLevel::USER_LIMITS`](milonga_wire::FeatureLevel::USER_LIMITS).
     SetLimits(Option<String>, BTreeMap<Limit, Option<LimitValue>>),
+    /// Makes all front ends act as if they had `--require-login`, until `RequireLogin(false)`.
+    /// Needs no user, but the feature level `STORED_LOGIN_REQUIREMENT`.
+    RequireLoginForPort,
 }
 
 impl PolicyChange {
@@ -84,6 +87,7 @@ impl PolicyChange {
             | Self::UnassignRole(..)
             | Self::ChangeGrants { .. }
             | Self::SetLimits(..)
+            | Self::RequireLoginForPort
             | Self::RequireLogin(_) => SpaceClass::Reserve,
         }
     }
@@ -184,14 +188,19 @@ impl AccessPolicy {
                 require(exists, UsersError::UnknownUser)?;
                 self.limits.set(user, values);
             }
-            PolicyChange::RequireLogin(is_required) => {
-                require(
-                    !is_required || self.roots().next().is_some(),
-                    UsersError::NoRoot,
-                )?;
-                if !std::mem::replace(&mut self.requires_login, is_required) || is_required {
-                    return Ok(());
-                }
+            PolicyChange::RequireLogin(true) => {
+                require(self.roots().next().is_some(), UsersError::NoRoot)?;
+                self.requires_login = true;
+                return Ok(());
+            }
+            PolicyChange::RequireLoginForPort => {
+                self.port_requirement = Some(true);
+                return Ok(());
+            }
+            PolicyChange::RequireLogin(false) if !self.requires_login() => return Ok(()),
+            PolicyChange::RequireLogin(false) => {
+                self.requires_login = false;
+                self.port_requirement = self.port_requirement.map(|_| false);
             }
         }
         self.revision += 1;

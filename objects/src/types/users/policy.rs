@@ -69,6 +69,10 @@ pub struct AccessPolicy {
     /// A snapshot has it beside the other fields, which are those of release 0.3.
     #[serde(skip)]
     pub(super) limits: LimitTable,
+    /// True once a port has required logins, and false once an admin has ended that. A snapshot has
+    /// it beside the other fields, too.
+    #[serde(skip)]
+    pub(super) port_requirement: Option<bool>,
 }
 
 impl AccessPolicy {
@@ -104,7 +108,23 @@ impl AccessPolicy {
 
     /// True if no front end serves anonymous clients, whatever its flags are.
     pub fn requires_login(&self) -> bool {
+        self.requires_login || self.has_port_required_login()
+    }
+
+    /// True after [`RequireLogin`](super::PolicyChange::RequireLogin), which needs a user with the
+    /// role `root`, and keeps one.
+    pub fn has_admin_required_login(&self) -> bool {
         self.requires_login
+    }
+
+    /// True after [`RequireLoginForPort`](super::PolicyChange::RequireLoginForPort).
+    pub fn has_port_required_login(&self) -> bool {
+        self.port_requirement == Some(true)
+    }
+
+    /// Like [`Self::has_port_required_login`], but also true after an admin has ended that.
+    pub fn has_port_ever_required_login(&self) -> bool {
+        self.port_requirement.is_some()
     }
 
     /// The users, by name.

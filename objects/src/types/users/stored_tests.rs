@@ -161,3 +161,26 @@ fn limits_keep_their_bytes_and_survive_a_snapshot() {
         state
     );
 }
+
+/// AUTH-43.
+#[test]
+fn the_requirement_of_a_port_keeps_its_bytes_and_needs_no_user() {
+    let update = UsersUpdate::Change(PolicyChange::RequireLoginForPort);
+    let mut state = UsersState::default();
+
+    let bytes = postcard::to_vec(&update).unwrap();
+    state.apply(Position::FIRST, update).unwrap();
+    let image = encode(|to| state.snapshot(to));
+
+    assert_eq!(bytes, [0, 14]);
+    assert_eq!(format!("{image:x}"), "0c000000020000000000000000000001");
+    let restored = UsersState::restore(&mut ImageReader::new(vec![image])).unwrap();
+    assert!(restored.policy().requires_login());
+
+    let end = UsersUpdate::Change(PolicyChange::RequireLogin(false));
+    state.apply(Position(1), end).unwrap();
+    let image = encode(|to| state.snapshot(to));
+    let restored = UsersState::restore(&mut ImageReader::new(vec![image])).unwrap();
+    assert!(!restored.policy().requires_login());
+    assert!(restored.policy().has_port_ever_required_login());
+}

@@ -248,6 +248,7 @@ async fn denials_are_audited_with_the_key_or_the_topic_that_lacks_a_grant() {
     let options = LoginOptions {
         requires_login: true,
         audit: Some(Arc::new(move |event| sink.lock().push(event))),
+        ..LoginOptions::default()
     };
     let log = it.front.replica.view().log().clone();
     it.front = Frontend::open_for_port(&log, "etcd", info(), options, 1 << 20)
