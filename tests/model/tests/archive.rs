@@ -1,10 +1,5 @@
 //! A record whose local copies are freed stays readable, whatever archivers and admins do.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use exploring::{caught, clean};

@@ -2,11 +2,6 @@
 //!
 //! The GC rules are those of docs/design/protocol.md.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use exploring::{caught, clean, fails};

@@ -2,11 +2,6 @@
 //!
 //! Numbers are those of the rules in docs/design/protocol.md.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use exploring::{caught, clean};

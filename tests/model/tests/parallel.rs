@@ -3,11 +3,6 @@
 //!
 //! Source: Howard and others, *Flexible Paxos* (OPODIS '16).
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use std::time::Duration;

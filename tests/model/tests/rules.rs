@@ -6,11 +6,6 @@
 //!
 //! Source: CORFU (NSDI '12); Tango (SOSP '13); van Renesse and Schneider (OSDI '04).
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use exploring::{caught, clean};

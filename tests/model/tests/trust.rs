@@ -1,10 +1,5 @@
 //! Replacements of the authority lock no member out, and every removed machine.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use exploring::{caught, clean};

@@ -1,10 +1,5 @@
 //! Untrusted writers: all VOUCH rules of docs/design/protocol.md together, and each left out.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "state counts and shortest runs, for --nocapture"
-)]
-
 mod exploring;
 
 use exploring::{caught, clean};
