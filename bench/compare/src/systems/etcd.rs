@@ -103,9 +103,11 @@ struct Etcd {
     value: Bytes,
     /// Number of the next appended record, which gives it its own key.
     appended: std::sync::atomic::AtomicU64,
-    /// Watched keys that were put: how many watchers lack the event, and who waits for them.
-    watched: OnceCell<Arc<Mutex<HashMap<Bytes, (u32, oneshot::Sender<()>)>>>>,
+    watched: OnceCell<WatchedKeys>,
 }
+
+/// Watched keys that were put: how many watchers lack the event, and who waits for them.
+type WatchedKeys = Arc<Mutex<HashMap<Bytes, (u32, oneshot::Sender<()>)>>>;
 
 pub(super) async fn start(arguments: &Arguments, dir: &Path, value: Bytes) -> Result<Running> {
     let mut servers = Servers::default();
@@ -198,8 +200,8 @@ pub(super) async fn start_front_end(
 
 impl Etcd {
     /// Opens all watchers, a hundred on each stream.
-    async fn watch(&self) -> Result<Arc<Mutex<HashMap<Bytes, (u32, oneshot::Sender<()>)>>>> {
-        let waiting: Arc<Mutex<HashMap<Bytes, (u32, oneshot::Sender<()>)>>> = Arc::default();
+    async fn watch(&self) -> Result<WatchedKeys> {
+        let waiting = WatchedKeys::default();
         let (created, mut all_created) = mpsc::unbounded_channel();
         for prefix in 0..PREFIXES {
             let mut grpc = Grpc::new(self.leader.clone());
