@@ -2,7 +2,8 @@
 //!
 //! A unit that was removed, or is about to be, may hold records that no listed unit has any more.
 //! They are copied to a unit that stays. The term that gives the positions up lists that unit for
-//! its unfinished copy (P6), so only positions that no unit held become junk.
+//! its unfinished copy (P6), so only positions that no unit held become junk. If no unit stays, the
+//! records remain on the removed one, which is then set aside (I17).
 //!
 //! - SALVAGE-1 An entry is taken only from a unit of this history, at a position that was not
 //!   issued again, and only if no unit that stays knows that position. A record is left out if its
@@ -18,7 +19,7 @@ use milonga_wire::{
 
 use crate::chain::{UnitContent, closed_end, spans};
 use crate::control::change::error::ChangeError;
-use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, lists};
+use crate::control::change::plan::{LayoutEdit, is_closed_only, lists};
 use crate::control::copy::heal::{admit_spare, successor_of};
 use crate::control::copy::sole_copies::{REAPPENDED_WITHIN, read_front};
 use crate::control::health::describe::is_empty;
@@ -105,7 +106,7 @@ struct Salvage<'a> {
     term_ends: BTreeMap<Term, Position>,
     /// The unit that takes the entries of each closed chain, by the start of its segment and its
     /// number.
-    targets: BTreeMap<(Position, usize), ServerEntry>,
+    targets: BTreeMap<(Position, usize), Option<ServerEntry>>,
 }
 
 impl Salvage<'_> {
@@ -239,7 +240,9 @@ impl Salvage<'_> {
             return Ok(0);
         }
 
-        let target = self.choose_target(stripes).await?;
+        let Some(target) = self.choose_target(stripes).await? else {
+            return Ok(0);
+        };
         // Tombstones need the log's trim points, which the source may have missed.
         let serving = self
             .staying
@@ -275,8 +278,12 @@ impl Salvage<'_> {
     }
 
     /// The unit for the entries of a closed chain: one of its own, of the open chain that goes on
-    /// with it, or any other that serves no chain of its segment.
-    async fn choose_target(&mut self, stripes: Stripes) -> Result<ServerEntry, ChangeError> {
+    /// with it, or any other that serves no chain of its segment. The lack of one is no error,
+    /// since no spare can be added while a chain is down.
+    async fn choose_target(
+        &mut self,
+        stripes: Stripes,
+    ) -> Result<Option<ServerEntry>, ChangeError> {
         let layout = self.layout;
         let (start, number) = (stripes.span.start, usize::from(stripes.index));
         if let Some(target) = self.targets.get(&(start, number)) {
@@ -286,8 +293,9 @@ impl Salvage<'_> {
         let chain = &layout.segment_of(start).chains[number];
         let successor = successor_of(&layout.open_segment().chains, chain, number);
         let is_taken = |unit: &ServerEntry| {
-            let mut targets = self.targets.iter();
-            targets.any(|((at, _), target)| *at == start && target.identity == unit.identity)
+            let of_segment = self.targets.range((start, 0)..=(start, usize::MAX));
+            let mut targets = of_segment.filter_map(|(_, target)| target.as_ref());
+            targets.any(|target| target.identity == unit.identity)
         };
         let candidates = self.staying.iter().filter(|unit| {
             chain.units.contains(&unit.entry.identity)
@@ -298,11 +306,9 @@ impl Salvage<'_> {
             (!is_in(chain), !is_in(successor))
         });
         let Some(mut target) = best.cloned() else {
-            let span = stripes.span;
-            return Err(PlanError::Refused(format!(
-                "a removed unit has records of {span}, and no unit can take them; nothing was given up; try `milonga cluster add spare ADDRESS`"
-            ))
-            .into());
+            tracing::warn!(positions = %stripes.span, "no unit can take the records that a removed one has; `milonga cluster status` will say how to append them again");
+            self.targets.insert((start, number), None);
+            return Ok(None);
         };
 
         if layout.unit(target.identity).is_none() {
@@ -315,8 +321,8 @@ impl Salvage<'_> {
                 unit.stored.end = unit.stored.end.max(stripes.span.end);
             }
         }
-        self.targets.insert((start, number), target.clone());
-        Ok(target)
+        self.targets.insert((start, number), Some(target.clone()));
+        Ok(Some(target))
     }
 
     async fn read(
