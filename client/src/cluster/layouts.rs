@@ -4,10 +4,11 @@
 //! layout's own servers confirm it, or if it comes with acceptances that follow from the known one.
 //! A read begins at the configured servers. Their layout may name others, which are read next,
 //! until a layout's own servers know nothing newer. So a client finds the cluster from any server
-//! that ever was a layout server, and trusts none of them alone. It never changes to another
-//! history (HISTORY-1).
+//! that ever was a layout server, and trusts none of them alone. If too few of the known ones
+//! answer, the configured servers and the machines may name their successors. It never changes to
+//! another history (HISTORY-1).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -179,6 +180,10 @@ impl Layouts {
                     continue;
                 }
                 if let Some(error) = failed {
+                    if let Some(later) = self.find_later(&newest.layout).await {
+                        reached = Some(later);
+                        continue;
+                    }
                     return Err(self.unless_relocated(&newest.layout, error).await);
                 }
 
@@ -194,6 +199,38 @@ impl Layouts {
             }
             Err(LayoutsError::Unstable)
         })
+    }
+
+    /// A layout that continues `layout`, from any configured server or machine that is none of its
+    /// layout servers. Those may have been replaced before they failed.
+    async fn find_later(&self, layout: &Layout) -> Option<DecidedLayout> {
+        let machines = layout.machines.members().map(|one| one.address.clone());
+        let mut passed: BTreeSet<_> = servers_of(layout)
+            .iter()
+            .map(Address::without_path)
+            .collect();
+        let others = self.configured.iter().cloned().chain(machines);
+
+        let mut running: FuturesUnordered<_> = others
+            .filter(|address| passed.insert(address.without_path()))
+            .map(|address| async move {
+                let hint = NewestAnswer::fetch(&self.calls, &address).await.ok()??;
+                if hint.term() <= layout.term {
+                    return None;
+                }
+                // Only layout servers have the history that links the two.
+                let successors = servers_of(&hint.decided.layout);
+                let (answers, _) = self.ask_for_newest(&successors, Some(layout)).await;
+                let newest = answers.into_iter().next()?.decided;
+                (newest.layout.term > layout.term).then_some(newest)
+            })
+            .collect();
+        while let Some(found) = running.next().await {
+            if found.is_some() {
+                return found;
+            }
+        }
+        None
     }
 
     /// [`LayoutsError::Relocated`] if servers of `layout` answer at configured addresses that it

@@ -218,3 +218,27 @@ async fn a_client_of_a_history_that_was_set_aside_does_not_change_over() {
 
     assert!(matches!(error, LayoutsError::OtherHistory), "{error}");
 }
+
+/// Regression: a front end called the first machine for ever, which had died just after two others
+/// had joined.
+#[tokio::test(start_paused = true)]
+async fn a_client_whose_only_layout_server_is_dead_finds_its_successors() {
+    let mut grown = of_term(1);
+    grown.layout.level = milonga_wire::FeatureLevel::NEWEST;
+    grown.layout.previous = Some(forked(0).layout.digest());
+    let layouts = layouts_of([(2, 1, grown.clone()), (3, 1, grown.clone())]);
+    layouts.adopt(forked(0));
+
+    assert_eq!(layouts.read().await.unwrap().decided, grown);
+}
+
+/// HISTORY-1
+#[tokio::test(start_paused = true)]
+async fn servers_of_another_history_are_no_successors() {
+    let layouts = layouts(&[(2, 1, 5), (3, 1, 5)]);
+    layouts.adopt(forked(2));
+
+    layouts.read().await.unwrap_err();
+
+    assert_eq!(*layouts.known().unwrap(), forked(2));
+}
