@@ -10,6 +10,7 @@ use milonga_objects::directory::DirectoryState;
 use milonga_objects::inspect::oldest_state;
 use milonga_objects::retention::StreamSummary;
 use milonga_objects::{Object, PlayError};
+use milonga_store::keys::keyspace::Keyspace;
 use milonga_wire::{Position, Span, StreamId};
 
 use crate::api::error::{Answer, ExploreError};
@@ -121,6 +122,12 @@ impl Inquiry {
     pub(crate) async fn open_present(&self, object: &NamedObject) -> Answer<OpenCopy> {
         self.open_span(object, Span::new(self.end.counter, self.end.counter), false)
             .await
+    }
+
+    /// The oldest revision of a keyspace that its clients can read now.
+    pub(crate) async fn readable_from(&self, keyspace: &NamedObject) -> Answer<i64> {
+        let present = self.open_present(keyspace).await?;
+        Ok(present.read(Keyspace::readable_from))
     }
 
     /// The object with exactly its updates below `end`.

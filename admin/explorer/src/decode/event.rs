@@ -24,6 +24,8 @@ pub(crate) struct EventDecoder<'a> {
     pub(crate) outcomes: ObjectOutcomes,
     /// Partitions that are no change feeds, or whose sources the viewer may read (AUTH-14).
     pub(crate) readable_partitions: BTreeSet<StreamId>,
+    /// The oldest revision that clients can read, for the keyspaces of a viewer with limits.
+    pub(crate) readable_from: BTreeMap<StreamId, u64>,
     pub(crate) filter: Option<SubjectFilter<'a>>,
     /// The changes to leave out of each event, those to show, and the bytes of their values.
     pub(crate) skip: usize,
@@ -45,6 +47,7 @@ impl<'a> EventDecoder<'a> {
             stream_names: BTreeMap::new(),
             outcomes: ObjectOutcomes::new(),
             readable_partitions: BTreeSet::new(),
+            readable_from: BTreeMap::new(),
             filter: None,
             skip: 0,
             limit,
@@ -197,21 +200,17 @@ impl<'a> EventDecoder<'a> {
             };
             for effect in effects.iter().filter(|it| viewer.sees_effect(object, it)) {
                 match object.scope {
-                    _ if viewer.sees_all() || effect.value.is_none() => list.add(&facts, effect),
+                    _ if viewer.sees_all() => list.add(&facts, effect),
                     ObjectScope::Topic { .. }
-                        if !self.readable_partitions.contains(&write.stream) =>
+                        if effect.value.is_some()
+                            && !self.readable_partitions.contains(&write.stream) =>
                     {
                         continue;
                     }
-                    // A reader of a key gets only the values that it has had.
-                    ObjectScope::Keyspace if verdict.0 != Outcome::Applied => {
-                        list.add(
-                            &facts,
-                            &Effect {
-                                value: None,
-                                ..effect.clone()
-                            },
-                        );
+                    ObjectScope::Keyspace => {
+                        let revision = observation.and_then(|seen| seen.number);
+                        let revision = revision.filter(|_| verdict.0 == Outcome::Applied);
+                        list.add(&facts, &self.readable_part(effect, write.stream, revision));
                     }
                     _ => list.add(&facts, effect),
                 }
@@ -234,6 +233,20 @@ impl<'a> EventDecoder<'a> {
             }
             first => first.unwrap_or((Outcome::Unknown, None)),
         }
+    }
+
+    /// A change of a key with only those values that etcd's API still gives to its readers: none
+    /// that was refused, and so has no `revision`, and none that was compacted (EXPLORE-1).
+    fn readable_part(&self, effect: &Effect, keyspace: StreamId, revision: Option<u64>) -> Effect {
+        let revisions = revision.zip(self.readable_from.get(&keyspace).copied());
+        let mut effect = effect.clone();
+        if revisions.is_none_or(|(revision, oldest)| revision < oldest) {
+            effect.value = None;
+        }
+        if revisions.is_none_or(|(revision, oldest)| revision <= oldest) {
+            effect.previous = None;
+        }
+        effect
     }
 
     /// Names the objects of a snapshot, a decision, or a part of something larger.

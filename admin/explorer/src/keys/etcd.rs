@@ -46,10 +46,17 @@ impl OpenKeyspace<'_> {
         &self,
         read: impl FnOnce(KeyspaceReader<'_>) -> T,
     ) -> Answer<T> {
+        // The state of a past moment has values that were compacted since.
+        let mut oldest = 0;
+        if self.inquiry.at.is_some() && !self.viewer.sees_all() {
+            oldest = self.inquiry.readable_from(self.object).await?;
+        }
+
         let copy = self.inquiry.open(self.object).await?;
-        browse::read(&copy, read).ok_or_else(|| {
-            ExploreError::Unavailable("an import of the keys is unfinished".to_owned())
-        })
+        let found = browse::read(&copy, |keys| keys.compacted_to(oldest).map(read));
+        let unfinished =
+            || ExploreError::Unavailable("an import of the keys is unfinished".to_owned());
+        found.ok_or_else(unfinished)?.ok_or(ExploreError::Forbidden)
     }
 
     pub(super) async fn etcd_history(

@@ -250,3 +250,30 @@ async fn readers_of_some_keys_see_no_refused_value_and_no_empty_lease() {
         (0, 1)
     );
 }
+
+/// A compaction is the way to be rid of a secret that was overwritten.
+#[tokio::test(start_paused = true)]
+async fn readers_of_keys_see_no_compacted_value_at_any_moment() {
+    let world = World::new();
+    let etcd = world.etcd().await;
+    for value in ["hidden", "second", "third"] {
+        etcd.put("open", value, 0).await;
+    }
+    etcd.call("kv/compaction", json!({"revision": 3})).await;
+    let user = &world.user("u", &[allow(Read, Key, "open")]).await;
+
+    let mut seen = everything(&world, user).await;
+    for at in 0..=world.last_position().await {
+        let history = ask!(world, user, key, {"at": at, "key": "open"});
+        seen += &json!(history.ok()).to_string();
+    }
+
+    assert!(!seen.contains("hidden"));
+    let timeline = json!(list!(world, user, timeline, {})).to_string();
+    assert_eq!(timeline.matches("\"second\"").count(), 2, "{timeline}");
+    assert!(
+        json!(list!(world, timeline, {}))
+            .to_string()
+            .contains("hidden")
+    );
+}

@@ -15,7 +15,7 @@ use crate::copies::REPLAYS_MAX;
 use crate::decode::event::EventDecoder;
 use crate::decode::outcomes::{ObjectOutcome, ObjectOutcomes, record_outcome};
 use crate::inquiry::Inquiry;
-use crate::names::NamedObject;
+use crate::names::{NamedObject, ObjectScope};
 
 const TOO_SLOW: &str = "its object is still being replayed; try again";
 const TOO_MANY: &str = "this page has too many changes; open the position by itself";
@@ -43,7 +43,7 @@ impl Inquiry {
         time: Duration,
     ) -> Answer<()> {
         if !self.viewer.sees_all() {
-            self.check_sources(decoder, entries).await?;
+            self.find_readable(decoder, entries).await?;
         }
 
         let wanted = list_wanted(decoder, entries);
@@ -82,7 +82,8 @@ impl Inquiry {
         Ok(())
     }
 
-    async fn check_sources(
+    /// Tells the decoder which records and values a viewer with limits can still read.
+    async fn find_readable(
         &self,
         decoder: &mut EventDecoder<'_>,
         entries: &[ScannedEntry],
@@ -93,10 +94,16 @@ impl Inquiry {
             .flat_map(|it| &it.writes);
         let streams: std::collections::BTreeSet<_> = writes.map(|it| it.stream).collect();
         for stream in streams {
-            if let Some(object) = self.names.fed_by(stream)
-                && self.viewer.within(object).is_some()
-                && self.sees_source_of(object).await?
-            {
+            let object = self.names.fed_by(stream);
+            let Some(object) = object.filter(|object| self.viewer.within(object).is_some()) else {
+                continue;
+            };
+            if object.scope == ObjectScope::Keyspace {
+                // A keyspace that cannot be read shows no values.
+                if let Ok(oldest) = self.readable_from(object).await {
+                    decoder.readable_from.insert(stream, oldest.cast_unsigned());
+                }
+            } else if self.sees_source_of(object).await? {
                 decoder.readable_partitions.insert(stream);
             }
         }

@@ -19,7 +19,7 @@ pub fn inspector() -> Inspector {
 
 /// Reads the copy of a keyspace; `None` while an import is unfinished.
 pub fn read<T>(copy: &ObjectCopy, read: impl FnOnce(KeyspaceReader<'_>) -> T) -> Option<T> {
-    copy.read(|it: &Keyspace| it.is_ready().then(|| read(KeyspaceReader(it))))
+    copy.read(|it: &Keyspace| it.is_ready().then(|| read(KeyspaceReader::new(it))))
 }
 
 /// A version of a key. A deletion has only its key and revision.
@@ -78,23 +78,39 @@ impl<'a> LeaseInfo<'a> {
 
 /// A keyspace at one position.
 #[derive(Clone, Copy)]
-pub struct KeyspaceReader<'a>(&'a Keyspace);
+pub struct KeyspaceReader<'a> {
+    keyspace: &'a Keyspace,
+    /// The oldest revision that it shows.
+    oldest: i64,
+}
 
 impl<'a> KeyspaceReader<'a> {
+    fn new(keyspace: &'a Keyspace) -> Self {
+        let oldest = keyspace.readable_from();
+        Self { keyspace, oldest }
+    }
+
+    /// This state without the history that a later compaction to `revision` has taken; `None` if
+    /// that has taken the state itself.
+    pub fn compacted_to(self, revision: i64) -> Option<Self> {
+        let oldest = self.oldest.max(revision);
+        (revision <= self.revision()).then_some(Self { oldest, ..self })
+    }
+
     /// Its revision.
     pub fn revision(self) -> i64 {
-        self.0.revision
+        self.keyspace.revision
     }
 
     /// The revision of its last compaction.
     pub fn compacted(self) -> Option<i64> {
-        self.0.compacted
+        self.keyspace.compacted
     }
 
     /// The newest version of each key from `first` on, also if that is a deletion.
     pub fn keys_from(self, first: &[u8]) -> impl Iterator<Item = VersionInfo<'a>> + use<'a> {
         let keys = self
-            .0
+            .keyspace
             .keys
             .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
         keys.filter_map(|(key, versions)| Some(VersionInfo::of(key, versions.last()?)))
@@ -106,13 +122,13 @@ impl<'a> KeyspaceReader<'a> {
         key: &[u8],
         newest: i64,
     ) -> impl Iterator<Item = VersionInfo<'a>> + use<'a> {
-        self.0
+        self.keyspace
             .keys
             .get_key_value(key)
             .into_iter()
             .flat_map(move |(key, versions)| {
                 let up_to = |revision| versions.partition_point(|it| it.revision <= revision);
-                let first = up_to(self.0.readable_from()).saturating_sub(1);
+                let first = up_to(self.oldest).saturating_sub(1);
                 let readable = &versions[first..up_to(newest).max(first)];
                 readable
                     .iter()
@@ -124,7 +140,7 @@ impl<'a> KeyspaceReader<'a> {
     /// The leases of clients from an id on.
     pub fn leases_from(self, first: i64) -> impl Iterator<Item = LeaseInfo<'a>> {
         let leases = self
-            .0
+            .keyspace
             .leases
             .range(first..)
             .filter(|(_, it)| it.member.is_none());
