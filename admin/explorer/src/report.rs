@@ -139,8 +139,8 @@ impl NamespaceReport {
         })
         .await?;
 
-        let lags = all.offsets.items.iter().filter_map(|it| it.lag);
-        all.group.lag = Some(lags.fold(0, u64::saturating_add));
+        let lags = all.offsets.items.iter().filter_map(|row| row.lag);
+        all.group.lag = lags.reduce(u64::saturating_add);
         Ok(all)
     }
 }

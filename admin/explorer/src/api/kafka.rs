@@ -250,7 +250,7 @@ pub struct GroupRow {
     pub epoch: i32,
     /// The number of its members.
     pub members: usize,
-    /// Its lag in the viewer's topics; `None` if that takes too many partitions.
+    /// Its lag in the viewer's topics; `None` if it has none, or that takes too many partitions.
     pub lag: Option<u64>,
 }
 

@@ -116,7 +116,8 @@ impl OpenNamespace<'_> {
     }
 
     async fn with_lag(&self, (mut row, offsets): GroupSummary) -> Answer<GroupRow> {
-        if let Some(offsets) = offsets {
+        // A group that has failed before its first commit must not look caught up.
+        if let Some(offsets) = offsets.filter(|offsets| !offsets.is_empty()) {
             row.lag = match self.offset_rows(offsets).await {
                 Err(ExploreError::Trimmed { .. } | ExploreError::NotFound(_)) => None,
                 rows => Some(
@@ -140,8 +141,7 @@ impl OpenNamespace<'_> {
             .await?
             .offsets;
         let mut offset = found.offset;
-        let consumed = offset.and_then(|it| u64::try_from(it).ok());
-        let mut lag = consumed.map(|it| kept.end.saturating_sub(it.max(kept.start)));
+        let mut lag = Some(found.lag(&kept));
 
         if let Some(name) = found.share_object(&self.catalog.name) {
             if let Some(object) = self.inquiry.find(&name, &["kafka-share"]) {
@@ -153,8 +153,8 @@ impl OpenNamespace<'_> {
                 // A later reset may have removed the progress of that time.
                 (offset, lag) = (None, None);
             }
-        } else if offset.is_none() {
-            lag = Some(kept.end - kept.start);
+            // A share group that has not begun may do so at the end.
+            lag = lag.filter(|_| offset.is_some());
         }
 
         Ok(OffsetRow {

@@ -223,6 +223,18 @@ async fn old_records_keep_their_offsets_in_the_timeline() {
     );
 }
 
+/// Regression: a consumer that had read one partition and closed looked caught up.
+#[tokio::test(start_paused = true)]
+async fn a_partition_in_which_a_group_has_committed_nothing_counts_as_unread() {
+    let (world, mut kafka) = with_topic(2).await;
+    kafka.produce("t", 0, &["a"]).await;
+    kafka.produce("t", 1, &["b", "c"]).await;
+
+    kafka.commit("g", "t", 1).await;
+
+    assert_eq!(list!(world, groups, {})[0].lag, Some(2));
+}
+
 /// The three kinds are stored in three forms. Regression: a member without a commit had no lag.
 #[tokio::test(start_paused = true)]
 async fn groups_of_all_kinds_have_members_and_lag() {

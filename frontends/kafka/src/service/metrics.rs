@@ -98,12 +98,10 @@ fn lags(services: &Services) -> GroupLags {
             all.filter(|it| bounds.contains_key(&(it.topic.created, it.partition)))
                 .collect()
         });
-        for it in offsets {
-            let (start, end) = bounds[&(it.topic.created, it.partition)];
-            // Some clients commit numbers with a special meaning.
-            let offset = it.offset.map_or(start, |it| u64::try_from(it).unwrap_or(0));
-            let lag = (it.partition, end.saturating_sub(offset));
-            add(group.clone(), it.topic.name, lag);
+        for info in offsets {
+            let (start, end) = bounds[&(info.topic.created, info.partition)];
+            let lag = (info.partition, info.lag(&(start..end)));
+            add(group.clone(), info.topic.name, lag);
         }
     }
 

@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
+use std::ops::Range;
 
 use milonga_objects::inspect::ObjectCopy;
 use milonga_objects::users::{Operation, Resource};
 use milonga_wire::Position;
 
 use crate::feeds::may_read_source;
-use crate::topics::catalog::{
-    Catalog, PartitionName, SavedGeneration, ShareName, folder_of, object_of,
-};
+use crate::topics::catalog::{Catalog, SavedGeneration, ShareName, folder_of, object_of};
 use crate::topics::consumer_group::ConsumerMember;
 use crate::topics::consumer_protocol::ConsumerAssignment;
 use crate::topics::group_state::GroupState;
@@ -98,6 +97,13 @@ pub struct OffsetInfo {
 }
 
 impl OffsetInfo {
+    /// The records among the `kept` offsets of its partition that lie at or above this offset.
+    /// Without an offset, or with a negative one, that is all of them.
+    pub fn lag(&self, kept: &Range<u64>) -> u64 {
+        let offset = self.offset.and_then(|offset| u64::try_from(offset).ok());
+        kept.end.saturating_sub(offset.unwrap_or(0).max(kept.start))
+    }
+
     /// The name of the object with a share group's progress, which exists from its first fetch on.
     pub fn share_object(&self, namespace: &str) -> Option<String> {
         self.share.as_ref().map(|it| it.object(namespace))
@@ -203,33 +209,30 @@ impl<'a> CatalogReader<'a> {
         }
     }
 
-    /// The offsets of a group, from a topic and a partition on. A partition that is assigned to a
-    /// member is listed even before its first commit.
+    /// The offsets of a group in all partitions of its topics, from a topic and a partition on. A
+    /// partition without a commit has none, and is listed so that its records count as unread.
     pub fn offsets(self, group: &'a str, first: (String, i32)) -> impl Iterator<Item = OffsetInfo> {
-        let committed = self
-            .0
-            .groups
-            .get(group)
-            .map(|it| it.offsets.range(first.clone()..));
-        let mut committed = committed
-            .into_iter()
-            .flatten()
-            .map(|(name, it)| (name.clone(), Some(it.offset)))
-            .peekable();
-        let mut uncommitted = self.uncommitted(group).split_off(&first);
-        let merged = std::iter::from_fn(move || {
-            let lower =
-                committed.next_if(|(name, _)| uncommitted.first().is_none_or(|it| name < it));
-            lower.or_else(|| Some((uncommitted.pop_first()?, None)))
-        });
-        let saved = merged.filter_map(move |((topic, partition), offset)| {
-            Some(OffsetInfo {
-                topic: self.topic(&topic)?,
-                partition,
-                offset,
-                share: None,
-            })
-        });
+        let committed = self.0.groups.get(group).map(|saved| &saved.offsets);
+        let (first_topic, first_partition) = first.clone();
+        let topics = self.topics_of(group).split_off(&first_topic).into_iter();
+        let saved = topics
+            .filter_map(move |name| self.topic(&name))
+            .flat_map(move |topic| {
+                let start = if topic.name == first_topic {
+                    first_partition.max(0)
+                } else {
+                    0
+                };
+                (start..topic.partitions).map(move |partition| {
+                    let name = (topic.name.clone(), partition);
+                    OffsetInfo {
+                        topic: topic.clone(),
+                        partition,
+                        offset: committed.and_then(|all| Some(all.get(&name)?.offset)),
+                        share: None,
+                    }
+                })
+            });
 
         let topics = self
             .0
@@ -255,27 +258,23 @@ impl<'a> CatalogReader<'a> {
         saved.chain(shared)
     }
 
-    /// The assigned partitions in which a classic or `consumer` group has no offset.
-    fn uncommitted(self, group: &str) -> BTreeSet<PartitionName> {
+    /// The topics in which a classic or `consumer` group has an offset, or an assigned partition.
+    fn topics_of(self, group: &str) -> BTreeSet<String> {
         let Some(saved) = self.0.groups.get(group) else {
             return BTreeSet::new();
         };
 
-        let mut found = BTreeSet::new();
-        for (topic, numbers) in self
-            .members(group, "", usize::MAX)
-            .into_iter()
-            .flat_map(|it| it.assignment)
-        {
-            // The leader of a classic group may assign anything.
-            let existing = 0..self.0.topics.get(&topic).map_or(0, |it| it.partitions);
-            let names = numbers
-                .into_iter()
-                .filter(|it| existing.contains(it))
-                .map(|it| (topic.clone(), it));
-            found.extend(names.filter(|it| !saved.offsets.contains_key(it)));
+        let members = self.members(group, "", usize::MAX).into_iter();
+        let assigned = members.flat_map(|member| member.assignment);
+        let mut topics: BTreeSet<_> = assigned
+            .filter_map(|(topic, numbers)| (!numbers.is_empty()).then_some(topic))
+            .collect();
+        for (topic, _) in saved.offsets.keys() {
+            if !topics.contains(topic) {
+                topics.insert(topic.clone());
+            }
         }
-        found
+        topics
     }
 
     fn consumer(self, id: &'a str, member: &'a ConsumerMember) -> MemberInfo<'a> {
