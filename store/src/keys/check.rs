@@ -22,7 +22,8 @@ pub fn is_step(key: &[u8]) -> bool {
 }
 
 /// False while the keyspace has stored keys that begin with [`STEP_PREFIX`], from release 0.3 or
-/// from an import. All such keys are ordinary ones until the last is deleted.
+/// from an import. Until the last is deleted, such keys are ordinary ones, unless they send
+/// a record or name an offset.
 pub fn has_steps(keyspace: &Keyspace) -> bool {
     let steps = KeyRange::new(&STEP_PREFIX.into(), &"milonga;".into());
     keyspace.by_creation(&steps).next().is_none()

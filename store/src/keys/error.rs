@@ -178,6 +178,14 @@ pub enum EtcdError {
     /// that with `etcdctl alarm disarm`.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
+    /// The ranges of a transaction would return too many bytes; nothing was changed.
+    #[error(
+        "milonga: the ranges of the transaction would return more than {bytes_max} bytes; read each key once"
+    )]
+    AnswerTooLarge {
+        /// The limit in this keyspace.
+        bytes_max: u64,
+    },
 }
 
 impl From<LimitError> for EtcdError {

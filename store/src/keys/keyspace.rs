@@ -11,6 +11,7 @@
 //!
 //! Source: the documentation of etcd's API, and its servers' answers.
 
+mod answer_size;
 pub mod browse;
 mod change_times;
 mod condition;

@@ -65,8 +65,10 @@ impl TransactionPlan {
         inputs: &PlanInputs<'_>,
     ) -> Result<Self, StoreError> {
         let mut ranges = vec![];
-        check::collect_ranges(&transaction.key_request(), &mut ranges);
+        let on_keys = transaction.key_request();
+        check::collect_ranges(&on_keys, &mut ranges);
         inputs.keyspace.check_overlap(&ranges)?;
+        inputs.keyspace.check_answer_size(&on_keys)?;
         inputs.check_names(transaction)?;
 
         let mut plan = Self::default();

@@ -12,6 +12,7 @@ use super::error::{StoreError, shown};
 use super::request::{BranchCondition, BranchStep, SendStep, StoreTransaction};
 use crate::keys::check::{self, is_step};
 use crate::keys::error::EtcdError;
+use crate::keys::keyspace::Keyspace;
 use crate::keys::limits::RequestLimits;
 use crate::keys::messages::{
     Compare, CompareTarget, KeyValue, Operand, Operation, PutRequest, RangeRequest, RequestOp,
@@ -23,18 +24,33 @@ use crate::topics::catalog::GroupPartition;
 const SEND: &str = "milonga:send/";
 const OFFSET: &str = "milonga:offset/";
 
-/// True if any branch has a step, so that the request needs [`decode`].
+/// True if any branch has a step, or another reserved key, so that the request needs [`decode`].
 pub fn names_step(request: &TxnRequest) -> bool {
+    names_key(request, &is_step)
+}
+
+/// True if any branch sends a record, or uses an offset that no stored key hides. Even a keyspace
+/// with keys below `milonga:` does not take such a request for one on stored keys.
+pub fn names_send_or_offset(request: &TxnRequest, keyspace: &Keyspace) -> bool {
+    names_key(request, &|key| {
+        key.starts_with(SEND.as_bytes())
+            || key.starts_with(OFFSET.as_bytes()) && keyspace.created(key).is_none()
+    })
+}
+
+fn names_key(request: &TxnRequest, is_wanted: &impl Fn(&[u8]) -> bool) -> bool {
+    let mut compares = request.compare.iter();
     let mut operations = request.success.iter().chain(&request.failure);
-    request
-        .compare
-        .iter()
-        .any(|it| it.range_end.is_empty() && is_step(&it.key))
+    compares.any(|compare| compare.range_end.is_empty() && is_wanted(&compare.key))
         || operations.any(|operation| match &operation.request {
-            Some(Operation::Put(put)) => is_step(&put.key),
-            Some(Operation::Range(it)) => names_offset(&it.key, &it.range_end),
-            Some(Operation::DeleteRange(it)) => names_offset(&it.key, &it.range_end),
-            Some(Operation::Txn(nested)) => names_step(nested),
+            Some(Operation::Put(put)) => is_wanted(&put.key),
+            Some(Operation::Range(range)) => {
+                names_offset(&range.key, &range.range_end) && is_wanted(&range.key)
+            }
+            Some(Operation::DeleteRange(delete)) => {
+                names_offset(&delete.key, &delete.range_end) && is_wanted(&delete.key)
+            }
+            Some(Operation::Txn(nested)) => names_key(nested, is_wanted),
             None => false,
         })
 }

@@ -32,6 +32,7 @@ impl GrpcError for EtcdError {
             | Self::DuplicateKey
             | Self::InvalidSortOption
             | Self::RequestTooLarge
+            | Self::AnswerTooLarge { .. }
             | Self::UserNameEmpty
             | Self::RoleNameEmpty
             | Self::AuthFailed

@@ -9,7 +9,7 @@ use milonga_store::keys::keyspace::{
     Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
 };
 use milonga_store::limits::{Demand, StoreLimits};
-use milonga_store::transaction::steps::{names_offset, names_step};
+use milonga_store::transaction::steps::{names_offset, names_send_or_offset, names_step};
 use prost::Message;
 
 use super::access::Access;
@@ -154,8 +154,11 @@ impl Keys {
     /// Runs a transaction that names keys below `milonga:`, and checks its rights (AUTH-27).
     fn run_steps(&self, access: Access, request: TxnRequest) -> BoxFuture<'_, Answer<TxnResponse>> {
         Box::pin(async move {
-            if self.replica.read_local(check::has_steps) == Ok(true)
-                || self.replica.read(check::has_steps).await?
+            let has_steps = |keyspace: &Keyspace| {
+                check::has_steps(keyspace) || names_send_or_offset(&request, keyspace)
+            };
+            if self.replica.read_local(has_steps) == Ok(true)
+                || self.replica.read(has_steps).await?
             {
                 return self
                     .steps
@@ -178,10 +181,10 @@ impl Keys {
 
         let mut ranges = vec![];
         check::collect_ranges(&request, &mut ranges);
-        if !ranges.is_empty() {
-            let view = self.replica.view();
-            view.read_stale(|keyspace| keyspace.check_overlap(&ranges))?;
-        }
+        self.replica.view().read_stale(|keyspace| {
+            keyspace.check_overlap(&ranges)?;
+            keyspace.check_answer_size(&request)
+        })?;
 
         if check::is_serializable(&request) {
             self.read_serializable(|keyspace| keyspace.read(&request))

@@ -233,7 +233,9 @@ fn status_of_transaction(error: &StoreError) -> StatusCode {
         StoreError::UnknownTopic(_) | StoreError::Keys(EtcdError::LeaseNotFound) => {
             StatusCode::NOT_FOUND
         }
-        StoreError::Keys(EtcdError::RequestTooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
+        StoreError::Keys(EtcdError::RequestTooLarge | EtcdError::AnswerTooLarge { .. }) => {
+            StatusCode::PAYLOAD_TOO_LARGE
+        }
         StoreError::Keys(EtcdError::NoSpace) => StatusCode::INSUFFICIENT_STORAGE,
         StoreError::Keys(EtcdError::Importing | EtcdError::Corrupt)
         | StoreError::Unavailable(_)

@@ -155,8 +155,14 @@ async fn stored_keys_below_the_prefix_keep_their_meaning_and_their_protection() 
         it.error("stranger", "kv/range", stored.clone()).await,
         DENIED
     );
-    assert_eq!(it.error("stranger", "kv/put", send.clone()).await, DENIED);
 
+    // The stranger may write the topic, and no key.
+    it.succeed("stranger", "kv/put", send.clone()).await;
+    let sent = json!({"key": base64("milonga:send/t")});
+    assert_eq!(
+        it.succeed("root", "kv/range", sent).await["kvs"],
+        json!(null)
+    );
     it.succeed("root", "kv/deleterange", stored).await;
     it.succeed("stranger", "kv/put", send).await;
 }
