@@ -489,7 +489,13 @@ fn a_snapshot_fills_another_keyspace() {
     let file = cluster.file("snapshot.db");
     save_snapshot(&front.address, &file);
 
-    let options = ["--keyspace", "moved", "--import", &file, "--keep-revisions"];
+    let options = ["--keyspace", "moved"];
+    let import = ["etcd", "--import", &file, "--keep-revisions"];
+    let imported = cluster.run(&[&import[..], &options].concat()).done();
+    assert_eq!(
+        imported.out,
+        "imported 2 versions of keys, up to revision 3\n"
+    );
     let moved = Frontend::start_with(&cluster.file("milonga.toml"), &options);
     let old = json!({"key": "Zm9v", "revision": 2});
     assert_eq!(moved.ask("/v3/kv/range", &old)["kvs"][0]["value"], "b25l");

@@ -54,10 +54,9 @@ fn a_watcher_notices_the_import_of_a_snapshot() {
 
     fleet.wipe(1);
     start(&mut fleet, &["--new-cluster"]);
-    Frontend::start_with(
-        &fleet.path("1/milonga.toml"),
-        &["--import", &file, "--min-revision=2"],
-    );
+    fleet
+        .run(1, &["etcd", "--import", &file, "--min-revision=2"])
+        .done();
     put(&address, 25);
 
     assert!(is_compacted(&address, seen + 1));

@@ -89,11 +89,14 @@ with Cluster(MILONGA, etcd=2) as cluster:
         etcdctl(address, ROOT, f"snapshot save {theirs}")
 
     port = free_port()
-    importing = ["etcd", "--keyspace", "moved", "--import", theirs, "--keep-revisions", "--listen", f"127.0.0.1:{port}"]
-    assert "other users" in cluster.attempt(*importing).stderr
-    with serving(cluster.command(*importing, "--without-users"), port) as address:
+    importing = ["etcd", "--keyspace", "moved", "--import", theirs, "--keep-revisions"]
+    moved = ["etcd", "--keyspace", "moved", "--listen", f"127.0.0.1:{port}"]
+    assert "has another" in cluster.attempt(*importing).stderr
+    assert cluster.attempt(*importing, "--without-users").returncode == 0
+    with serving(cluster.command(*moved), port) as address:
         assert "bob" not in check_rights(address)[0]
-    with Cluster(MILONGA, machines=1) as new, serving(new.command(*importing), port) as address:
+    with Cluster(MILONGA, machines=1) as new, serving(new.command(*moved), port) as address:
+        assert new.attempt(*importing).returncode == 0
         assert check_rights(address) == shown
         etcdctl(address, "bob:of-bob", "user get bob")
         etcdctl(address, ROOT, "auth disable")

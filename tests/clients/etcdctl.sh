@@ -144,9 +144,10 @@ move_from_etcd() ( # folder of an etcd and of its keys here, command that it get
     etcdctl snapshot save "$1.db"
     all_keys >"$1.keys"
     export ETCDCTL_ENDPOINTS=https://localhost:$tls_port
-    "$MILONGA" --cluster "$WORK/cluster/front.toml" etcd --listen "127.0.0.1:$tls_port" --tls \
-        --keyspace "$1" --import "$1.db" --keep-revisions >"$1.log" 2>&1 &
-    wait_for.sh 30 "the import" etcdctl "${tls[@]}" endpoint health
+    front=("$MILONGA" --cluster "$WORK/cluster/front.toml" etcd --keyspace "$1")
+    "${front[@]}" --import "$1.db" --keep-revisions
+    "${front[@]}" --listen "127.0.0.1:$tls_port" --tls >"$1.log" 2>&1 &
+    wait_for.sh 30 "the front end" etcdctl "${tls[@]}" endpoint health
     all_keys "${tls[@]}" | cmp - "$1.keys"
 )
 

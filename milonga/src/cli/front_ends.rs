@@ -26,10 +26,15 @@ type LateCheck = Arc<OnceLock<ServingCheck>>;
 pub(super) struct FrontEndCommand(Box<dyn FrontendRole>);
 
 impl FrontEndCommand {
-    pub(super) fn run(self, context: &CommandContext) -> Outcome {
+    pub(super) fn run(mut self, context: &CommandContext) -> Outcome {
         self.0.check_flags()?;
+        let is_job = self.0.prepare_job();
         let (_, port) = self.0.port();
-        block_on_threads(context, port.threads, serve_until_signal(context, &*self.0))
+        block_on_threads(
+            context,
+            port.threads,
+            serve_until_signal(context, &*self.0, is_job),
+        )
     }
 }
 
@@ -66,7 +71,11 @@ impl FromArgMatches for FrontEndCommand {
     }
 }
 
-async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -> Outcome {
+async fn serve_until_signal(
+    context: &CommandContext,
+    role: &dyn FrontendRole,
+    is_job: bool,
+) -> Outcome {
     // Before the client is made, so that its metrics are collected.
     let metrics = MetricsRegistry::install()?;
     let log = context.cluster.connect()?;
@@ -92,7 +101,9 @@ async fn serve_until_signal(context: &CommandContext, role: &dyn FrontendRole) -
 
     let tasks = log.host().tasks.clone();
     let stop = async move {
-        shutdown.requested(&tasks).await;
+        if !is_job {
+            shutdown.requested(&tasks).await;
+        }
     };
     tokio::select! {
         biased;

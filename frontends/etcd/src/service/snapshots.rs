@@ -2,7 +2,7 @@
 //!
 //! - AUTH-23 Only a client that may alter the cluster gets the hashes of passwords.
 //! - AUTH-24 If a snapshot requires logins, all front ends do before its first key is in the log.
-//! - AUTH-25 An import adds all of its users and roles or none, and only to a cluster without any.
+//! - AUTH-25 An import adds all of its users and roles or none, and changes none that exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,7 +198,9 @@ impl Snapshots {
 }
 
 fn explain(conflict: &UsersConflict) -> String {
-    format!("{conflict}; pass --without-users, and protect the keys with the cluster's own users")
+    format!(
+        "{conflict}; remove it first, or pass --without-users, and protect the keys with the cluster's own users"
+    )
 }
 
 /// The error for a keyspace at the revision `has`, and a snapshot that ends at `wanted`.

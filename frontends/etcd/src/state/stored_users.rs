@@ -31,8 +31,8 @@ pub(crate) struct StoredUsers {
 /// Reason why the users of a snapshot cannot become those of a cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UsersConflict {
-    #[error("the cluster has other users or roles than the snapshot")]
-    OtherUsers,
+    #[error("the cluster has another {0} `{1}` than the snapshot")]
+    SameName(&'static str, String),
     #[error("the snapshot's users cannot be kept ({0})")]
     Invalid(#[from] UsersError),
 }
@@ -169,15 +169,32 @@ impl StoredUsers {
             wanted.apply(Position::FIRST, change.clone())?;
         }
 
-        let is_new = policy.users().is_empty() && policy.roles().is_empty();
-        if !is_new && !changes.is_empty() {
-            let [present, wanted] = [policy, &wanted].map(|it| Self::of(it, false));
-            if present.users != wanted.users || present.roles != wanted.roles {
-                return Err(UsersConflict::OtherUsers);
+        for (name, role) in wanted.roles() {
+            if policy.roles().get(name).is_some_and(|own| own != role) {
+                return Err(UsersConflict::SameName("role", name.clone()));
             }
-            changes.clear();
+        }
+        for (name, user) in wanted.users() {
+            if let Some(own) = policy.users().get(name)
+                && user_record(name, own, own.roles.clone())
+                    != user_record(name, user, user.roles.clone())
+            {
+                return Err(UsersConflict::SameName("user", name.clone()));
+            }
         }
 
+        // An interrupted import may have added them.
+        changes.retain(|change| match change {
+            PolicyChange::AddRole(role)
+            | PolicyChange::ChangeGrants {
+                grantee: Grantee::Role(role),
+                ..
+            } => !policy.roles().contains_key(role),
+            PolicyChange::AddUser(user, _) | PolicyChange::AssignRole(user, _) => {
+                !policy.users().contains_key(user)
+            }
+            _ => true,
+        });
         changes.extend(enabling.filter(|_| !policy.requires_login()));
         Ok(changes)
     }

@@ -80,8 +80,8 @@ struct EtcdOptions {
     /// Size of the largest request, up to 10MiB, for all front ends [default: at first 1536KiB].
     #[arg(long, value_name = "SIZE", value_parser = value_of(StoreSetting::RequestBytesMax))]
     max_request_bytes: Option<(StoreSetting, u64)>,
-    /// First imports an `etcdctl` snapshot into a new keyspace. Its users and roles become those
-    /// of the cluster.
+    /// Imports an `etcdctl` snapshot into a new keyspace, and ends. Its users and roles are added
+    /// to those of the cluster.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
     import: Option<PathBuf>,
     /// Leaves out the snapshot's users and roles. Only the cluster's own settings then protect its
@@ -103,6 +103,9 @@ struct EtcdOptions {
     admin: Option<SocketAddr>,
     #[command(flatten)]
     port: PortOptions,
+    /// True if it ends after its import.
+    #[arg(skip)]
+    is_job: bool,
 }
 
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
@@ -115,6 +118,15 @@ fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
 impl FrontendRole for EtcdOptions {
     fn name(&self) -> &'static str {
         KIND.name
+    }
+
+    fn prepare_job(&mut self) -> bool {
+        self.is_job = self.import.is_some();
+        if self.is_job {
+            // The machine's own front end may have the usual port.
+            self.listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        }
+        self.is_job
     }
 
     fn port(&self) -> (SocketAddr, PortOptions) {
@@ -240,11 +252,16 @@ impl EtcdOptions {
     ) -> Outcome {
         if let Some(snapshot) = snapshot {
             let imported = frontend.import(snapshot).await.map_err(Failure::failed)?;
-            opened.printed["imported"] = imported.revision.into();
-            opened.greeting = format!(
-                "imported {} versions of keys, up to revision {}\n{}",
-                imported.versions, imported.revision, opened.greeting
+            let done = format!(
+                "imported {} versions of keys, up to revision {}",
+                imported.versions, imported.revision
             );
+            if self.is_job {
+                (opened.greeting, opened.printed) = (done, json!({}));
+            } else {
+                opened.notices.push(done);
+            }
+            opened.printed["imported"] = imported.revision.into();
         }
 
         if let Some(revision) = self.min_revision {

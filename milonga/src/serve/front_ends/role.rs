@@ -70,6 +70,12 @@ pub(crate) trait FrontendRole: std::fmt::Debug + Send + Sync {
     /// The name of its command, and of its thread on a machine.
     fn name(&self) -> &'static str;
 
+    /// Prepares it to run as a command of its own. Returns true if the flags ask for a job, such as
+    /// an import, with whose end the command ends. It then serves no client.
+    fn prepare_job(&mut self) -> bool {
+        false
+    }
+
     /// The address that it listens at, and the protection of that port.
     fn port(&self) -> (SocketAddr, PortOptions);
 

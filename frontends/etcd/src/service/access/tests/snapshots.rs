@@ -92,7 +92,7 @@ async fn an_import_that_meets_other_users_or_keys_changes_nothing() {
         .await;
 
     for (front, reason) in [
-        (&with_user.front, "other users"),
+        (&with_user.front, "another user `ann`"),
         (&with_key.front, "keys already"),
     ] {
         let before = front.logins.policy().await.unwrap();
@@ -108,4 +108,20 @@ async fn an_import_that_meets_other_users_or_keys_changes_nothing() {
     let mut keys = EtcdSnapshot::read(&file).unwrap();
     keys.remove_users();
     with_user.front.import(keys).await.unwrap();
+}
+
+/// AUTH-25. An admin adds users for further applications while it prepares the move.
+#[tokio::test(start_paused = true)]
+async fn an_import_adds_its_users_to_those_with_other_names() {
+    let file = save(&source().await, "root").await;
+    let target = GuardedCluster::without_users().await;
+    change(&target.front, PolicyChange::EnsureUser("shop".into())).await;
+
+    let snapshot = EtcdSnapshot::read(&file).unwrap();
+    target.front.import(snapshot).await.unwrap();
+
+    let policy = target.front.logins.policy().await.unwrap();
+    for name in ["ann", "root", "shop"] {
+        assert!(policy.users().contains_key(name), "{name}");
+    }
 }
