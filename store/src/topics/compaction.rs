@@ -105,9 +105,12 @@ impl Compaction {
 
         let count = records.len();
         records.reverse();
-        // Records without a key stay: the topic may have got them before it was compacted.
+        // A topic may have got records without a key before it was compacted. They go, as in
+        // Kafka, except the last record of the partition, by which consumers get to the end.
+        let mut is_last = offset == self.last_batch;
         records.retain(|record| {
-            record.key.is_none_or(|key| {
+            let must_stay = std::mem::take(&mut is_last);
+            record.key.map_or(must_stay, |key| {
                 let is_newest = self.is_newest(offset, key);
                 is_newest && (record.value.is_some() || offset >= self.tombstones_below)
             })
@@ -197,6 +200,20 @@ mod tests {
         batch::testing::check(&rest).unwrap_err();
         assert_eq!(compaction.compact(0, &one, false), CompactedBatch::Empty);
         assert!(compaction.is_complete());
+    }
+
+    #[test]
+    fn records_without_a_key_go_except_the_last_of_the_partition() {
+        let mut compaction = Compaction::new(0, 9);
+        let keyless = TopicRecord {
+            key: None,
+            ..TopicRecord::new("", "value")
+        };
+        let [one, two] = [1, 2].map(|count| of_records(&vec![keyless.clone(); count]));
+
+        assert_eq!(compaction.compact(9, &one, false), CompactedBatch::Same);
+        assert_ne!(compaction.compact(9, &two, false), CompactedBatch::Same);
+        assert_eq!(compaction.compact(5, &two, false), CompactedBatch::Empty);
     }
 
     /// Without it, consumers would never get to the end of the partition.
