@@ -9,6 +9,7 @@ use std::time::Duration;
 use milonga_client::control::transfer::{
     MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer,
 };
+use milonga_client::control::trust::{TrustError, change_trust};
 use milonga_client::{Log, Position, Unavailable};
 use milonga_host::sync::Mutex;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
@@ -201,7 +202,7 @@ impl MirrorProcess {
         Ok(())
     }
 
-    /// Trims the mirror, and moves the cursor in the source.
+    /// Trims the mirror, gives it the revocations of the source, and moves the cursor there.
     async fn upkeep(&self) -> MirrorError {
         let cursors = Cursors::of(&Objects::new(&self.source));
         let name = cursor_of(&self.mirror);
@@ -229,8 +230,30 @@ impl MirrorProcess {
             {
                 return failure;
             }
+            if let Err(error) = self.copy_revocations().await {
+                tracing::warn!(%error, "the mirror may accept certificates that its source refuses");
+            }
             self.mirror.host().clock.sleep(UPKEEP_INTERVAL).await;
         }
+    }
+
+    /// The mirror has the users of its source, so their company's certificates work at both.
+    async fn copy_revocations(&self) -> Result<(), TrustError> {
+        let (source, mirror) = (self.source.layout().await?, self.mirror.layout().await?);
+        let now = (self.mirror.host().clock.wall_ms() / 1_000).cast_signed();
+        let mut missing = source.layout.trust.revoked.clone();
+        missing.retain(|one| one.not_after >= now && !mirror.layout.trust.is_revoked(one.key));
+        if missing.is_empty() {
+            return Ok(());
+        }
+
+        change_trust(&self.mirror, "the source has revocations", &|record, _| {
+            missing
+                .iter()
+                .try_for_each(|one| record.revoke(one.clone()))
+        })
+        .await?;
+        Ok(())
     }
 
     #[allow(clippy::cast_precision_loss)]

@@ -9,9 +9,7 @@ use milonga_client::control::archive::{ArchiveChangeError, change_restore};
 use milonga_client::control::transfer::{self, RestoreError, SavedLog};
 use milonga_client::{AppendError, Log, Position};
 use milonga_objects::cursors::{CursorCondition, CursorUpdate};
-use milonga_objects::retention::{
-    RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
-};
+use milonga_objects::retention::{RetentionError, RetentionPolicy, RetentionUpdate};
 use milonga_objects::{Cursors, Objects, UpdateError};
 use milonga_wire::{BaseArchive, DecidedLayout, Layout, RestoreState, Term};
 
@@ -95,15 +93,6 @@ impl fmt::Display for RestoreNotice {
     }
 }
 
-/// The result of a restore.
-#[derive(Clone, Debug)]
-pub struct RestoredLog {
-    /// The layout of the new cluster; `None` if an earlier run had copied all records.
-    pub layout: Option<Arc<DecidedLayout>>,
-    /// The log has a retention limit, by which caretakers may trim old records within seconds.
-    pub has_retention_limit: bool,
-}
-
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
@@ -156,7 +145,8 @@ impl PendingRestore {
     }
 
     /// Initialises the blank servers of `genesis`, or continues an interrupted restore. Machines
-    /// enter the cluster only after [`admit_machines`].
+    /// enter the cluster only after [`admit_machines`]. Returns the layout of the new cluster, or
+    /// `None` if an earlier run had copied all records.
     ///
     /// # Errors
     /// [`RestoreBackupError`].
@@ -165,7 +155,7 @@ impl PendingRestore {
         log: &Log,
         genesis: &Genesis,
         observer: &Observer<'_, RestoreNotice>,
-    ) -> Result<RestoredLog, RestoreBackupError> {
+    ) -> Result<Option<Arc<DecidedLayout>>, RestoreBackupError> {
         let restored = Box::pin(self.copy(log, genesis, observer)).await;
         // A continuous backup may have grown since the restore was interrupted.
         if matches!(restored, Err(RestoreBackupError::Copy(RestoreError::Taken)))
@@ -183,7 +173,7 @@ impl PendingRestore {
         log: &Log,
         genesis: &Genesis,
         observer: &Observer<'_, RestoreNotice>,
-    ) -> Result<RestoredLog, RestoreBackupError> {
+    ) -> Result<Option<Arc<DecidedLayout>>, RestoreBackupError> {
         let saved = &self.saved;
         let end = self.end();
         // Only the cluster's id tells clients and front ends that their state is of another
@@ -201,7 +191,7 @@ impl PendingRestore {
         }
 
         let hold = Box::pin(self.hold(log, observer));
-        self.base = transfer::begin_restore(log, genesis, saved.identity(), end, hold).await?;
+        self.base = transfer::begin_restore(log, genesis, saved, end, hold).await?;
         if let Some(base) = &self.base {
             if self.options.base_url.is_none() {
                 return Err(RestoreBackupError::BegunWithBase);
@@ -258,7 +248,7 @@ impl PendingRestore {
         log: &Log,
         layout: Option<Arc<DecidedLayout>>,
         observer: &Observer<'_, RestoreNotice>,
-    ) -> Result<RestoredLog, RestoreBackupError> {
+    ) -> Result<Option<Arc<DecidedLayout>>, RestoreBackupError> {
         let policy = RetentionPolicy::of(&Objects::new(log));
         // A stream that begins above `end` seems to have had records below the trim point.
         match policy.remove_lost().await {
@@ -276,11 +266,7 @@ impl PendingRestore {
         if let Ok(Some(_)) = Cursors::of(policy.objects()).get(RESTORE_CURSOR).await {
             observer.notify(RestoreNotice::TrimsBlocked);
         }
-        let has_limit = policy.read(RetentionState::has_limit).await;
-        Ok(RestoredLog {
-            layout,
-            has_retention_limit: has_limit.unwrap_or(false),
-        })
+        Ok(layout)
     }
 }
 
@@ -292,6 +278,16 @@ impl PendingRestore {
 pub async fn admit_machines(log: &Log) -> Result<(), ArchiveChangeError> {
     let edit = |restore: &mut RestoreState, _: &Layout| restore.is_unfinished = false;
     change_restore(log, "the restore has finished", &edit).await?;
+    Ok(())
+}
+
+/// Gives up the protections of the original that a restored cluster still lacks (BACKUP-12).
+///
+/// # Errors
+/// [`ArchiveChangeError`]. It can be repeated.
+pub async fn give_up_unrestored(log: &Log) -> Result<(), ArchiveChangeError> {
+    let edit = |restore: &mut RestoreState, _: &Layout| restore.unrestored.clear();
+    change_restore(log, "the restore is accepted as it is", &edit).await?;
     Ok(())
 }
 

@@ -184,11 +184,11 @@ fn a_machine_starts_from_a_file_and_a_wrong_key_names_it() {
         fleet.address(1),
         fleet.port(1, ETCD),
     );
-    let keys =
-        format!("dir = '1'\nlisten = '{address}'\nnew-cluster = true\n[etcd]\nlisten = '{etcd}'\n");
+    let keys = format!("dir = '1'\nlisten = '{address}'\n[etcd]\nlisten = '{etcd}'\n");
     std::fs::write(&file, format!("{keys}qouta = '1GiB'")).unwrap();
     run(&["start", "--config", &file]).refused(2, &["machine.toml", "[etcd]", "`qouta`"]);
     std::fs::write(&file, format!("{keys}quota = '1GiB'")).unwrap();
+    run(&["node", "init", "--dir", &fleet.path("1")]).done();
 
     let mut command = milonga();
     command.args([

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::etcd::send;
 use crate::support::fleet::Fleet;
 use crate::support::load::{TIMEOUT, Wait};
-use crate::support::run;
+use crate::support::{Ran, run};
 use crate::verify::flip_before;
 
 #[test]
@@ -218,6 +218,41 @@ fn a_backup_begins_a_new_cluster_that_other_machines_join() {
     again.refused(4, &["belongs to a cluster already"]);
     let read = fleet.run(3, &["log", "read", "0.."]).done();
     assert!(read.out.contains("first"), "{read:?}");
+}
+
+/// JOIN-3
+#[test]
+fn a_start_from_a_file_from_variables_or_as_a_service_begins_a_cluster_only_on_request() {
+    let mut fleet = Fleet::new();
+    let (dir, listen, file) = (
+        fleet.path("1"),
+        fleet.address(1),
+        fleet.path("machine.toml"),
+    );
+    std::fs::write(&file, format!("dir = '{dir}'\nlisten = '{listen}'")).unwrap();
+    let program = env!("CARGO_BIN_EXE_milonga");
+    let check_refusals = || {
+        for script in [
+            format!("exec {program} start --config {file}"),
+            format!("MILONGA_DIR={dir} MILONGA_LISTEN={listen} exec {program} start"),
+            format!(
+                "SYSTEMD_EXEC_PID=$$ exec {program} start --dir {dir} --listen {listen} --new-cluster"
+            ),
+        ] {
+            let mut command = std::process::Command::new("timeout");
+            let output = command.args(["60", "sh", "-c", &script]).output();
+            Ran::from(output.unwrap()).refused(4, &["milonga node init --dir"]);
+        }
+    };
+    check_refusals();
+
+    run(&["node", "init", "--dir", &dir]).done();
+    fleet.start(1, &["--config", &file]);
+
+    run(&["node", "init", "--dir", &dir]).refused(4, &["already"]);
+    assert!(!fleet.dir(1).join("new-cluster").exists());
+    fleet.wipe(1);
+    check_refusals();
 }
 
 #[test]

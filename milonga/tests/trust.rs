@@ -88,9 +88,13 @@ async fn the_directory_of_a_removed_machine_gives_no_access() {
     let removed = fleet.run(3, &["node", "remove", "node-3"]).done();
 
     for told in [&plan.out, &removed.err] {
-        assert!(told.contains("issued for billing stop working"), "{told}");
+        assert!(told.contains("issued for billing stay valid"), "{told}");
     }
-    billing.is_refused(&fleet, &[1, 2], RETIRED);
+    billing.has_access(&fleet, &[1, 2]);
+    fleet
+        .run(1, &["certs", "revoke", "--issued-on", "node-3"])
+        .done();
+    billing.is_refused(&fleet, &[1, 2], REVOKED);
     check_locked_out(&fleet, &token);
     request(&mut closed).unwrap_err();
     request(&mut kept).unwrap();
@@ -101,26 +105,30 @@ async fn the_directory_of_a_removed_machine_gives_no_access() {
     fleet.check(2);
 }
 
-/// TRUST-3. Its removal cannot finish before a successor has joined, and that must serve clients
-/// that know only the first authority.
+/// TRUST-3, TRUST-11. Its removal cannot finish before a successor has joined, and that must serve
+/// clients that know only the first authority.
 #[tokio::test]
 async fn a_dead_machine_of_three_loses_its_access_at_once() {
     let mut fleet = three_machines();
     let app = Holder::issue(
-        &certs(&fleet, 1),
+        &certs(&fleet, 3),
         "writer",
         "app",
         &addresses(&fleet, &[1, 2]),
     );
+    let is_listed = || fleet.run(1, &["certs", "list"]).out.contains("writer app");
+    Wait::until("the certificate is listed", is_listed).await;
     let token = fleet.token(1);
     let load = Load::start(&app.cluster_file(), 2);
     fleet.stop(3, Signal::KILL);
 
-    fleet.run(1, &["node", "remove", "node-3"]).done();
+    let removed = fleet.run(1, &["node", "remove", "node-3"]).done();
 
+    assert!(removed.err.contains("for app stay valid"), "{removed:?}");
     fleet.try_start(3, &[]).refused(1, &["node-3 was removed"]);
     check_locked_out(&fleet, &token);
     join(&mut fleet, 4);
+    fleet.run(1, &["certs", "replace"]).done();
     app.has_access(&fleet, &[1, 2, 4]);
     load.goes_on(20).await;
     load.stop().all_acknowledged();
@@ -132,9 +140,10 @@ async fn a_dead_machine_of_three_loses_its_access_at_once() {
 async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
     let mut fleet = three_machines();
     let servers = addresses(&fleet, &[1, 2]);
+    fleet.stop(3, Signal::KILL);
+    // The machine 3 cannot list its certificate.
     let [app, late] = [1, 3].map(|at| Holder::issue(&certs(&fleet, at), "writer", "app", &servers));
     let load = Load::start(&app.cluster_file(), 2);
-    fleet.stop(3, Signal::KILL);
     let leaked = PathBuf::from(fleet.path("leaked"));
     fs::create_dir(&leaked).unwrap();
     for file in ["ca.pem", "ca.key"] {
@@ -189,8 +198,8 @@ async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
 #[tokio::test]
 async fn a_replacement_whose_new_key_is_lost_can_be_ended_at_once() {
     let mut fleet = three_machines();
-    let thief = Holder::issue(&certs(&fleet, 3), "admin", "x", &addresses(&fleet, &[1, 2]));
     fleet.stop(3, Signal::KILL);
+    let thief = Holder::issue(&certs(&fleet, 3), "admin", "x", &addresses(&fleet, &[1, 2]));
     let own = issuing_authority(&certs(&fleet, 3)).unwrap();
     let new = propose_authority(&certs(&fleet, 3), &Clock::real(), 9).unwrap();
     let edit = |record: &mut TrustRecord, _: &Layout| {
@@ -289,10 +298,11 @@ async fn a_revoked_certificate_and_token_are_refused_also_after_a_restart() {
         .try_start(9, &["--join", &token])
         .refused(1, &[REVOKED.text]);
     other.has_access(&fleet, &[1, 2, 3]);
-    let listed = fleet
+    let mut listed = fleet
         .run(3, &["certs", "list", "-o", "json"])
         .done()
         .lines();
+    listed.retain(|row| row["state"] == "revoked");
     assert_eq!(
         (listed.len(), &listed[0]["holder"]),
         (2, &"writer app".into())
@@ -313,6 +323,45 @@ async fn a_revoked_certificate_and_token_are_refused_also_after_a_restart() {
         answer.code == 1 && answer.err.contains(REVOKED.text)
     })
     .await;
+}
+
+/// BACKUP-12
+#[tokio::test]
+async fn a_restored_cluster_has_the_protections_of_its_original_or_names_them() {
+    let mut fleet = Fleet::new();
+    fleet.start(1, &["--new-cluster"]);
+    let app = Holder::issue(&certs(&fleet, 1), "writer", "app", &[]);
+    let (archive, backup) = (fleet.path("archive"), fleet.path("backup"));
+    for command in [
+        &["log", "append", "first"][..],
+        &["certs", "revoke", &app.certificate()],
+        &["cluster", "set", "trust-restarted=never"],
+        &["archive", "enable", &archive],
+        &["cluster", "backup", &backup],
+    ] {
+        fleet.run(1, command).done();
+    }
+    fleet.stop(1, Signal::KILL);
+
+    fleet.start(2, &["--restore", &backup, "--to", "1"]);
+
+    let lines = |command: &[&str]| {
+        let ran = fleet.run(2, &[command, &["-o", "json"]].concat());
+        ran.done().lines()
+    };
+    let revoked = &lines(&["certs", "list"])[0];
+    assert_eq!(
+        [&revoked["state"], &revoked["holder"]],
+        ["revoked", "writer app"]
+    );
+    let settings = lines(&["cluster", "settings"]);
+    let trust = settings.iter().find(|row| row["name"] == "trust-restarted");
+    assert_eq!(trust.unwrap()["value"], "never");
+
+    let issues = || lines(&["cluster", "status"])[0]["issues"].to_string();
+    assert!(issues().contains("keeps no archive"), "{}", issues());
+    fleet.run(2, &["cluster", "accept-restore"]).done();
+    assert!(!issues().contains("unrestored"), "{}", issues());
 }
 
 /// TRUST-5

@@ -7,8 +7,8 @@ use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
 use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
 use milonga_wire::{
-    Address, AuthorityEntry, Caller, HeldCertificate, KeyDigest, MachineEntry, PinnedKey,
-    SecretText, ServerName, TrustRecord,
+    Address, AuthorityEntry, Caller, HeldCertificate, IssuedCertificate, KeyDigest, MachineEntry,
+    PinnedKey, SecretText, ServerName, TrustRecord,
 };
 
 use crate::budget::ProcessLimits;
@@ -141,11 +141,12 @@ pub trait MachineTrust: Send + Sync + 'static {
     /// If the directory cannot be read.
     fn issued(&self) -> Result<Vec<HeldCertificate>, PlatformError>;
 
-    /// The clients that have a valid certificate from this machine, besides its own admin.
+    /// The valid certificates that the machine has issued for clients, besides its own admin. It is
+    /// called at each poll.
     ///
     /// # Errors
     /// If the directory cannot be read.
-    fn certified_clients(&self) -> Result<Vec<ServerName>, PlatformError>;
+    fn client_certificates(&self) -> Result<Arc<[IssuedCertificate]>, PlatformError>;
 
     /// Returns the authority that the machine issues with, and a new one whose key it has stored.
     ///

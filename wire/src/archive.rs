@@ -45,6 +45,10 @@ pub struct RestoreState {
     pub is_unfinished: bool,
     /// The archive of the original, while it has the only copy of records of this log.
     pub base: Option<BaseArchive>,
+    /// The protections of the original that this cluster lacks (BACKUP-12). Empty below
+    /// [`FeatureLevel::PROTECTIONS`](crate::FeatureLevel::PROTECTIONS).
+    #[serde(skip)] // Encoded by `versioned.rs`.
+    pub unrestored: Vec<crate::UnrestoredProtection>,
 }
 
 /// The archive from which a log was restored without its offloaded records. The archivers of the

@@ -49,6 +49,15 @@ impl FeatureLevel {
     pub const STORED_LOGIN_REQUIREMENT: Self = Self(3);
     /// A keyspace stores the losses of the log that an admin has accepted.
     pub const LOSS_ALARM: Self = Self(3);
+    /// The retention state and Kafka's catalogues store the pauses in which no data ages.
+    pub const PAUSES: Self = Self(3);
+    /// Kafka's catalogues store the retention of offsets, and keep those of transactions when all
+    /// unused groups are deleted at once.
+    pub const OFFSET_RETENTION: Self = Self(3);
+    /// Backups have the protections of the layout, and a layout names those that were not restored.
+    pub const PROTECTIONS: Self = Self(3);
+    /// The trust record lists the certificates that the machines have issued.
+    pub const ISSUED_CERTIFICATES: Self = Self(3);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self(3);

@@ -25,6 +25,7 @@ mod machine;
 mod message;
 mod place;
 mod position;
+mod protections;
 mod refusal;
 mod role;
 pub mod space;
@@ -86,6 +87,7 @@ pub use message::{
 };
 pub use place::{Place, Spread};
 pub use position::{Position, Span, Stripes, Term};
+pub use protections::{Protections, UnrestoredProtection};
 pub use refusal::{Refusal, truncate};
 pub use role::Role;
 pub use stream::{
@@ -94,8 +96,8 @@ pub use stream::{
 pub use stream_access::{COMMON_STREAMS, USERS_STREAM};
 pub use testing::Frame;
 pub use trust::{
-    AuthorityEntry, HeldCertificate, KeptCertificate, KeyDigest, PinnedKey, Revocation,
-    TrustChangeError, TrustRecord,
+    AuthorityEntry, HeldCertificate, IssuedCertificate, KeptCertificate, KeyDigest, PinnedKey,
+    Revocation, TrustChangeError, TrustRecord,
 };
 pub use versioned::UnreadableFormat;
 pub use voucher::{VouchedStep, VouchedWrite, Voucher, VoucherKey};

@@ -8,6 +8,7 @@
 //!   change its fingerprint, since an ECDSA signature has two valid forms.
 
 mod changes;
+mod issued;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +17,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::{HeldCertificate, TrustChangeError};
+pub use self::issued::IssuedCertificate;
 use crate::limits::{AUTHORITIES_MAX, MACHINES_MAX, RETIRED_MAX, REVOKED_MAX};
 use crate::{ContentDigest, MachineTable, ServerName};
 
@@ -67,6 +69,11 @@ pub struct TrustRecord {
     pub locked_out: Vec<ServerName>,
     /// The certificates that are refused, whichever authority has issued them.
     pub revoked: Vec<Revocation>,
+    /// The valid certificates that the machines have issued for clients. Only a layout has them,
+    /// from [`FeatureLevel::ISSUED_CERTIFICATES`](crate::FeatureLevel::ISSUED_CERTIFICATES) on: no
+    /// check of a peer needs them.
+    #[serde(skip)] // Encoded by `versioned.rs`.
+    pub issued: Vec<IssuedCertificate>,
 }
 
 /// An authority whose key the machines hold.

@@ -13,9 +13,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     ArchiveSettings, CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest,
-    Ejection, FeatureLevel, Identity, Incarnation, Layout, LayoutOrigin, MachineTable, Position,
-    RestoreState, Segment, ServerDescription, ServerEntry, ServerKind, ServerName, ServerState,
-    SpaceClass, Span, Spread, Term, TokenRequests, TrustRecord,
+    Ejection, FeatureLevel, Identity, Incarnation, IssuedCertificate, Layout, LayoutOrigin,
+    MachineTable, Position, RestoreState, Segment, ServerDescription, ServerEntry, ServerKind,
+    ServerName, ServerState, SpaceClass, Span, Spread, Term, TokenRequests, TrustRecord,
+    UnrestoredProtection,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -88,18 +89,30 @@ impl From<VersionedSettings> for ClusterSettings {
 #[derive(Serialize, Deserialize)]
 enum VersionedLayout {
     V1(#[serde(with = "LayoutV1")] Layout),
-    V2 {
-        #[serde(with = "LayoutV1")]
-        layout: Layout,
-        #[serde(deserialize_with = "decode_later_level")]
-        level: FeatureLevel,
-        previous: Option<ContentDigest>,
-        incomplete_below: Vec<(Identity, Position)>,
-        ejections: Vec<Ejection>,
-        trust: Arc<TrustRecord>,
-        archive: Option<ArchiveSettings>,
-        restore: Box<RestoreState>,
-    },
+    V2(LayoutV2),
+    /// Written only if one of the additions is not empty.
+    V3(LayoutV2, LayoutAdditions),
+}
+
+#[derive(Serialize, Deserialize)]
+struct LayoutV2 {
+    #[serde(with = "LayoutV1")]
+    layout: Layout,
+    #[serde(deserialize_with = "decode_later_level")]
+    level: FeatureLevel,
+    previous: Option<ContentDigest>,
+    incomplete_below: Vec<(Identity, Position)>,
+    ejections: Vec<Ejection>,
+    trust: Arc<TrustRecord>,
+    archive: Option<ArchiveSettings>,
+    restore: Box<RestoreState>,
+}
+
+/// The fields that the encodings of [`TrustRecord`] and [`RestoreState`] leave out.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct LayoutAdditions {
+    issued: Vec<IssuedCertificate>,
+    unrestored: Vec<UnrestoredProtection>,
 }
 
 /// Refuses the first level. Its layouts are encoded as `V1`, so the digest and the copy on disk
@@ -147,45 +160,52 @@ struct LayoutV1 {
 
 impl From<Layout> for VersionedLayout {
     fn from(layout: Layout) -> Self {
-        match layout.level {
-            FeatureLevel::FIRST => Self::V1(layout),
-            level => Self::V2 {
-                level,
-                previous: layout.previous,
-                incomplete_below: layout.incomplete_below.clone(),
-                ejections: layout.ejections.clone(),
-                trust: Arc::clone(&layout.trust),
-                archive: layout.archive.clone(),
-                restore: Box::new(layout.restore.clone()),
-                layout,
-            },
+        if layout.level == FeatureLevel::FIRST {
+            return Self::V1(layout);
+        }
+
+        let additions = LayoutAdditions {
+            issued: layout.trust.issued.clone(),
+            unrestored: layout.restore.unrestored.clone(),
+        };
+        let second = LayoutV2 {
+            level: layout.level,
+            previous: layout.previous,
+            incomplete_below: layout.incomplete_below.clone(),
+            ejections: layout.ejections.clone(),
+            trust: Arc::clone(&layout.trust),
+            archive: layout.archive.clone(),
+            restore: Box::new(layout.restore.clone()),
+            layout,
+        };
+        if additions == LayoutAdditions::default() {
+            Self::V2(second)
+        } else {
+            Self::V3(second, additions)
         }
     }
 }
 
 impl From<VersionedLayout> for Layout {
     fn from(versioned: VersionedLayout) -> Self {
-        match versioned {
-            VersionedLayout::V1(layout) => layout,
-            VersionedLayout::V2 {
-                layout,
-                level,
-                previous,
-                incomplete_below,
-                ejections,
-                trust,
-                archive,
-                restore,
-            } => Self {
-                level,
-                previous,
-                incomplete_below,
-                ejections,
-                trust,
-                archive,
-                restore: *restore,
-                ..layout
-            },
+        let second = match versioned {
+            VersionedLayout::V1(layout) => return layout,
+            VersionedLayout::V2(second) => second,
+            VersionedLayout::V3(mut second, additions) => {
+                Arc::make_mut(&mut second.trust).issued = additions.issued;
+                second.restore.unrestored = additions.unrestored;
+                second
+            }
+        };
+        Self {
+            level: second.level,
+            previous: second.previous,
+            incomplete_below: second.incomplete_below,
+            ejections: second.ejections,
+            trust: second.trust,
+            archive: second.archive,
+            restore: *second.restore,
+            ..second.layout
         }
     }
 }
@@ -251,8 +271,8 @@ mod tests {
                 level: FeatureLevel::NEWEST,
                 ..layout()
             });
-            if let VersionedLayout::V2 { level, .. } = &mut versioned {
-                *level = claimed;
+            if let VersionedLayout::V2(second) = &mut versioned {
+                second.level = claimed;
             }
             let bytes = postcard::to_vec(&versioned).unwrap();
             postcard::from_bytes::<Layout>(&bytes).is_ok()

@@ -10,7 +10,10 @@ use std::path::{Path, PathBuf};
 use milonga_host::certificates::{
     Certificate, CertificateError, CertificateSubject, file_error, first_certificate, read,
 };
-use milonga_wire::{Caller, ContentDigest, HeldCertificate, Role, ServerName, TrustRecord};
+use milonga_wire::{
+    AuthorityEntry, Caller, ContentDigest, HeldCertificate, IssuedCertificate, Role, ServerName,
+    TrustRecord,
+};
 
 use super::{HINT, lock_directory, write_new};
 
@@ -92,24 +95,50 @@ pub fn held_certificates(
     Ok(held)
 }
 
-/// The names in the certificates in `dir` and in its ledger that are valid at `now`, in seconds
-/// since 1970, without those of machines. Sorted, and each once.
+/// The number of entries in the ledger of `dir`, which rises with each new certificate.
+pub fn ledger_length(dir: &Path) -> usize {
+    fs::read_dir(dir.join(FOLDER)).map_or(0, Iterator::count)
+}
+
+/// The clients' certificates in the ledger of `dir` that one of the `authorities` has issued, and
+/// that are valid at `now`, in seconds since 1970. `machine` is the owner of `dir`.
 ///
 /// # Errors
 /// Any fault of the files.
-pub fn certified_clients(dir: &Path, now: i64) -> Result<Vec<ServerName>, CertificateError> {
+pub fn issued_certificates(
+    dir: &Path,
+    machine: &ServerName,
+    authorities: &[AuthorityEntry],
+    now: i64,
+) -> Result<Vec<IssuedCertificate>, CertificateError> {
     let _lock = lock_directory(dir);
-    let mut clients = vec![];
-    for (_, pem) in [read_folder(dir)?, read_folder(&dir.join(FOLDER))?].concat() {
+    let issuers = authorities.iter();
+    let issuers = issuers.map(|entry| Certificate::from_der(&entry.certificate));
+    let issuers = issuers.collect::<Result<Vec<_>, _>>()?;
+
+    let mut issued = vec![];
+    for (_, pem) in read_folder(&dir.join(FOLDER))? {
         let certificate = Certificate::from_pem(&pem)?;
-        if certificate.not_after >= now {
-            clients.extend(client_in(&certificate).map(|it| it.name.clone()));
+        if let Some(client) = client_in(&certificate)
+            && let Some(issuer) = issuers
+                .iter()
+                .find(|one| one.name_der == certificate.issuer_der)
+            && certificate.not_after >= now
+        {
+            issued.push(IssuedCertificate {
+                held: HeldCertificate {
+                    authority: issuer.key(),
+                    fingerprint: ContentDigest::of_record(&first_certificate(&pem)?),
+                    not_after: certificate.not_after,
+                },
+                key: certificate.key(),
+                role: client.role,
+                name: client.name.clone(),
+                by: machine.clone(),
+            });
         }
     }
-
-    clients.sort();
-    clients.dedup();
-    Ok(clients)
+    Ok(issued)
 }
 
 fn client_in(certificate: &Certificate) -> Option<&Caller> {

@@ -47,7 +47,7 @@ pub use keyring::{
     adopt_authority, certificate_text, certify_machine, has_issued, is_fully_certified,
     issuing_authority, load_keys, next_key, propose_authority, store_keys, take_next_key,
 };
-pub use ledger::{certified_clients, held_certificates, open_ledger};
+pub use ledger::{held_certificates, issued_certificates, ledger_length, open_ledger};
 pub use rotation::{RotationPhase, RotationResult, rotate};
 
 /// Certificates are backdated by this much, for members whose clocks run slow.

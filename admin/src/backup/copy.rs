@@ -6,7 +6,7 @@ use milonga_client::control::caretaking;
 use milonga_client::control::transfer::{SavedEntries, SourceBatch, SourceReader, SourceTrims};
 use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, TrimTable, agreed_time};
 use milonga_host::clock::millis;
-use milonga_wire::{EntryHead, Identity};
+use milonga_wire::{EntryHead, Identity, Protections};
 
 use super::checks::{check_mirror, check_same_log, check_same_streams};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
@@ -139,6 +139,8 @@ impl<'a> RoundCopy<'a> {
             }
             let time_ms = agreed_time(log).await;
             let trims = self.fetch_trims(compares_streams).await?;
+            // The end has been confirmed in this term, so no revocation before it is missed.
+            self.draft.index.protections = Protections::of(&log.layout().await?.layout);
 
             if trimmed > self.draft.index.copied().end {
                 self.pass_trim(trimmed).await?;

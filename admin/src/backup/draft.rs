@@ -259,7 +259,10 @@ impl BackupDraft {
         self.existing.extend(self.uncommitted.drain(..));
 
         let [name, copy] = both_copies(&manifest_name(next.number));
-        let bytes = self.encoder().encode(&name, &next.manifest);
+        let bytes = match self.index.protections {
+            Some(_) => self.encoder().encode_protected(&name, &next.manifest),
+            None => self.encoder().encode(&name, &next.manifest),
+        };
         self.create(&name, &bytes).await?;
 
         let manifests = self.store.list(MANIFESTS).await?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_client::{Backpointers, Position, Span, StreamId, StreamTrim, TrimTable};
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{ClusterId, Identity, Stamp};
+use milonga_wire::{ClusterId, Identity, Protections, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
@@ -105,6 +105,8 @@ pub(super) struct BackupIndex {
     pub(super) names: BTreeSet<String>,
     /// Trim points of the whole log that passed an archive, and explain its tombstones below them.
     pub(super) skipped_to: BTreeSet<Position>,
+    /// Those of the last round, also for a restore to an earlier moment.
+    pub(super) protections: Option<Protections>,
 }
 
 impl BackupIndex {
@@ -135,6 +137,7 @@ impl BackupIndex {
             forgotten: BTreeMap::new(),
             names: BTreeSet::new(),
             skipped_to: BTreeSet::new(),
+            protections: None,
         }
     }
 

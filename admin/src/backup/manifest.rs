@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use milonga_client::{Backpointers, Position, StreamId, StreamTrim};
+use milonga_wire::Protections;
 use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
@@ -45,6 +46,8 @@ enum IndexRow {
     SkippedTo(Position),
     /// Only in archives, too.
     Offloads(RoundOffloads),
+    /// Only with a manifest of format 3.
+    Protections(Protections),
 }
 
 /// Encoded rows. As a change, it adds those that are absent, and removes those that are present.
@@ -63,6 +66,7 @@ impl RowSet {
             forgotten,
             names,
             skipped_to,
+            protections,
         } = index;
         let rows = chunks
             .iter()
@@ -85,6 +89,7 @@ impl RowSet {
                     .iter()
                     .map(|(id, end)| IndexRow::ForgottenStream(*id, *end)),
             )
+            .chain(protections.clone().map(IndexRow::Protections))
             .chain(names.iter().cloned().map(IndexRow::Name))
             .chain(skipped_to.iter().copied().map(IndexRow::SkippedTo))
             .chain(
@@ -126,6 +131,7 @@ impl RowSet {
                 IndexRow::Round(round) => index.trims.rounds.push(round),
                 IndexRow::OpenRound(round) => index.trims.open = round,
                 IndexRow::Offloads(round) => index.offloads.0.push(round),
+                IndexRow::Protections(protections) => index.protections = Some(protections),
                 IndexRow::Gap(gap) => index.trims.gaps.push(gap),
             }
         }

@@ -41,6 +41,10 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// The number under which the head is encrypted. A block has its start as its number.
 const HEAD_NUMBER: u64 = u64::MAX;
 
+/// The format of a manifest whose index has protections. It is encoded like format 2; the number
+/// tells a program that lacks that row to refuse the backup, and not to take it for damaged.
+const PROTECTED_FORMAT: u32 = 3;
+
 type Digest = [u8; 32];
 
 /// The formats of objects.
@@ -129,6 +133,11 @@ impl ObjectEncoder<'_> {
         }
     }
 
+    /// Encodes a manifest whose index has protections.
+    pub(super) fn encode_protected(self, name: &str, head: &impl Serialize) -> Bytes {
+        self.packer(name).finish_as(PROTECTED_FORMAT, head).0
+    }
+
     /// Begins an object of format 2.
     pub(super) fn packer(self, name: &str) -> ObjectPacker<'_> {
         let (encryption, cipher) = self.keys.map(|it| it.new_cipher(name, self.salt)).unzip();
@@ -143,12 +152,12 @@ impl ObjectEncoder<'_> {
 }
 
 pub(super) fn encode_plain(name: &str, head: &impl Serialize, payloads: &[u8]) -> Bytes {
-    let object = begin(ObjectFormat::Plain, &(name, head));
+    let object = begin(ObjectFormat::Plain as u32, &(name, head));
     end(object, payloads)
 }
 
-fn begin(format: ObjectFormat, content: &impl Serialize) -> Vec<u8> {
-    let object = [&MAGIC[..], &(format as u32).to_le_bytes()].concat();
+fn begin(format: u32, content: &impl Serialize) -> Vec<u8> {
+    let object = [&MAGIC[..], &format.to_le_bytes()].concat();
     postcard::serialize_with_flavor(content, object).expect("all lengths are known")
 }
 
@@ -189,11 +198,15 @@ impl ObjectPacker<'_> {
     }
 
     /// Returns the object, and the size of its front.
-    pub(super) fn finish(mut self, head: &impl Serialize) -> (Bytes, u32) {
+    pub(super) fn finish(self, head: &impl Serialize) -> (Bytes, u32) {
+        self.finish_as(ObjectFormat::Packed as u32, head)
+    }
+
+    fn finish_as(mut self, format: u32, head: &impl Serialize) -> (Bytes, u32) {
         let head = postcard::to_vec(head).expect("all lengths are known");
         let head = Bytes::from(self.pack(HEAD_NUMBER, &head));
 
-        let mut front = begin(ObjectFormat::Packed, &(self.name, self.encryption, head));
+        let mut front = begin(format, &(self.name, self.encryption, head));
         front.extend(digest(&front));
         let front_bytes = front.len() as u32;
         (end(front, &self.blocks), front_bytes)
@@ -273,7 +286,8 @@ fn check_front<'a>(name: &str, start: &'a [u8]) -> Option<(Option<Encryption>, &
         postcard::take_from_bytes::<(&str, _, &[u8])>(content).ok()?;
 
     let checked = &start[..start.len() - rest.len()];
-    let is_intact = u32::from_le_bytes(*format) == ObjectFormat::Packed as u32
+    let is_intact = [ObjectFormat::Packed as u32, PROTECTED_FORMAT]
+        .contains(&u32::from_le_bytes(*format))
         && own == name
         && rest.first_chunk() == Some(&digest(checked));
     let bytes = checked.len() + size_of::<Digest>();
@@ -308,7 +322,7 @@ pub(super) fn check_frame(object: &[u8]) -> Result<Option<ObjectFormat>, StoreEr
     Ok(match unframe(object) {
         None => None,
         Some((1, _)) => Some(ObjectFormat::Plain),
-        Some((2, _)) => Some(ObjectFormat::Packed),
+        Some((2 | PROTECTED_FORMAT, _)) => Some(ObjectFormat::Packed),
         Some((format, _)) => return Err(StoreError::OtherFormat(format)),
     })
 }

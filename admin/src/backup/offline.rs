@@ -16,7 +16,7 @@ use milonga_client::{Backpointers, Position, Span, StreamId, Term, TrimTable};
 use milonga_host::{Clock, Random};
 use milonga_logunit::storage::SlotContent;
 use milonga_logunit::store::view::StoreView;
-use milonga_wire::{Chain, ClusterMode, EntryHead, Identity, Payload};
+use milonga_wire::{Chain, ClusterMode, EntryHead, Identity, Payload, Protections};
 
 use super::chunk::CHUNK_BYTES;
 use super::draft::BackupDraft;
@@ -174,6 +174,7 @@ impl StoppedCluster {
         }
 
         let index = &mut draft.index;
+        index.protections = self.layout.as_ref().and_then(Protections::of);
         index.names.extend(self.stream_names.iter().cloned());
         index.trims.note(trims.with_tails(), first_tombstone);
         index.finish(Clock::real().wall_ms());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
 use milonga_client::control::transfer::{RestoreError, SavedEntries, SavedLog};
 use milonga_client::{Backpointers, Log, Position, Span, StreamId, TrimTable};
-use milonga_wire::{BaseArchive, ClusterId, Identity};
+use milonga_wire::{BaseArchive, ClusterId, Identity, Protections};
 
 use super::chunk::ChunkRef;
 use super::holds::{StoredHold, create_hold, hold_name};
@@ -443,6 +443,10 @@ impl SavedLog for StoredBackup {
             trims.extend(self.index.offloads.points_at(end).with_tails());
         }
         trims
+    }
+
+    fn protections(&self) -> Option<&Protections> {
+        self.index.protections.as_ref()
     }
 
     fn stream_names(&self) -> Vec<String> {

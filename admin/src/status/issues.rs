@@ -12,7 +12,7 @@ use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines};
 use milonga_wire::limits::KEPT_MAX;
 use milonga_wire::{
     Chain, ClusterMode, Ejection, Layout, ServerEntry, ServerKind, ServerName, ServerState, Span,
-    Spread, Stripes, Symptom, Term, TrustRecord,
+    Spread, Stripes, Symptom, Term, TrustRecord, UnrestoredProtection,
 };
 use serde::Serialize;
 
@@ -246,6 +246,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
     found.extend(shared_hosts(layout));
+    found.extend(find_unrestored(layout));
     found.extend(handed_over(layout));
     found.extend(inconsistent_mirror(layout));
     found
@@ -279,6 +280,32 @@ fn inconsistent_mirror(layout: &Layout) -> Option<ClusterIssue> {
         format!("is a mirror that cannot be read or promoted until it reaches position {below}");
     let fix = "wait for `milonga cluster mirror`, or start it again";
     Some(issue("inconsistent", "the cluster", text, fix))
+}
+
+/// An issue for each protection of the original that is neither set again nor given up.
+fn find_unrestored(layout: &Layout) -> impl Iterator<Item = ClusterIssue> {
+    layout.restore.unrestored.iter().map(|protection| {
+        let (lack, command) = match protection {
+            UnrestoredProtection::Archive(url) => (
+                format!("keeps no archive, while its original kept one at {url}"),
+                "archive enable NEW-URL".to_owned(),
+            ),
+            UnrestoredProtection::Spread(spread) => (
+                format!("does not spread its chains like its original, over `{spread}`"),
+                format!("cluster set spread={spread}"),
+            ),
+            UnrestoredProtection::Replicas(count) => (
+                format!("makes fewer copies than the {count} of its original"),
+                format!("cluster set replicas={count}"),
+            ),
+        };
+        issue(
+            "unrestored",
+            "the restored cluster",
+            lack,
+            format!("run `milonga {command}`, or do without: `milonga cluster accept-restore`"),
+        )
+    })
 }
 
 fn handed_over(layout: &Layout) -> Option<ClusterIssue> {

@@ -44,7 +44,7 @@ impl<'a> Control<'a> {
     /// # Errors
     /// [`InitError`].
     pub fn init(self, genesis: &'a Genesis) -> BoxFuture<'a, Result<DecidedLayout, InitError>> {
-        init(self.log, genesis)
+        init(self.log, genesis, None)
     }
 
     /// Previews the effect of `request`. Nothing is sealed, and nothing changes.

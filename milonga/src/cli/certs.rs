@@ -66,12 +66,12 @@ pub(super) enum CertsCommand {
     },
     /// Revokes a certificate at all servers and front ends, and closes its connections.
     #[command(after_help = "Example:
-  milonga certs revoke certs/app.pem")]
-    Revoke {
-        /// Certificate file. A machine keeps those that it has issued in `certs/issued`.
-        file: PathBuf,
-    },
-    /// Lists the revoked certificates and tokens, and the authorities after a replacement.
+  milonga certs revoke certs/app.pem
+  milonga certs revoke --key 3f9a1c20d4e87b65      # from `milonga certs list`
+  milonga certs revoke --issued-on node-2          # after its disk was stolen")]
+    Revoke(trust::RevokedCertificates),
+    /// Lists the certificates that the machines have issued, the revoked certificates and tokens,
+    /// and the authorities after a replacement.
     #[command(after_help = "Example:
   milonga certs list")]
     List,
@@ -187,7 +187,7 @@ impl CertsCommand {
                     )
                 })
             }
-            Self::Revoke { file } => block_on(context, trust::revoke_file(context, &file)),
+            Self::Revoke(chosen) => block_on(context, chosen.revoke(context)),
             Self::List => block_on(context, trust::list(context)),
             Self::Replace { now } => block_on(context, trust::replace(context, now)),
             Self::DropFormer => block_on(context, trust::drop_former(context)),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use milonga_admin::history;
+use milonga_admin::restore::give_up_unrestored;
 use milonga_client::control::InitError;
 use milonga_client::control::caretaking::{self, relocate};
 use milonga_objects::is_bound_to_position;
@@ -49,10 +50,16 @@ The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`
     #[command(after_help = "Example:
   milonga cluster layouts")]
     Layouts,
-    /// Shows the settings that all front ends share. `milonga cluster set` changes them.
+    /// Shows all settings of the cluster. `milonga cluster set` changes most of them.
     #[command(after_help = "Example:
   milonga cluster settings -o json")]
     Settings(SettingScope),
+    /// Lets a restored cluster do without the protections of its original that it still lacks.
+    ///
+    /// `milonga cluster status` lists them as `unrestored`: an archive, a spread, or more copies.
+    #[command(after_help = "Example:
+  milonga cluster accept-restore")]
+    AcceptRestore,
     #[command(flatten)]
     Change(ChangeCommand),
     /// Raises the feature level after all programs were upgraded, or names those that are too old.
@@ -156,6 +163,11 @@ impl ClusterCommand {
             Self::Init(init) => init.run(context).await,
             Self::Backup(backup) => backup.run(context).await,
             Self::Restore(restore) => restore.run(context).await,
+            Self::AcceptRestore => {
+                give_up_unrestored(&super::change::connect_for_change(context)?).await?;
+                let text = || "the cluster does without what was not restored".to_owned();
+                context.output.one(&printed! { done: true }, text)
+            }
             Self::Mirror(mirror) => mirror.run(context).await,
             Self::Promote(promote) => promote.run(context).await,
             Self::Status { wait } => status::run(context, wait).await,

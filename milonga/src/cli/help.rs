@@ -53,7 +53,7 @@ const CLUSTER: &CommandGroups = &[
     ),
     (
         "Backups and mirrors",
-        &["backup", "restore", "mirror", "promote"],
+        &["backup", "restore", "accept-restore", "mirror", "promote"],
     ),
 ];
 

@@ -1,5 +1,6 @@
 //! `milonga node`: the machines of a cluster that consists of `milonga start`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
@@ -19,8 +20,10 @@ use milonga_wire::{
 use super::context::CommandContext;
 use super::genesis::print_layout;
 use super::trust;
+use super::trust::MachineClients;
 use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::{Failure, Outcome};
+use crate::machine::request_founding;
 use crate::output::{counted, notice, or_dash, printed, progress, show_on};
 use crate::serve::front_ends::restore::{BackupToRestore, check_base_archive, restore_on_machine};
 
@@ -62,20 +65,25 @@ pub(super) enum NodeCommand {
     },
     /// Drains a machine, or rebuilds the share of a dead one, and removes it permanently.
     ///
-    /// The other machines then replace the authority, so that its directory gives no access. The
-    /// certificates that were issued on it stop working, and so do all join tokens.
+    /// The other machines then replace the authority, so that its directory gives no access. All join
+    /// tokens end. The certificates that it has issued for clients stay valid.
     #[command(after_help = "Example:
   milonga node remove node-4 --plan
   milonga node remove node-4")]
     Remove(MachineChange),
-    /// Begins a cluster of machines that have certificates from outside.
+    /// Begins a cluster of machines that run as services, or have certificates from outside.
     ///
-    /// All machines in the cluster file must run, with empty directories. If one of them has a
-    /// cluster, nothing changes.
+    /// With `--dir`, the next start on that directory begins the cluster. Without, all machines in
+    /// the cluster file must run, with certificates from outside and with empty directories. If one
+    /// of them has a cluster, nothing changes.
     #[command(after_help = "Example:
+  milonga node init --dir /var/lib/milonga    # then start the service
   milonga node init --deadline 5m
   milonga node init --restore s3://backups/milonga")]
     Init {
+        /// The empty directory of the first machine, which makes an authority of its own.
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["writes", "restore"])]
+        dir: Option<PathBuf>,
         /// Order in which clients write to the units of a chain.
         #[arg(long, value_name = "MODE", value_parser = write_mode(), default_value_t = DEFAULT_WRITES)]
         writes: WriteMode,
@@ -106,6 +114,12 @@ fn parse_validity(text: &str) -> Result<u32, &'static str> {
 
 impl NodeCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
+        if let Self::Init { dir: Some(dir), .. } = &self {
+            request_founding(dir)?;
+            let text = || format!("the next start on {} begins a new cluster", dir.display());
+            return context.output.one(&printed! { dir }, text);
+        }
+
         let log = context.cluster.connect_passive(None)?;
         match self {
             Self::Token {
@@ -130,7 +144,9 @@ impl NodeCommand {
                     format!("{name} takes its share again")
                 })
             }
-            Self::Init { writes, backup } => Box::pin(init(context, &log, writes, &backup)).await,
+            Self::Init { writes, backup, .. } => {
+                Box::pin(init(context, &log, writes, &backup)).await
+            }
         }
     }
 }
@@ -208,18 +224,16 @@ impl MachineChange {
         let name = &machine.name;
         let preview = membership::plan_machine_state(log, name, state).await?;
         let clients = if is_removal {
-            trust::find_dependent_clients(log, layout, machine).await
+            MachineClients::of(log, machine).await?
         } else {
-            Some(vec![])
+            MachineClients::NONE
         };
         if self.plan {
-            return print_plan(context, log, layout, name, &preview, clients.as_deref()).await;
+            return print_plan(context, log, layout, name, &preview, &clients).await;
         }
 
         membership::set_machine_state(log, name, state).await?;
-        if let Some(text) = trust::describe_dependent_clients(name, clients.as_deref()) {
-            notice(format_args!("warning: {text}"));
-        }
+        clients.describe(name).into_iter().for_each(notice);
         if self.no_wait || preview.needs_machine {
             if is_removal {
                 if self.no_wait || membership::describe_machine(log, machine).await.is_ok() {
@@ -317,7 +331,7 @@ async fn print_plan(
     layout: &Layout,
     name: &ServerName,
     preview: &MembershipPreview,
-    clients: Option<&[ServerName]>,
+    clients: &MachineClients,
 ) -> Outcome {
     let rows = machine_rows(log, layout).await;
     let bytes = rows
@@ -335,7 +349,8 @@ async fn print_plan(
         layout_servers: &preview.layout_servers,
         sequencer: &preview.sequencer,
         needs_machine: preview.needs_machine,
-        ending_certificates: clients,
+        ending_certificates: &clients.ending,
+        staying_certificates: &clients.staying,
     };
 
     context.output.one(&printed, || {
@@ -364,7 +379,7 @@ async fn print_plan(
                 "{name} can leave only once enough other machines run"
             ));
         }
-        lines.extend(trust::describe_dependent_clients(name, clients));
+        lines.extend(clients.describe(name));
         lines.push("nothing was changed".to_owned());
         lines.join("\n")
     })

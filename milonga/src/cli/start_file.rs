@@ -27,7 +27,7 @@ use crate::serve::front_ends::role::FrontendKind;
 use crate::serve::front_ends::table::FRONT_ENDS;
 
 /// Flags that a file cannot have.
-const NO_KEYS: [&str; 4] = ["config", "temporary", "help", "version"];
+const NO_KEYS: [&str; 5] = ["config", "temporary", "new-cluster", "help", "version"];
 
 /// Adds the keys of the file to `arguments`, if those are `milonga start` with `--config`. Keys
 /// that a flag or a variable sets are left out.

@@ -3,6 +3,7 @@
 //! Each changes the trust record in one term, and then waits until the machines apply it. The
 //! machines carry a replacement out by themselves, so it goes on if the command is interrupted.
 
+mod issued;
 mod survey;
 
 use std::path::Path;
@@ -10,12 +11,13 @@ use std::time::Duration;
 
 use milonga_admin::status::describe_overflow;
 use milonga_client::Log;
-use milonga_client::control::trust::{change_trust, fetch_certified_clients};
+use milonga_client::control::trust::change_trust;
 use milonga_host::certificates::{
     Certificate, CertificateSubject, first_certificate, key_of, moment_text, revocation_of,
 };
-use milonga_wire::{FeatureLevel, Layout, MachineEntry, Role, ServerName, TrustRecord};
+use milonga_wire::{FeatureLevel, Layout, Revocation, Role, ServerName, TrustRecord};
 
+pub(super) use self::issued::{MachineClients, RevokedCertificates};
 use self::survey::{POLL_PAUSE, await_record, await_replacement, collect_confirmed_pins};
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
@@ -24,8 +26,6 @@ use crate::output::{counted, notice, printed};
 /// The least time for which a command waits for the next step of the machines. A step is a change
 /// of the layout, which busy machines may have to attempt several times.
 const STEP_TIME_MIN: Duration = Duration::from_secs(30);
-/// Clients that a message names.
-const CLIENTS_SHOWN_MAX: usize = 20;
 
 fn connect_as_admin(context: &CommandContext) -> Outcome<Log> {
     let log = context.cluster.connect_passive(None)?;
@@ -40,11 +40,6 @@ fn connect_as_admin(context: &CommandContext) -> Outcome<Log> {
 
 fn read_text(file: &Path) -> Outcome<String> {
     milonga_host::fs::read_text(file).map_err(|why| Failure::file(file, why))
-}
-
-/// `milonga certs revoke`.
-pub(super) async fn revoke_file(context: &CommandContext, file: &Path) -> Outcome {
-    revoke(context, &read_text(file)?).await
 }
 
 /// Revokes the first certificate in `pem`.
@@ -70,12 +65,7 @@ pub(super) async fn revoke(context: &CommandContext, pem: &str) -> Outcome {
         revocation.holder = format!("{} {}", it.role, it.name);
     }
 
-    let own = read_text(&context.cluster.config()?.cert)?;
-    if key_of(&first_certificate(&own)?) == Some(revocation.key) {
-        return Err(Failure::conflict(
-            "this command uses that certificate itself; run it with the cluster file of another admin",
-        ));
-    }
+    check_not_own(context, std::slice::from_ref(&revocation))?;
 
     let why = format!("{} is revoked", revocation.holder);
     let decided = change_trust(&log, &why, &|record, _| record.revoke(revocation.clone())).await?;
@@ -83,6 +73,17 @@ pub(super) async fn revoke(context: &CommandContext, pem: &str) -> Outcome {
 
     let (holder, key) = (&revocation.holder, revocation.key.to_string());
     context.output.one(&printed! { holder, key }, || why)
+}
+
+fn check_not_own(context: &CommandContext, revocations: &[Revocation]) -> Outcome {
+    let own = read_text(&context.cluster.config()?.cert)?;
+    let own = key_of(&first_certificate(&own)?);
+    if revocations.iter().any(|one| Some(one.key) == own) {
+        return Err(Failure::conflict(
+            "this command uses that certificate itself; run it with the cluster file of another admin",
+        ));
+    }
+    Ok(())
 }
 
 /// `milonga certs replace`.
@@ -170,63 +171,50 @@ pub(super) async fn list(context: &CommandContext) -> Outcome {
         };
         let not_after = Certificate::from_der(&authority.certificate)?.not_after;
         let kept = (age > 0).then_some(authority.kept.len());
-        rows.push((state, "authority", authority.key, not_after, kept));
+        rows.push((
+            state,
+            "authority".to_owned(),
+            authority.key,
+            not_after,
+            kept,
+            None,
+        ));
     }
-    let revoked = record.revoked.iter().filter(|it| it.not_after >= now);
-    rows.extend(revoked.map(|it| ("revoked", &*it.holder, it.key, it.not_after, None)));
+    for revoked in record.revoked.iter().filter(|one| one.not_after >= now) {
+        let Revocation {
+            key,
+            holder,
+            not_after,
+        } = revoked.clone();
+        rows.push(("revoked", holder, key, not_after, None, None));
+    }
+    for issued in record.issued.iter().filter(|one| one.held.not_after >= now) {
+        let Revocation {
+            key,
+            holder,
+            not_after,
+        } = issued.revocation();
+        rows.push(("issued", holder, key, not_after, None, Some(&issued.by)));
+    }
 
     let rows: Vec<_> = rows
         .into_iter()
-        .map(|(state, holder, key, not_after, kept)| {
-            printed! { state, holder, key: key.to_string(), not_after: moment_text(not_after), kept }
+        .map(|(state, holder, key, not_after, kept, issued_on)| {
+            printed! { state, holder, key: key.to_string(), not_after: moment_text(not_after), kept, issued_on }
         })
         .collect();
-    let head = ["STATE", "HOLDER", "KEY", "EXPIRES", "KEEPS"];
+    let head = ["STATE", "HOLDER", "KEY", "EXPIRES", "KEEPS", "ISSUED ON"];
     context.output.list(&rows, &head, |row| {
         vec![
             row.state.to_owned(),
-            row.holder.to_owned(),
+            row.holder.clone(),
             row.key.clone(),
             row.not_after.clone(),
             row.kept
-                .map_or("-".to_owned(), |it| counted(it, "certificate")),
+                .map_or("-".to_owned(), |count| counted(count, "certificate")),
+            row.issued_on.map_or("-".to_owned(), ToString::to_string),
         ]
     })
-}
-
-/// The clients whose certificates end with the removal of `machine`. None if it does not say.
-pub(super) async fn find_dependent_clients(
-    log: &Log,
-    layout: &Layout,
-    machine: &MachineEntry,
-) -> Option<Vec<ServerName>> {
-    let pin = layout.trust.pin_of(&machine.name);
-    if pin.is_none_or(|pin| pin.authority.is_none()) {
-        return Some(vec![]);
-    }
-    fetch_certified_clients(log, machine).await.ok()
-}
-
-/// Says what the removal of `machine` does to its dependent `clients`, if anything.
-pub(super) fn describe_dependent_clients(
-    machine: &ServerName,
-    clients: Option<&[ServerName]>,
-) -> Option<String> {
-    let advice = "give each a new one from `milonga certs issue` on another machine, unless one has a copy of its .pem file";
-    let Some(clients) = clients else {
-        return Some(format!(
-            "certificates that were issued on {machine} stop working, and it does not say which those are; {advice}"
-        ));
-    };
-
-    let shown = clients.iter().take(CLIENTS_SHOWN_MAX);
-    let mut names = shown.map(ServerName::as_str).collect::<Vec<_>>().join(", ");
-    if clients.len() > CLIENTS_SHOWN_MAX {
-        names = format!("{names} and {} more", clients.len() - CLIENTS_SHOWN_MAX);
-    }
-    let text =
-        format!("the certificates that {machine} has issued for {names} stop working; {advice}");
-    (!clients.is_empty()).then_some(text)
 }
 
 /// Takes the access of the machine `name`, which is removed, or dead and being removed. Returns

@@ -29,6 +29,9 @@ use crate::failure::{Failure, Outcome};
 use crate::serve::trust::TrustFile;
 
 const STATE_FILE: &str = "machine.json";
+/// An empty file that lets the next start begin a cluster (JOIN-3). The machine can delete it even
+/// if another user has made it.
+pub(super) const FOUNDING_REQUEST: &str = "new-cluster";
 const CERTS: &str = "certs";
 /// Interval at which certificates are checked for a renewal.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -256,6 +259,18 @@ impl MachineDirectory {
             self.reported = Some(text);
         }
     }
+}
+
+/// Lets the next start on the directory at `path` begin a cluster (JOIN-3).
+pub(crate) fn request_founding(path: &Path) -> Outcome {
+    if path.join(STATE_FILE).exists() {
+        return Err(Failure::conflict(format!(
+            "{} is the directory of a machine already; use an empty one for a new cluster",
+            path.display()
+        )));
+    }
+    let created = FsDisk::at(path).and_then(|_| std::fs::write(path.join(FOUNDING_REQUEST), ""));
+    created.map_err(|why| Failure::file(path, why))
 }
 
 /// Refuses a directory with `names` that another command has made, or that has lost its

@@ -4,6 +4,8 @@
 //!
 //! - JOIN-2 A new cluster has a new authority, so no client with a certificate of another accepts
 //!   it. A machine with a certificate from outside never begins one by itself.
+//! - JOIN-3 A start that may be repeated without a person begins a cluster only after a command has
+//!   asked for that, and only once. Its directory may be empty because a disk is not mounted.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -24,7 +26,7 @@ use milonga_wire::{
 use tokio::net::UdpSocket;
 
 use super::certificates::{ADMIN, AUTHORITY_DAYS, OwnCertificates};
-use super::directory::{MachineDirectory, Stage};
+use super::directory::{FOUNDING_REQUEST, MachineDirectory, Stage};
 use super::listeners;
 use super::settings::{MachineSettings, bare_host};
 use crate::dev::write_mode::DEFAULT_WRITES;
@@ -204,8 +206,20 @@ async fn found(
         ));
     }
 
+    let request = directory.path().join(FOUNDING_REQUEST);
+    let is_requested = request.exists();
+    // A machine refuses `--restore` at its next start, so that flag cannot stay in its settings.
+    let is_begun = matches!(directory.state().stage, Stage::Founding { .. });
+    if settings.is_unattended() && !(is_requested || is_begun || settings.backup.is_given()) {
+        return Err(Failure::conflict(format!(
+            "{path} is empty, and a start as a service, from a file or from variables begins no cluster by itself; \
+             if its disk is not mounted, mount it; to join a cluster, set `--join` or MILONGA_JOIN to a token from `milonga node token`; \
+             on the first machine of a new cluster, run `milonga node init --dir {path}` once"
+        )));
+    }
+
     // Clients of front ends in plain text would not notice the new authority.
-    if !settings.new_cluster
+    if !(settings.new_cluster || is_requested)
         && let Ok(caller) = clock.within(LISTEN_TIME, await_caller(socket)).await
     {
         return Err(Failure::conflict(format!(
@@ -226,6 +240,9 @@ async fn found(
     let writes = settings.writes.unwrap_or(DEFAULT_WRITES);
     let restores = settings.backup.is_given();
     directory.update(|state| state.stage = Stage::Founding { writes, restores })?;
+    if is_requested {
+        std::fs::remove_file(&request).map_err(|why| Failure::file(&request, why))?;
+    }
     // An attempt to join may have left the record of another cluster.
     directory.save_trust(&Arc::default())?;
     let certs = directory.certs();

@@ -33,6 +33,7 @@ use milonga_sequencer::SequencerConfig;
 use milonga_wire::{Address, MachineServer, Role, WriteMode};
 use sd_notify::NotifyState;
 
+pub(crate) use self::directory::request_founding;
 use self::directory::{MachineDirectory, Stage};
 use self::files::DirectoryInUse;
 use self::settings::MachineSettings;

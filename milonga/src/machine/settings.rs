@@ -40,7 +40,8 @@ pub(crate) struct MachineSettings {
     #[arg(long, conflicts_with_all = ["dir", "listen", "advertise", "join", "certs", "cert", "peers"])]
     pub(crate) temporary: bool,
     /// Directory for all data of this machine. An empty one begins a new cluster, unless `--join`
-    /// or `--certs` is given.
+    /// or `--certs` is given. A service, or a start from a file or from variables, begins one only
+    /// after `milonga node init --dir DIR`.
     #[arg(long, env = "MILONGA_DIR", value_name = "DIR", value_parser = local_path())]
     #[arg(required = false, required_unless_present = "temporary")]
     #[arg(default_value_if("temporary", "true", "chosen-at-the-start"))]
@@ -71,7 +72,8 @@ pub(crate) struct MachineSettings {
     /// Order in which clients of a new cluster write to the units of a chain [default: parallel].
     #[arg(long, value_name = "MODE", value_parser = write_mode())]
     pub(super) writes: Option<WriteMode>,
-    /// Begins a new cluster even if members of another one still call this address.
+    /// Begins a new cluster even if members of another one still call this address, or if the
+    /// settings come from a file or from variables. It is no key of that file.
     #[arg(long, conflicts_with = "join")]
     pub(super) new_cluster: bool,
     /// Address of `/metrics`, `/livez` and `/readyz` (TCP): `ip:port`, or a port on the loopback
@@ -215,6 +217,14 @@ struct OutsideCertificates {
 }
 
 impl MachineSettings {
+    /// True if this start may be repeated without a person who means it (JOIN-3).
+    pub(super) fn is_unattended(&self) -> bool {
+        let is_service = std::env::var("SYSTEMD_EXEC_PID") == Ok(std::process::id().to_string());
+        let has_variables = ["MILONGA_DIR", "MILONGA_LISTEN"].map(std::env::var_os) != [None, None];
+        let is_stored = self.config.is_some() || has_variables;
+        !self.temporary && (is_service || is_stored && !self.new_cluster)
+    }
+
     /// The flags that all front ends get, without their dashes.
     pub(super) fn port_flags(&self) -> Vec<String> {
         let asked = &self.front_ends;

@@ -7,8 +7,8 @@ use milonga_host::sync::Mutex;
 use milonga_host::{Clock, CredentialFiles, Peer, Transport};
 use milonga_node::{MachineTrust, PlatformError};
 use milonga_wire::{
-    AuthorityEntry, HeldCertificate, KeyDigest, MachineEntry, PinnedKey, SecretText, ServerName,
-    TrustRecord,
+    AuthorityEntry, HeldCertificate, IssuedCertificate, KeyDigest, MachineEntry, PinnedKey,
+    SecretText, TrustRecord,
 };
 
 use super::certificates::{ADMIN, AUTHORITY_DAYS};
@@ -27,6 +27,8 @@ pub(super) struct CertificatesInUse {
     certs: Option<PathBuf>,
     /// The keys in that folder, once the machine shows a certificate of its authority.
     stored: Mutex<Option<StoredKeys>>,
+    /// The certificates of clients in the ledger, and its length when they were read.
+    ledger: Mutex<(usize, Arc<[IssuedCertificate]>)>,
 }
 
 #[derive(Clone, Copy)]
@@ -57,6 +59,7 @@ impl CertificatesInUse {
         let certs = (!opened.state().has_outside_certificate).then(|| opened.certs());
         Ok(Self {
             stored: Mutex::new(certs.as_deref().map(StoredKeys::read).transpose()?),
+            ledger: Mutex::default(),
             directory: Arc::clone(directory),
             files: files.clone(),
             transport: endpoint.transport.clone(),
@@ -131,13 +134,24 @@ impl MachineTrust for CertificatesInUse {
         )?)
     }
 
-    fn certified_clients(&self) -> Result<Vec<ServerName>, PlatformError> {
+    fn client_certificates(&self) -> Result<Arc<[IssuedCertificate]>, PlatformError> {
         let Some(certs) = &self.certs else {
-            return Ok(vec![]);
+            return Ok(Arc::default());
         };
-        let mut names = milonga_certs::certified_clients(certs, self.now())?;
-        names.retain(|name| name.as_str() != ADMIN);
-        Ok(names)
+
+        let mut ledger = self.ledger.lock();
+        let length = milonga_certs::ledger_length(certs);
+        if length != ledger.0 {
+            let mut authorities = self.record().authorities.clone();
+            authorities.push(milonga_certs::issuing_authority(certs)?);
+            let machine = self.transport.credentials().identity().name;
+            let mut issued =
+                milonga_certs::issued_certificates(certs, &machine, &authorities, self.now())?;
+            // That key is in the machine's own cluster file, so it must end with the machine.
+            issued.retain(|certificate| certificate.name.as_str() != ADMIN);
+            *ledger = (length, issued.into());
+        }
+        Ok(Arc::clone(&ledger.1))
     }
 
     fn propose_authority(&self) -> Result<[AuthorityEntry; 2], PlatformError> {

@@ -1,5 +1,6 @@
 //! Answers the requests to the machine itself, and leads other connections to its servers.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -175,9 +176,12 @@ impl MachineService {
                 let Some(trust) = self.trust.clone() else {
                     return Ok(MachineReply::CertifiedClients(vec![]));
                 };
-                let read = self.servers.on_disk(move || trust.certified_clients());
-                let names = read.await.map_err(Refusal::declined)?;
-                Ok(MachineReply::CertifiedClients(names))
+                let read = self.servers.on_disk(move || trust.client_certificates());
+                let issued = read.await.map_err(Refusal::declined)?;
+                let now = (self.log.host().clock.wall_ms() / 1_000).cast_signed();
+                let valid = issued.iter().filter(|one| applied.accepts_issued(one, now));
+                let names: BTreeSet<_> = valid.map(|one| one.name.clone()).collect();
+                Ok(MachineReply::CertifiedClients(names.into_iter().collect()))
             }
             MachineRequest::FindSetAside => {
                 Ok(MachineReply::HasSetAside(self.files.has_set_aside()))

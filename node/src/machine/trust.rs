@@ -17,8 +17,8 @@ use milonga_client::{Log, Unavailable};
 use milonga_host::Distrust;
 use milonga_host::sync::Mutex;
 use milonga_wire::{
-    Address, AuthorityEntry, Caller, DecidedLayout, KeyDigest, Layout, PinnedKey, Refusal, Role,
-    TrustRecord,
+    Address, AuthorityEntry, Caller, DecidedLayout, FeatureLevel, KeyDigest, Layout, PinnedKey,
+    Refusal, Role, TrustRecord,
 };
 
 use super::servers::MachineServers;
@@ -180,7 +180,8 @@ impl TrustFollower {
                     self.add_authority(&layout.trust).await?;
                 }
                 Some(TrustStep::FetchKeys) if stored.is_ok() => self.fetch_keys(layout).await?,
-                Some(_) | None => return stored,
+                Some(_) => return stored,
+                None => return stored.and(self.list_issued(layout).await),
             }
         }
         Ok(())
@@ -210,6 +211,29 @@ impl TrustFollower {
         };
         self.servers
             .note_layout(change_trust(&self.log, &why, &edit).await?);
+        Ok(())
+    }
+
+    /// Tells the cluster of new certificates of clients, so that they outlive this machine
+    /// (TRUST-11).
+    async fn list_issued(&self, layout: &Layout) -> Result<(), PlatformError> {
+        if layout.level < FeatureLevel::ISSUED_CERTIFICATES {
+            return Ok(());
+        }
+        let issued = self.on_disk(MachineTrust::client_certificates).await?;
+        let now = (self.log.host().clock.wall_ms() / 1_000).cast_signed();
+        let unlisted = layout.trust.unlisted(&issued, now);
+        if unlisted.is_empty() {
+            return Ok(());
+        }
+
+        let why = format!("{} has issued certificates", self.log.caller().name);
+        let listed = change_trust(&self.log, &why, &|record, layout| {
+            record.list_issued(&unlisted, now, &layout.machines);
+            Ok(())
+        })
+        .await?;
+        self.servers.note_layout(listed);
         Ok(())
     }
 

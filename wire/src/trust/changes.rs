@@ -6,7 +6,8 @@
 //! ```
 //!
 //! - TRUST-3 A machine that leaves the cluster loses its key in the same term, and makes a
-//!   replacement due. The certificates that it has issued end with that replacement.
+//!   replacement due. The certificates that it has issued end with that replacement, unless the
+//!   record lists them (TRUST-11).
 //! - TRUST-4 An authority is retired only when all machines have reported the certificates that
 //!   they have issued with it, and the record keeps them all, unless an admin gives up waiting.
 //! - TRUST-10 Whenever a member crashes, the record has the key that it will show at its return. A
@@ -14,6 +15,8 @@
 //!   has confirmed the change.
 
 use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
 
 use super::{
     AuthorityEntry, KeptCertificate, KeyDigest, MISSED_MAX, PinnedKey, Revocation, TrustRecord,
@@ -64,7 +67,7 @@ pub enum TrustChangeError {
 }
 
 /// A certificate that a machine has issued.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct HeldCertificate {
     /// The key of its authority.
     pub authority: KeyDigest,
@@ -84,13 +87,15 @@ impl TrustRecord {
             return Err(TrustChangeError::KeyOfMember(pin.machine.clone()));
         }
 
-        if let Some(earlier) = self.revoked.iter_mut().find(|it| it.key == revocation.key) {
+        let key = revocation.key;
+        if let Some(earlier) = self.revoked.iter_mut().find(|other| other.key == key) {
             earlier.not_after = earlier.not_after.max(revocation.not_after);
         } else if self.revoked.len() < REVOKED_MAX {
             self.revoked.push(revocation);
         } else {
             return Err(TrustChangeError::TooManyRevocations);
         }
+        self.issued.retain(|issued| issued.key != key);
         Ok(())
     }
 
@@ -140,7 +145,8 @@ impl TrustRecord {
 
         self.set_pin(pin);
         self.overflowing.retain(|name| *name != pin.machine);
-        if !self.keep(pin, issued) && self.is_replacing() {
+        let has_room = self.keep(pin, issued) && self.keep(pin, &self.unkept_issued());
+        if !has_room && self.is_replacing() {
             self.overflowing.push(pin.machine.clone());
         }
 
@@ -258,6 +264,9 @@ impl TrustRecord {
                 self.retired.push(authority.key);
             }
         }
+        let retired = &self.retired;
+        self.issued
+            .retain(|issued| !retired.contains(&issued.held.authority));
         Ok(())
     }
 
@@ -315,6 +324,8 @@ impl TrustRecord {
         let is_needed = |not_after: i64| now.saturating_sub(not_after) <= EXPIRY_MARGIN_SECONDS;
         self.revoked.retain(|it| is_needed(it.not_after));
         self.former_pins.retain(|it| is_needed(it.not_after));
+        self.issued
+            .retain(|issued| is_needed(issued.held.not_after));
         for authority in &mut self.authorities {
             authority.kept.retain(|it| is_needed(it.not_after));
         }

@@ -8,7 +8,7 @@ use milonga_host::{BoxFuture, Peer, join_all};
 use milonga_wire::{
     Address, Chain, ClusterSettings, DecidedLayout, FeatureLevel, Identity, InvalidLayout, Layout,
     LayoutOrigin, LayoutReply, LayoutRequest, MachineEntry, MachineState, MachineTable, Position,
-    Segment, ServerEntry, ServerKind, ServerName, Spread, Term, TermCause, WriteMode,
+    Protections, Segment, ServerEntry, ServerKind, ServerName, Spread, Term, TermCause, WriteMode,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -78,26 +78,31 @@ pub enum InitError {
     Unfinished(#[from] ChangeError),
 }
 
-/// The work of `Control::init`.
+/// The work of `Control::init`. A cluster that begins with an empty backup gets its `protections`.
 pub(crate) fn init<'a>(
     log: &'a Log,
     genesis: &'a Genesis,
+    protections: Option<&'a Protections>,
 ) -> BoxFuture<'a, Result<DecidedLayout, InitError>> {
     Box::pin(async move {
         for _ in 1..ATTEMPTS {
-            match init_once(log, genesis).await {
+            match init_once(log, genesis, protections).await {
                 Err(InitError::Unfinished(error)) => tracing::debug!(%error, "not serving yet"),
                 done => return done,
             }
         }
-        init_once(log, genesis).await
+        init_once(log, genesis, protections).await
     })
 }
 
-async fn init_once(log: &Log, genesis: &Genesis) -> Result<DecidedLayout, InitError> {
+async fn init_once(
+    log: &Log,
+    genesis: &Genesis,
+    protections: Option<&Protections>,
+) -> Result<DecidedLayout, InitError> {
     match resume_init(log, genesis).await? {
         Some(decided) => Ok(decided),
-        None => decide_first_layout(log, plan_first_layout(log, genesis).await?).await,
+        None => decide_first_layout(log, plan_first_layout(log, genesis, protections).await?).await,
     }
 }
 
@@ -114,7 +119,11 @@ pub(crate) async fn resume_init(
 }
 
 /// Checks that the servers of `genesis` are blank, and returns their layout. It changes nothing.
-pub(crate) async fn plan_first_layout(log: &Log, genesis: &Genesis) -> Result<Layout, InitError> {
+pub(crate) async fn plan_first_layout(
+    log: &Log,
+    genesis: &Genesis,
+    protections: Option<&Protections>,
+) -> Result<Layout, InitError> {
     let mut servers: BTreeMap<Address, ServerEntry> = BTreeMap::new();
     let layout_servers = genesis.layout_servers.iter();
     let sequencers = std::iter::once(&genesis.sequencer).chain(&genesis.standbys);
@@ -156,7 +165,10 @@ pub(crate) async fn plan_first_layout(log: &Log, genesis: &Genesis) -> Result<La
         servers.insert(address.clone(), server);
     }
 
-    let layout = first_layout(log, genesis, &servers, level);
+    let mut layout = first_layout(log, genesis, &servers, level);
+    if let Some(protections) = protections {
+        protections.restore_in(&mut layout);
+    }
     layout.validate()?;
     check_spread(&layout)?;
     Ok(layout)

@@ -374,6 +374,10 @@ pub(crate) fn next(
         layout.layout_servers.clone_from(servers);
     }
 
+    let mut unrestored = std::mem::take(&mut layout.restore.unrestored);
+    unrestored.retain(|protection| !protection.is_met_by(&layout));
+    layout.restore.unrestored = unrestored;
+
     relocate_servers(old, change, &mut layout);
     if level >= FeatureLevel::TRUST_RECORD {
         layout.trust = next_trust(old, change, &layout.machines);

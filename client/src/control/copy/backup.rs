@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Backpointers, BaseArchive, Chain, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity,
-    Incarnation, Layout, Position, RestoreState, Segment, ServerEntry, Span, StreamId, Term,
+    Incarnation, Layout, Position, Protections, Segment, ServerEntry, Span, StreamId, Term,
     WriteKind,
 };
 
@@ -66,6 +66,11 @@ pub trait SavedLog: Send + Sync {
 
     /// The known names of streams.
     fn stream_names(&self) -> Vec<String>;
+
+    /// The protections of the original at its last backup, if they were saved.
+    fn protections(&self) -> Option<&Protections> {
+        None
+    }
 }
 
 /// The error of a restore, which may be partly done. The next attempt continues where this one
@@ -143,15 +148,14 @@ impl BackupSegment {
         self,
         log: &Log,
         genesis: &Genesis,
+        protections: Option<&Protections>,
         hold: BoxFuture<'_, Result<Option<BaseArchive>, RestoreError>>,
     ) -> Result<DecidedLayout, RestoreError> {
-        let mut layout = plan_first_layout(log, genesis).await?;
+        let mut layout = plan_first_layout(log, genesis, protections).await?;
         self.insert(&mut layout);
         if layout.level >= FeatureLevel::ARCHIVE {
-            layout.restore = RestoreState {
-                is_unfinished: layout.has_machines(),
-                base: hold.await?,
-            };
+            layout.restore.is_unfinished = layout.has_machines();
+            layout.restore.base = hold.await?;
         }
         Ok(decide_first_layout(log, layout).await?)
     }
@@ -176,31 +180,37 @@ pub fn pending_restore(layout: &Layout) -> Option<Span> {
 }
 
 /// The first step of [`init_from_backup`], for callers that append before the restored entries can
-/// be read, or that leave records in the backup. `backup` is its identity, and `end` is above the
-/// first position. Idempotent.
+/// be read, or that leave records in the backup. `end` is above the first position. Idempotent.
 ///
 /// `hold` is run only once the servers are known to be blank, and able to read a base archive. The
 /// result is the base archive of the cluster, which an earlier attempt may have chosen. A cluster
-/// of machines waits until [`RestoreState::is_unfinished`] is cleared.
+/// of machines waits until [`milonga_wire::RestoreState::is_unfinished`] is cleared.
 ///
 /// # Errors
 /// [`RestoreError`].
 pub fn begin_restore<'a>(
     log: &'a Log,
     genesis: &'a Genesis,
-    backup: Identity,
+    backup: &'a dyn SavedLog,
     end: Position,
     hold: BoxFuture<'a, Result<Option<BaseArchive>, RestoreError>>,
 ) -> BoxFuture<'a, Result<Option<BaseArchive>, RestoreError>> {
     Box::pin(async move {
-        let restored = BackupSegment { backup, end };
+        let restored = BackupSegment {
+            backup: backup.identity(),
+            end,
+        };
         let known = match log.shared.layouts.read().await {
             Ok(known) => known.decided,
             // An interrupted attempt may have initialised some of the servers.
             Err(LayoutsError::Blank | LayoutsError::NoMajority { .. }) => {
                 match resume_init(log, genesis).await? {
                     Some(decided) => decided,
-                    None => restored.begin_cluster(log, genesis, hold).await?,
+                    None => {
+                        restored
+                            .begin_cluster(log, genesis, backup.protections(), hold)
+                            .await?
+                    }
                 }
             }
             Err(error) => return Err(ChangeError::from(error).into()),
@@ -243,11 +253,11 @@ pub fn init_from_backup<'a>(
 ) -> BoxFuture<'a, Result<Arc<DecidedLayout>, RestoreError>> {
     Box::pin(async move {
         if end == Position::FIRST {
-            return Ok(Arc::new(init(log, genesis).await?));
+            return Ok(Arc::new(init(log, genesis, backup.protections()).await?));
         }
 
         let no_hold = Box::pin(async { Ok(None) });
-        begin_restore(log, genesis, backup.identity(), end, no_hold).await?;
+        begin_restore(log, genesis, backup, end, no_hold).await?;
         copy_backup(log, backup, end, progress).await
     })
 }

@@ -125,7 +125,14 @@ pub fn found_cluster<'a>(
     address: &'a Address,
     writes: WriteMode,
 ) -> BoxFuture<'a, Result<DecidedLayout, InitError>> {
-    Box::pin(async move { init(log, &prepare_first_machine(log, address, writes).await?).await })
+    Box::pin(async move {
+        init(
+            log,
+            &prepare_first_machine(log, address, writes).await?,
+            None,
+        )
+        .await
+    })
 }
 
 /// Opens a log unit on the blank machine at `address`, and returns the servers with which

@@ -46,8 +46,8 @@ pub(crate) struct RestoreFlags {
     #[arg(long, value_name = "POSITION|TIME", value_parser = parse_target)]
     to: Option<RestoreTarget>,
     /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
-    /// Otherwise records that have become too old since the backup are deleted at once. No space is
-    /// freed until you delete the cursor `milonga/restore`.
+    /// Otherwise records go on ageing from the age that they had in the backup. No space is freed
+    /// until you delete the cursor `milonga/restore`.
     #[arg(long)]
     keep_all: bool,
     /// Keeps the revisions and history of etcd's keys. Clients of the old cluster may then miss
@@ -187,35 +187,26 @@ pub(crate) async fn restore_with_topics(
         progress,
         notice: &notice,
     };
-    let restored = pending
+    let layout = pending
         .run(log, genesis, &observer)
         .await
         .map_err(explain_failure)?;
     let objects = Objects::new(log);
-    let kafka = namespace_admin::parts(&objects).await;
     if pending.keeps_all() {
-        let kept = Box::pin(keep_old_records(&objects, restored.layout.is_none())).await;
+        let kept = Box::pin(keep_old_records(&objects, layout.is_none())).await;
         // An error, since a machine would go on to start its front end.
         kept.map_err(|why| {
             why.about("Kafka's topics may have kept their `retention.ms`; repeat the command before a front end deletes their old records")
         })?;
     }
     if !plan.keeps_revisions {
-        let repeated_from = restored.layout.is_none().then(|| pending.end());
+        let repeated_from = layout.is_none().then(|| pending.end());
         Box::pin(skip_lost_revisions(log, repeated_from)).await.map_err(|why| {
             why.about("etcd's revisions may not have been raised; repeat the command, with --keep-revisions if a keyspace stays unreadable")
         })?;
     }
     admit_machines(log).await?;
-
-    // A build without the feature `kafka` gets an error if there are topics.
-    let may_have_topics = !kafka.is_ok_and(|parts| parts.is_empty());
-    if restored.has_retention_limit || !pending.keeps_all() && may_have_topics {
-        notice(format_args!(
-            "the restored retention, of the log or of Kafka's topics, may delete old records within seconds; to keep them, restore to blank servers with --keep-all"
-        ));
-    }
-    Ok(restored.layout)
+    Ok(layout)
 }
 
 /// Fails if the servers of a restored cluster cannot read its base archive. They may lack the
