@@ -282,7 +282,7 @@ impl From<ExpireError> for Failure {
     fn from(error: ExpireError) -> Self {
         match error {
             ExpireError::NotFound(_) => Self::not_found(error),
-            ExpireError::LevelTooLow => Self::conflict(error),
+            ExpireError::LevelTooLow(_) => Self::conflict(error),
             ExpireError::Log(error) => error.into(),
         }
     }

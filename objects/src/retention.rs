@@ -32,7 +32,7 @@
 //!
 //! Age is measured by the time that most servers agree on, which retention tasks write to the log
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be
-//! restored.
+//! restored. Outages and the time in a backup do not count (`pauses.rs`).
 
 mod decisions;
 mod force;
@@ -41,6 +41,7 @@ mod lease_search;
 mod leases;
 mod needs;
 mod offload;
+mod pauses;
 mod pin;
 mod shared_sync;
 mod size;
@@ -66,6 +67,7 @@ pub use holds::{RangeOwner, RequiredRange};
 pub use leases::LeaseWatch;
 pub use needs::{RetentionError, TrimResult};
 pub use offload::{ArchivedRecords, DueOffload, LocalRetentionError};
+pub use pauses::{MARK_INTERVAL_MS, Pauses};
 pub(crate) use pin::ReadPin;
 pub use snapshot_lock::SNAPSHOT_LOCK;
 pub use state::{Pin, Retention, RetentionState, RetentionUpdate, SnapshotInterval, TimedEnd};

@@ -33,19 +33,22 @@ pub enum StoreSetting {
     RequestBytesMax,
     /// etcd: most conditions, and most operations of a branch, in a transaction.
     TxnOperationsMax,
+    /// Kafka: minutes after which a group without members is deleted with its offsets.
+    OffsetsRetentionMinutes,
 }
 
 impl StoreSetting {
     /// All settings.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::AutoCreateTopics,
         Self::Partitions,
         Self::QuotaBytes,
         Self::RequestBytesMax,
         Self::TxnOperationsMax,
+        Self::OffsetsRetentionMinutes,
     ];
 
-    /// Its name in `milonga cluster set`, which is also that of its flag.
+    /// Its name in `milonga cluster set`, which is also that of its flag, if it has one.
     pub fn name(self) -> &'static str {
         match self {
             Self::AutoCreateTopics => "auto-create-topics",
@@ -53,6 +56,7 @@ impl StoreSetting {
             Self::QuotaBytes => "quota",
             Self::RequestBytesMax => "max-request-bytes",
             Self::TxnOperationsMax => "max-txn-ops",
+            Self::OffsetsRetentionMinutes => "offsets.retention.minutes",
         }
     }
 
@@ -63,6 +67,7 @@ impl StoreSetting {
             Self::QuotaBytes => 2 << 30,
             Self::RequestBytesMax => REQUEST_BYTES_MAX as u64,
             Self::TxnOperationsMax => OPERATIONS_MAX as u64,
+            Self::OffsetsRetentionMinutes => 7 * 24 * 60,
         }
     }
 
@@ -74,12 +79,25 @@ impl StoreSetting {
             Self::QuotaBytes => 1..=u64::MAX,
             // etcd advises no more.
             Self::RequestBytesMax => 1 << 10..=10 << 20,
+            Self::OffsetsRetentionMinutes => 1..=i32::MAX as u64,
         }
     }
 
     /// True if a namespace of topics has it, and false if a keyspace does.
     pub fn is_of_topics(self) -> bool {
-        matches!(self, Self::AutoCreateTopics | Self::Partitions)
+        matches!(
+            self,
+            Self::AutoCreateTopics | Self::Partitions | Self::OffsetsRetentionMinutes
+        )
+    }
+
+    /// The feature level from which it can be stored.
+    pub fn level(self) -> FeatureLevel {
+        if self == Self::OffsetsRetentionMinutes {
+            FeatureLevel::OFFSET_RETENTION
+        } else {
+            FeatureLevel::STORED_SETTINGS
+        }
     }
 }
 
@@ -92,7 +110,7 @@ pub enum SettingSource {
     Admin,
 }
 
-/// A new value for a setting. Needs [`FeatureLevel::STORED_SETTINGS`].
+/// A new value for a setting. Needs [`StoreSetting::level`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct SettingUpdate {
     /// The setting to change.

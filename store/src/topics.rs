@@ -10,6 +10,7 @@ pub mod browse;
 pub mod cache;
 pub mod catalog;
 pub mod classic_group;
+pub mod cleanup_rules;
 pub mod codec;
 pub mod compaction;
 pub mod compression;

@@ -70,9 +70,10 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
   sequencer=STANDBY             Standby that becomes the sequencer
   layout-servers=A,B,C          All layout servers, those that stay and new ones, by name or address
 
-Settings of the front ends, which `milonga cluster settings` shows:
+Settings of the front ends:
   auto-create-topics=true|false  Kafka creates a missing topic when a client asks for it
   partitions=N                   Partitions of a topic whose creator names no number
+  offsets.retention.minutes=N    Time after which Kafka deletes a group without members
   quota=SIZE                     Size of etcd's keys and history above which puts are refused
   max-request-bytes=SIZE         Size of etcd's largest request, up to 10MiB
   max-txn-ops=N                  Operations in a branch of one of etcd's transactions

@@ -22,8 +22,6 @@ use crate::output::{notice, printed};
 
 /// Objects that are checked at a time before their removal.
 const CONCURRENT_CHECKS: usize = 128;
-/// The age that the time marks of a Kafka namespace are sure to cover.
-const WEEK: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ObjectCommand {
@@ -46,11 +44,12 @@ pub(super) enum ObjectCommand {
         #[arg(long, value_name = "POSITION")]
         to: u64,
     },
-    /// Deletes Kafka's unused groups or transactional ids now, instead of after a week.
+    /// Deletes Kafka's unused groups or transactional ids now, before they expire.
     ///
     /// It works on a full disk. A deleted group loses its offsets, and an idle producer with a
-    /// deleted id must start again. Groups with members stay, and so does all that an open
-    /// transaction uses. Share groups are deleted only with `0s`.
+    /// deleted id must start again. Groups with members or with offsets that a transaction has
+    /// committed stay, and so does all that an open transaction uses. Share groups are deleted only
+    /// with `0s`.
     #[command(after_help = "Example:
   milonga object expire kafka --unused-for 1d                # groups
   milonga object expire kafka/transactions --unused-for 1h   # transactional ids")]
@@ -58,7 +57,6 @@ pub(super) enum ObjectCommand {
         /// A Kafka namespace for its groups, or `NAMESPACE/transactions` for its transactional ids.
         name: String,
         /// Least time without use, e.g. `1h`. With `0s`, all are deleted that are not in use now.
-        /// Ages are known for about eight days, so a longer one may match nothing.
         #[arg(long, value_name = "AGE", value_parser = humantime::parse_duration)]
         unused_for: Duration,
     },
@@ -129,9 +127,6 @@ impl ObjectCommand {
             Self::Expire { name, unused_for } => {
                 let expired =
                     Box::pin(namespace_admin::expire_unused(&objects, &name, unused_for)).await?;
-                if expired == 0 && unused_for > WEEK {
-                    notice("ages are known for about eight days only; try `--unused-for 7d`");
-                }
                 context.output.one(&printed! { expired }, || {
                     format!("deleted {expired} unused entries of {name}")
                 })

@@ -1,6 +1,9 @@
 //! `milonga cluster settings`, and the part of `cluster set` that concerns the front ends.
 
+use std::time::Duration;
+
 use clap::builder::NonEmptyStringValueParser;
+use milonga_objects::users::Users;
 use milonga_objects::{Objects, View};
 use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::settings::{
@@ -9,7 +12,7 @@ use milonga_store::settings::{
 use milonga_store::topics::catalog::Catalog;
 use milonga_store::topics::namespace_admin;
 use milonga_store::{DEFAULT_KEYSPACE, DEFAULT_NAMESPACE};
-use milonga_wire::{FeatureLevel, Role};
+use milonga_wire::{Layout, Role};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -33,9 +36,9 @@ pub(super) struct SettingScope {
 #[derive(Serialize)]
 struct SettingRow {
     name: &'static str,
-    /// A switch, or a number of things or of bytes.
+    /// A switch, a number of things or of bytes, or a text.
     value: Value,
-    /// `default`, `flag` or `admin`.
+    /// `default`, `flag` or `admin`; `cluster` where the origin of the value is not kept.
     source: &'static str,
     #[serde(skip)]
     shown: String,
@@ -57,6 +60,44 @@ impl SettingRow {
             shown: show_value(setting, value),
         }
     }
+}
+
+/// The settings in `layout`, and the requirement to log in.
+fn cluster_rows(layout: &Layout, requires_login: bool) -> Vec<SettingRow> {
+    let settings = &layout.settings;
+    let trust = if settings.trust_restarted {
+        "always"
+    } else {
+        "never"
+    };
+    let rebuild_after = Duration::from_secs(settings.rebuild_after_seconds.into());
+    let archive = layout.archive.as_ref().map(|archive| &archive.url);
+    let values = [
+        ("writes", json!(layout.writes())),
+        ("replicas", json!(settings.replicas)),
+        ("min-replicas", json!(settings.needed())),
+        ("stripe-width", json!(layout.open_segment().stripe_width)),
+        ("spread", json!(settings.spread.to_string())),
+        ("trust-restarted", json!(trust)),
+        (
+            "rebuild-after",
+            json!(humantime::format_duration(rebuild_after).to_string()),
+        ),
+        ("archive", json!(archive)),
+        ("require-login", json!(requires_login)),
+    ];
+
+    let rows = values.map(|(name, value)| SettingRow {
+        name,
+        shown: match &value {
+            Value::String(text) => text.clone(),
+            Value::Null => "none".to_owned(),
+            other => other.to_string(),
+        },
+        value,
+        source: "cluster",
+    });
+    rows.into()
 }
 
 /// Parses `KEY=VALUE`; `None` if the key names no setting of the front ends.
@@ -81,7 +122,11 @@ impl SettingScope {
         let of_topics = read_table::<Catalog>(&objects, &self.namespace).await?;
         let of_keys = read_table::<Keyspace>(&objects, &self.keyspace).await?;
 
-        let rows = StoreSetting::ALL.map(|setting| {
+        let newest = objects.log().newest_layout().await?;
+        let users = Users::of(&objects);
+        let requires_login = users.read(|users| users.policy().requires_login()).await?;
+
+        let stored = StoreSetting::ALL.map(|setting| {
             let table = if setting.is_of_topics() {
                 &of_topics
             } else {
@@ -90,6 +135,8 @@ impl SettingScope {
             let source = table.find(setting).map(|(_, source)| source);
             SettingRow::new(setting, table.value(setting), source)
         });
+        let mut rows = Vec::from(stored);
+        rows.extend(cluster_rows(&newest.layout, requires_login));
         context
             .output
             .list(&rows, &["SETTING", "VALUE", "SOURCE"], |row| {
@@ -111,10 +158,10 @@ impl SettingScope {
                 "settings need a certificate of the role `control` or `admin`",
             ));
         }
-        if log.newest_layout().await?.layout.level < FeatureLevel::STORED_SETTINGS {
+        let needed = update.setting.level();
+        if log.newest_layout().await?.layout.level < needed {
             return Err(Failure::conflict(format!(
-                "this needs feature level {}; run `milonga cluster upgrade` first",
-                FeatureLevel::STORED_SETTINGS
+                "this needs feature level {needed}; run `milonga cluster upgrade` first"
             )));
         }
 

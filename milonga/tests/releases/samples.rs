@@ -149,7 +149,12 @@ impl SampleClient<'_> {
     /// Checks that the cluster has all that [`Self::write`] gave it.
     pub(super) fn check(&self, answers: &Answers) {
         for (question, before) in answers {
-            let now = self.ask(question);
+            let mut now = self.ask(question);
+            // A new setting is a new line at the end.
+            if matches!(question, Question::Command(command) if command == "cluster settings") {
+                let known = before.as_array().unwrap().len();
+                now.as_array_mut().unwrap().truncate(known);
+            }
             assert!(extends(&now, before), "{question:?}: {now}, not {before}");
         }
         self.kafka().check_batch_at(0);

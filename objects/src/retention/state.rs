@@ -9,6 +9,7 @@ use milonga_client::CLOCKS_APART_MAX;
 use milonga_wire::{Identity, Position, SpaceClass, StreamId, StreamTrim};
 use serde::{Deserialize, Serialize};
 
+use super::pauses::Pauses;
 use super::tiers::{ArchiveUse, Offload, OffloadedRecords, Tiers};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::{Object, UpdateVolume};
@@ -145,6 +146,9 @@ pub enum RetentionUpdate {
         /// The archive from which they were read back.
         archive: ArchiveUse,
     },
+    /// Like `Mark`, and notes that the time since the last mark was a pause (R17). It needs
+    /// [`FeatureLevel::PAUSES`](milonga_wire::FeatureLevel::PAUSES).
+    MarkAfterPause(TimedEnd),
 }
 
 /// State of retention.
@@ -154,6 +158,7 @@ pub struct RetentionState {
     every: SnapshotInterval,
     /// In the order of the log. Times fall where the clocks were set back.
     marks: Vec<TimedEnd>,
+    pauses: Pauses,
     pins: BTreeMap<Position, Pin>,
     streams: StreamPolicies,
     tiers: Tiers,
@@ -206,12 +211,6 @@ impl RetentionState {
     pub fn wants_marks(&self) -> bool {
         let mut own = (self.streams.retention.values()).chain(self.tiers.local.values());
         self.retention.has_limit() || own.any(|it| it.age_ms.is_some())
-    }
-
-    /// True if the log or any stream has a limit of age or size.
-    pub fn has_limit(&self) -> bool {
-        let mut own = self.streams.retention.values();
-        self.retention.has_limit() || own.any(|it| it.has_limit())
     }
 
     /// The retention that was set for a stream.
@@ -284,17 +283,31 @@ impl RetentionState {
         self.marks.last().copied()
     }
 
+    /// The start of the pause that lasts at `now_ms`, if there is one.
+    pub(super) fn paused_since(&self, now_ms: u64) -> Option<u64> {
+        let mark_ms = self.newest_mark()?.wall_ms;
+        Pauses::is_pause(mark_ms, now_ms).then_some(mark_ms)
+    }
+
+    /// Adds the pause that lasts at `now_ms` to this copy, ahead of the mark that ends it.
+    pub(super) fn add_open_pause(&mut self, now_ms: u64) {
+        if let Some(start_ms) = self.paused_since(now_ms) {
+            self.pauses.add(start_ms, now_ms);
+        }
+    }
+
     /// All pins, by name.
     pub fn pins(&self) -> impl Iterator<Item = (Position, Pin)> {
         self.pins.iter().map(|(name, pin)| (*name, *pin))
     }
 
-    /// Position below which all records are at least `age_ms` old at the time `now_ms`. At most one
-    /// mark too low, unless the clocks were set back.
+    /// Position below which all records are at least `age_ms` old at the time `now_ms`, not
+    /// counting pauses. At most one mark too low, unless the clocks were set back.
     ///
     /// Marks from the future are skipped: their clocks were ahead. So are marks with an earlier
     /// time than one before them: their clocks were behind (H55).
     pub fn older_than(&self, age_ms: u64, now_ms: u64) -> Position {
+        let age_ms = self.pauses.wall_age_ms(age_ms, now_ms);
         let past = self.marks.iter().filter(|mark| !is_ahead(mark, now_ms));
         let old = past.take_while(|mark| mark.wall_ms <= now_ms.saturating_sub(age_ms));
         let latest = old.max_by_key(|mark| mark.wall_ms);
@@ -324,7 +337,7 @@ impl RetentionState {
         by_age.max(by_size).unwrap_or(Position::FIRST)
     }
 
-    fn add_mark(&mut self, mark: TimedEnd) {
+    fn add_mark(&mut self, mark: TimedEnd, ends_pause: bool) {
         // Clocks differ, and a task may write its mark late: a small step back is ignored.
         let is_newer = self.marks.last().is_none_or(|last| {
             let is_later = last.wall_ms < mark.wall_ms || is_ahead(last, mark.wall_ms);
@@ -332,6 +345,11 @@ impl RetentionState {
         });
         if !is_newer {
             return;
+        }
+
+        self.pauses.cut_at(mark.wall_ms);
+        if let Some(last) = self.marks.last().filter(|_| ends_pause) {
+            self.pauses.add(last.wall_ms, mark.wall_ms);
         }
 
         // The time reaches marks from the future without a step, so those were wrong.
@@ -400,6 +418,14 @@ enum SnapshotHead {
         marks: u64,
         tiers: Tiers,
     },
+    /// The same, after the pauses. Written only once there was one.
+    V3 {
+        retention: Retention,
+        every: SnapshotInterval,
+        marks: u64,
+        tiers: Tiers,
+        pauses: Pauses,
+    },
 }
 
 impl Object for RetentionState {
@@ -410,7 +436,8 @@ impl Object for RetentionState {
     fn apply(&mut self, position: Position, update: RetentionUpdate) {
         match update {
             RetentionUpdate::Retain(retention) => self.retention = retention,
-            RetentionUpdate::Mark(mark) => self.add_mark(mark),
+            RetentionUpdate::Mark(mark) => self.add_mark(mark, false),
+            RetentionUpdate::MarkAfterPause(mark) => self.add_mark(mark, true),
             RetentionUpdate::Pin(pin) => drop(self.pins.insert(position, pin)),
             RetentionUpdate::Unpin(name) => drop(self.pins.remove(&name)),
             RetentionUpdate::Snapshots(every) => self.every = every,
@@ -456,7 +483,15 @@ impl Object for RetentionState {
 
     fn snapshot(&self, to: &mut ImageWriter) {
         let (retention, every, marks) = (self.retention, self.every, self.marks.len() as u64);
-        to.write(&if self.tiers == Tiers::default() {
+        to.write(&if !self.pauses.is_empty() {
+            SnapshotHead::V3 {
+                retention,
+                every,
+                marks,
+                tiers: self.tiers.clone(),
+                pauses: self.pauses.clone(),
+            }
+        } else if self.tiers == Tiers::default() {
             SnapshotHead::V1 {
                 retention,
                 every,
@@ -488,21 +523,29 @@ impl Object for RetentionState {
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let (retention, every, marks, tiers) = match from.read_required()? {
+        let (retention, every, marks, tiers, pauses) = match from.read_required()? {
             SnapshotHead::V1 {
                 retention,
                 every,
                 marks,
-            } => (retention, every, marks, Tiers::default()),
+            } => (retention, every, marks, Tiers::default(), Pauses::default()),
             SnapshotHead::V2 {
                 retention,
                 every,
                 marks,
                 tiers,
-            } => (retention, every, marks, tiers),
+            } => (retention, every, marks, tiers, Pauses::default()),
+            SnapshotHead::V3 {
+                retention,
+                every,
+                marks,
+                tiers,
+                pauses,
+            } => (retention, every, marks, tiers, pauses),
         };
         Ok(Self {
             tiers,
+            pauses,
             retention,
             every,
             marks: (0..marks)

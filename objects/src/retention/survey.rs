@@ -86,7 +86,7 @@ impl RetentionPolicy {
         let (directory, cursors) = (self.objects().directory(), Cursors::of(self.objects()));
         let mut round = SharedSync::default();
         let listed = round.read(&directory, |it| list_objects(it, kinds)).await?;
-        let policy = round.read(self, Clone::clone).await?;
+        let mut policy = round.read(self, Clone::clone).await?;
         let holds = |cursors: &_| StreamHolds::new(cursors, &policy);
         let holds = round.read(&cursors, holds).await?;
 
@@ -106,6 +106,9 @@ impl RetentionPolicy {
         } else {
             None
         };
+        if let Some(now_ms) = now_ms {
+            policy.add_open_pause(now_ms);
+        }
 
         Ok(StreamSurvey {
             watermark,
@@ -312,24 +315,31 @@ impl StreamSurvey {
         Ok(searched.start)
     }
 
-    /// True if a stream with a limit of age has a record at or above `from`.
-    pub(super) fn has_ageing_record(&self, from: Position) -> bool {
-        let is_new = |stream| self.kept(stream).is_some_and(|kept| kept.end > from);
-        let has_age = |stream, default: Retention| {
-            let own = self.own_retention(stream).unwrap_or(default);
-            let local = self.local_retention(stream);
-            own.age_ms.is_some() || local.is_some_and(|(_, it)| it.age_ms.is_some())
+    /// True if a stream with a limit of age has a record at or above the position that `from`
+    /// returns for that limit.
+    pub(super) fn has_ageing_record(&self, from: impl Fn(u64) -> Position) -> bool {
+        let is_ageing = |stream, owner, default: Retention| {
+            let own = self.own_retention(owner).unwrap_or(default).age_ms;
+            let local = self.local_retention(owner);
+            let mut limits = own
+                .into_iter()
+                .chain(local.and_then(|(_, local)| local.age_ms));
+            limits.any(|age_ms| {
+                self.kept(stream)
+                    .is_some_and(|kept| kept.end > from(age_ms))
+            })
         };
 
         // R7: a mark is itself a record of the runtime.
         let mut objects = self
             .objects
             .values()
-            .filter(|it| !RUNTIME.contains(&&*it.id.kind));
-        let mut native = self.native_streams().filter(|it| *it != leases_stream());
-        native.any(|stream| is_new(stream) && has_age(stream, self.policy.retention()))
-            || objects.any(|it| {
-                it.streams.into_iter().any(is_new) && has_age(it.id.stream, Retention::default())
+            .filter(|object| !RUNTIME.contains(&&*object.id.kind));
+        let mut native = self.native_streams().filter(|id| *id != leases_stream());
+        native.any(|stream| is_ageing(stream, stream, self.policy.retention()))
+            || objects.any(|object| {
+                let mut streams = object.streams.into_iter();
+                streams.any(|stream| is_ageing(stream, object.id.stream, Retention::default()))
             })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use milonga_client::Log;
 use milonga_host::observed_leases::ObservedLeases;
 use milonga_host::{BoxFuture, PollInterval};
-use milonga_wire::{Position, Role, Span, StreamId};
+use milonga_wire::{FeatureLevel, Position, Role, Span, StreamId};
 use tokio_util::sync::CancellationToken;
 
 use super::size::estimate_bytes;
@@ -13,8 +13,8 @@ use super::snapshots::SnapshotWriter;
 use super::survey::StreamSurvey;
 use super::trimmer::StreamTrimmer;
 use super::{
-    DIVERGED_CURSOR, FullDisk, LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState,
-    RetentionUpdate, TimedEnd, TrimResult,
+    DIVERGED_CURSOR, FullDisk, LeaseWatch, MARK_INTERVAL_MS, Pin, RetentionError, RetentionPolicy,
+    RetentionState, RetentionUpdate, TimedEnd, TrimResult,
 };
 use crate::metrics::retention_blocked;
 use crate::{Cursors, Object, Objects, PlayError};
@@ -324,8 +324,11 @@ impl RetentionTask {
         let has_limit = survey.policy.retention().has_limit();
         let is_due = newest.is_none_or(|newest| {
             let has_grown = has_limit && newest.end.plus(OWN_RECORDS) < end;
-            wall_ms.abs_diff(newest.wall_ms) >= MARK_PAUSE_MS
-                && (has_grown || survey.has_ageing_record(newest.end))
+            // Marks go on until one finds all records old enough, since a gap is a pause (R17).
+            let young_from = |age_ms| survey.policy.older_than(age_ms, newest.wall_ms);
+            let passed_ms = wall_ms.abs_diff(newest.wall_ms);
+            passed_ms >= MARK_PAUSE_MS && (has_grown || survey.has_ageing_record(|_| newest.end))
+                || passed_ms >= MARK_INTERVAL_MS && survey.has_ageing_record(young_from)
         });
         if !is_due {
             return Ok(());
@@ -342,7 +345,18 @@ impl RetentionTask {
             end,
             bytes,
         };
-        self.policy.update(&RetentionUpdate::Mark(mark)).await?;
+        let level = self
+            .log()
+            .layout()
+            .await
+            .map_err(PlayError::from)?
+            .layout
+            .level;
+        let update = match survey.policy.paused_since(wall_ms) {
+            Some(_) if level >= FeatureLevel::PAUSES => RetentionUpdate::MarkAfterPause(mark),
+            Some(_) | None => RetentionUpdate::Mark(mark),
+        };
+        self.policy.update(&update).await?;
         Ok(())
     }
 

@@ -59,8 +59,52 @@ async fn one_clock_that_is_ahead_deletes_nothing_and_holds_nothing_up() {
     };
     policy.update(&RetentionUpdate::Mark(ahead)).await.unwrap();
     assert_eq!(append(20).await, 0);
-    clock.sleep(3 * HOUR).await;
-    assert!(append(20).await > 0, "it is old by now");
+    work_for(&mut task, 3 * HOUR).await;
+    assert!(task.work().await.unwrap().is_some(), "it is old by now");
+}
+
+/// Runs rounds so often that no time counts as a pause.
+async fn work_for(task: &mut RetentionTask, time: Duration) {
+    const STEP: Duration = Duration::from_mins(5);
+    for _ in 0..time.as_secs() / STEP.as_secs() {
+        milonga_host::Clock::real().sleep(STEP).await;
+        task.work().await.unwrap();
+    }
+}
+
+/// R7, R17. To a log, ten days in a backup look the same.
+#[tokio::test(start_paused = true)]
+async fn records_age_in_an_idle_log_but_not_during_an_outage() {
+    const HOUR: Duration = Duration::from_hours(1);
+    let cluster = Cluster::new(1, 1, 1);
+    let log = cluster.client(Role::Control);
+    let policy = RetentionPolicy::of(&Objects::new(&log));
+    let retention = Retention {
+        age_ms: Some(millis(HOUR)),
+        bytes: None,
+    };
+    let limit = RetentionUpdate::Retain(retention);
+    policy.update(&limit).await.unwrap();
+    let position = log.append("ageing").await.unwrap();
+    let is_kept = async || log.read(position).await.unwrap().payload().is_some();
+    let new_task = || RetentionTask::new(&Objects::new(&log));
+    work_for(&mut new_task(), HOUR / 2).await;
+
+    cluster.set_all_clocks_ahead(HOUR * 240);
+    work_for(&mut new_task(), HOUR / 6).await;
+    policy.sync().await.unwrap();
+    policy.snapshot().await.unwrap();
+    let mut task = new_task();
+    work_for(&mut task, HOUR / 6).await;
+    assert!(is_kept().await);
+
+    work_for(&mut task, HOUR / 2).await;
+    assert!(!is_kept().await);
+
+    work_for(&mut task, HOUR * 2).await;
+    let end = log.end().await.unwrap().counter;
+    work_for(&mut task, HOUR).await;
+    assert_eq!(log.end().await.unwrap().counter, end);
 }
 
 /// R1: named objects, cursors and pins keep what they need, and the result names the lowest need.
@@ -288,9 +332,9 @@ async fn old_records_are_trimmed_automatically() {
         .unwrap();
     let asked = log.end().await.unwrap().counter;
     assert_eq!(task.work().await.unwrap(), None);
-    clock.sleep(hour / 4).await;
+    work_for(&mut task, hour / 4).await;
     assert_eq!(task.work().await.unwrap(), None);
-    clock.sleep(hour).await;
+    work_for(&mut task, hour).await;
     // The pin's lease expired long ago, and this process has watched it.
     let kept = task.work().await.unwrap().unwrap();
     assert_eq!(kept.held_by, None, "{kept:?}");

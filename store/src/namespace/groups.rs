@@ -1,5 +1,5 @@
 //! Resets and deletes groups of all three kinds. The catalogue refuses that while they have
-//! members.
+//! members. Also tells which groups may expire.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,7 @@ use crate::topics::browse::CatalogReader;
 use crate::topics::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
 use crate::topics::error::KafkaError;
 use crate::topics::open::CONCURRENT_PARTITIONS_MAX;
+use crate::topics::partition::Partition;
 use crate::topics::share::group::ShareGroupChange;
 use crate::transaction::error::StoreError;
 use crate::transaction::plan::GROUP_BYTES_MAX;
@@ -30,6 +31,32 @@ pub struct OffsetReset {
 }
 
 impl Namespace {
+    /// True if a partition still has a record at or below an offset that a transaction has
+    /// committed for `group`, which must then not expire (KAFKA-95).
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn has_needed_offset(&self, group: &str) -> Result<bool, StoreError> {
+        let offsets: Vec<_> = self.read_stale(|catalog| {
+            let offsets = catalog.transactional_offsets(group);
+            offsets
+                .filter_map(|(name, offset)| {
+                    Some((name.clone(), catalog.topics.get(&name.0)?.created, offset))
+                })
+                .collect()
+        });
+
+        for ((topic, number), created, offset) in offsets {
+            let partition = self.load_partition((&topic, created), number).await?;
+            let (start, end) =
+                partition.map_or_default(|one| one.view.read_stale(Partition::bounds));
+            if start < end && start.cast_signed() <= offset {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Finds the offsets for a reset, and changes nothing. Without `topics`, they are those of the
     /// group, and it may have none. Without `numbers`, it takes all their partitions.
     ///

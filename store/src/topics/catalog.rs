@@ -5,6 +5,7 @@ mod brokers;
 mod condition;
 mod consumers;
 mod division;
+mod expiry;
 mod group_settings;
 mod groups;
 mod image;
@@ -20,6 +21,7 @@ mod usage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use milonga_objects::retention::Pauses;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion};
 use milonga_wire::{ClusterId, Position, SpaceClass};
 use serde::{Deserialize, Serialize};
@@ -30,6 +32,7 @@ pub use self::brokers::{
 pub(crate) use self::condition::CatalogCondition;
 pub use self::condition::GroupPartition;
 pub use self::division::{TopicLeaders, WorkDivision};
+pub use self::expiry::GroupExpiry;
 pub use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
 pub use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
 use self::shares::ShareGroupTable;
@@ -233,6 +236,13 @@ pub enum CatalogUpdate {
         /// The listeners and the rack.
         description: BrokerDescription,
     },
+    /// Like [`CatalogUpdate::MarkTime`], and notes that no front end has served since the last mark
+    /// (R17). Needs [`FeatureLevel::PAUSES`](milonga_wire::FeatureLevel::PAUSES).
+    MarkTimeAfterPause(TimeMark),
+    /// Like [`CatalogUpdate::ExpireGroups`], but can keep the groups with an offset that a
+    /// transaction has committed (KAFKA-95). Needs
+    /// [`FeatureLevel::OFFSET_RETENTION`](milonga_wire::FeatureLevel::OFFSET_RETENTION).
+    ExpirePlainGroups(GroupExpiry),
 }
 
 impl CatalogUpdate {
@@ -293,6 +303,7 @@ pub struct Catalog {
     pub configured_groups: BTreeMap<String, GivenSettings>,
     /// The times at which the log had reached some positions.
     pub times: TimeMarks,
+    pauses: Pauses,
     settings: SettingTable,
 }
 
@@ -319,32 +330,11 @@ impl Catalog {
             .sum()
     }
 
-    /// The groups that [`CatalogUpdate::ExpireGroups`] deletes.
-    pub(crate) fn expiring_groups(
-        &self,
-        unchanged_since: Position,
-        with_shares: bool,
-    ) -> Vec<String> {
-        let shares = self
-            .shares
-            .all()
-            .iter()
-            .filter(|(_, group)| with_shares && group.members.is_empty());
-        shares
-            .map(|(name, _)| name.to_string())
-            .chain(self.unused_groups(unchanged_since))
-            .collect()
-    }
-
-    fn expire_groups(
-        &mut self,
-        unchanged_since: Position,
-        with_shares: bool,
-    ) -> Result<(), KafkaError> {
-        let groups = self.expiring_groups(unchanged_since, with_shares);
-        groups
-            .iter()
-            .try_for_each(|group| self.delete_group(group, None))
+    fn grow(&mut self, name: &str, partitions: i32) -> Result<(), KafkaError> {
+        let topic = self.topic(name)?;
+        topic.check_growth(partitions)?;
+        topic.partitions = partitions;
+        Ok(())
     }
 
     fn delete_topic(&mut self, name: &str, created: Position) -> Result<(), KafkaError> {
@@ -418,18 +408,15 @@ impl Object for Catalog {
                 settings,
             } => self.create(at, name, partitions, settings)?,
             CatalogUpdate::Adopt { cluster } => self.adopt(at, cluster),
-            CatalogUpdate::MarkTime(mark) => self.times.add(mark),
+            CatalogUpdate::MarkTime(mark) => self.mark_time(mark, false),
+            CatalogUpdate::MarkTimeAfterPause(mark) => self.mark_time(mark, true),
             CatalogUpdate::RefuseTopic { name } => self.refuse(at, name),
             CatalogUpdate::CreateOnUse { name, partitions } => {
                 self.check_not_refused(&name)?;
                 self.create(at, name, partitions, BTreeMap::new())?;
             }
             CatalogUpdate::DeleteTopic { name, created } => self.delete_topic(&name, created)?,
-            CatalogUpdate::AddPartitions { name, partitions } => {
-                let topic = self.topic(&name)?;
-                topic.check_growth(partitions)?;
-                topic.partitions = partitions;
-            }
+            CatalogUpdate::AddPartitions { name, partitions } => self.grow(&name, partitions)?,
             CatalogUpdate::Configure { name, settings } => self.configure_topic(&name, settings)?,
             CatalogUpdate::Join {
                 address,
@@ -497,7 +484,8 @@ impl Object for Catalog {
             CatalogUpdate::ExpireGroups {
                 unchanged_since,
                 with_shares,
-            } => self.expire_groups(unchanged_since, with_shares)?,
+            } => self.expire_groups(GroupExpiry::of_all(unchanged_since, with_shares))?,
+            CatalogUpdate::ExpirePlainGroups(expiry) => self.expire_groups(expiry)?,
             CatalogUpdate::SetOffset(name, offset) => self.set_offset(at, name, offset),
             CatalogUpdate::ConfigureNamespace(update) => self.settings.apply(update),
         }
@@ -513,6 +501,10 @@ impl Object for Catalog {
             CatalogUpdate::DeleteTopic { .. }
             | CatalogUpdate::DeleteGroup { .. }
             | CatalogUpdate::ExpireGroups { .. }
+            | CatalogUpdate::ExpirePlainGroups(_)
+            // Without marks a full disk would pass for a pause, and no record would expire.
+            | CatalogUpdate::MarkTime(_)
+            | CatalogUpdate::MarkTimeAfterPause(_)
             | CatalogUpdate::DeleteOffsets { .. } => true,
             CatalogUpdate::Configure { settings, .. } => settings.keys().any(|it| is_retention(it)),
             // A group is deleted only after its members have left.

@@ -15,7 +15,9 @@ use milonga_wire::{FeatureLevel, Position};
 
 use crate::keys::keyspace::Keyspace;
 use crate::topics::cache::SharedCache;
-use crate::topics::catalog::{Catalog, CatalogUpdate, TopicEntry, folder_of, object_of};
+use crate::topics::catalog::{
+    Catalog, CatalogUpdate, GroupExpiry, TopicEntry, folder_of, object_of,
+};
 use crate::topics::open::CONCURRENT_PARTITIONS_MAX;
 use crate::topics::partition::{Partition, PartitionUpdate};
 use crate::topics::partition_handle::PartitionHandle;
@@ -147,19 +149,17 @@ pub enum ExpireError {
     )]
     NotFound(String),
     /// The cluster's feature level is too low. Nothing changed.
-    #[error(
-        "this needs feature level {}; run `milonga cluster upgrade` first",
-        FeatureLevel::BULK_EXPIRY
-    )]
-    LevelTooLow,
+    #[error("this needs feature level {0}; run `milonga cluster upgrade` first")]
+    LevelTooLow(FeatureLevel),
     /// The log has failed. The deletion may have taken place, and can be repeated.
     #[error(transparent)]
     Log(#[from] OpenError),
 }
 
 /// Deletes the groups of the namespace `name`, or the ids of `NAMESPACE/transactions`, that have
-/// been unused for `age`, as front ends do after a week. It takes one small record, so it works on
-/// a full disk. Returns the number of those that were unused just before that record.
+/// been unused for `age`, but no group with an offset of a transaction (KAFKA-95). It takes one
+/// small record, so it works on a full disk. Returns the number of those that were unused just
+/// before that record.
 ///
 /// # Errors
 /// [`ExpireError`].
@@ -174,7 +174,7 @@ pub async fn expire_unused(
         .layout
         .level;
     if level < FeatureLevel::BULK_EXPIRY {
-        return Err(ExpireError::LevelTooLow);
+        return Err(ExpireError::LevelTooLow(FeatureLevel::BULK_EXPIRY));
     }
 
     register(objects);
@@ -184,7 +184,9 @@ pub async fn expire_unused(
         .map(|entry| (entry.kind.as_str(), entry.stream, entry.parent))
     {
         Some((Catalog::KIND, stream, _)) => {
-            Ok(expire_groups(&objects.host(stream), name, age).await?)
+            let catalog = objects.host(stream);
+            let expiry = plan_group_expiry(&catalog, name, age).await?;
+            expire_groups(&catalog, expiry, level).await
         }
         Some((TransactionTable::KIND, stream, Some(namespace))) => {
             Ok(expire_ids(&objects.host(namespace), &objects.host(stream), age).await?)
@@ -193,11 +195,11 @@ pub async fn expire_unused(
     }
 }
 
-async fn expire_groups(
+async fn plan_group_expiry(
     catalog: &View<Catalog>,
     namespace: &str,
     age: Duration,
-) -> Result<usize, OpenError> {
+) -> Result<GroupExpiry, OpenError> {
     let mut unchanged_since = position_of_age(catalog, age).await?;
 
     // A transaction would commit its records without the offsets of a deleted group. It has changed
@@ -217,19 +219,38 @@ async fn expire_groups(
         unchanged_since = table.read(lower).await?;
     }
 
-    let with_shares = age.is_zero();
-    let count = catalog
-        .read(|all| all.expiring_groups(unchanged_since, with_shares).len())
-        .await?;
-    if count > 0 {
-        let _ = catalog
-            .update(&CatalogUpdate::ExpireGroups {
-                unchanged_since,
-                with_shares,
-            })
-            .await?;
+    Ok(GroupExpiry {
+        unchanged_since,
+        with_shares: age.is_zero(),
+        with_transactional: false,
+    })
+}
+
+async fn expire_groups(
+    catalog: &View<Catalog>,
+    expiry: GroupExpiry,
+    level: FeatureLevel,
+) -> Result<usize, ExpireError> {
+    let (unchanged_since, with_shares) = (expiry.unchanged_since, expiry.with_shares);
+    let unsparing = GroupExpiry::of_all(unchanged_since, with_shares);
+    let counts = catalog.read(|all| [expiry, unsparing].map(|one| all.expiring_groups(one).len()));
+    let [expiring, unused] = counts.await.map_err(OpenError::from)?;
+    if expiring == 0 {
+        return Ok(0);
     }
-    Ok(count)
+
+    let update = if expiring == unused {
+        CatalogUpdate::ExpireGroups {
+            unchanged_since,
+            with_shares,
+        }
+    } else if level >= FeatureLevel::OFFSET_RETENTION {
+        CatalogUpdate::ExpirePlainGroups(expiry)
+    } else {
+        return Err(ExpireError::LevelTooLow(FeatureLevel::OFFSET_RETENTION));
+    };
+    let _ = catalog.update(&update).await.map_err(OpenError::from)?;
+    Ok(expiring)
 }
 
 async fn expire_ids(

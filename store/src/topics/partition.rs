@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::topics::batch::{self, BatchHeader};
 use crate::topics::cache::PartitionCache;
+use crate::topics::cleanup_rules::{CompactionRules, RetentionLimits};
 use crate::topics::error::KafkaError;
 use crate::topics::index::{BatchIndex, LoadedPages, Lookup, MissingPage, PageRef};
 use crate::topics::page::{AbortedTransaction, BatchEntry, BatchSummary, IndexPage, UpdatePlace};
@@ -167,28 +168,6 @@ pub struct StreamGarbage {
     bytes: u64,
     /// They all lie below this position.
     end: Position,
-}
-
-/// Retention of a topic. Without limits, it keeps everything.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct RetentionLimits {
-    /// The age at which records are deleted.
-    pub age_ms: Option<i64>,
-    /// The size of a partition beyond which its oldest batches are deleted.
-    pub bytes: Option<u64>,
-}
-
-/// The settings of a compacted topic. Ages are counted from the times of records.
-#[derive(Clone, Copy, Debug)]
-pub struct CompactionRules {
-    /// Younger records are not compacted.
-    pub(crate) lag_min_ms: i64,
-    /// A dirty batch, one that no compaction has seen, makes a compaction due at this age.
-    pub(crate) lag_max_ms: i64,
-    /// The share of dirty bytes that makes a compaction due.
-    pub(crate) dirty_ratio_min: f64,
-    /// Time for which a tombstone stays after all older records of its key were removed.
-    pub(crate) tombstones_kept_ms: i64,
 }
 
 /// The state in which the last compaction left a partition.

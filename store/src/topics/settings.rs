@@ -12,8 +12,8 @@ use std::str::FromStr;
 use milonga_objects::directory::INTERNAL_PREFIX;
 
 use crate::topics::batch::BatchLimits;
+use crate::topics::cleanup_rules::{CompactionRules, RetentionLimits};
 use crate::topics::error::AdminError;
-use crate::topics::partition::{CompactionRules, RetentionLimits};
 use crate::topics::setting_values::Support::{Harmless, Limited, Works};
 use crate::topics::setting_values::ValueKind::{
     Boolean, GzipLevel, ListOf, Number, OneOf, Ratio, Replicas,

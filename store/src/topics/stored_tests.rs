@@ -8,15 +8,16 @@ use milonga_objects::{ImageReader, ImageWriter, Object};
 use milonga_wire::{ClusterId, Listener, ListenerSecurity, Position};
 
 use super::catalog::{
-    BrokerAddress, BrokerDescription, Catalog, CatalogUpdate, CommittedOffset, PartitionName,
-    PendingOffset, SavedGeneration, SavedMember,
+    BrokerAddress, BrokerDescription, Catalog, CatalogUpdate, CommittedOffset, GroupExpiry,
+    PartitionName, PendingOffset, SavedGeneration, SavedMember,
 };
+use super::cleanup_rules::CompactionRules;
 use super::consumer_group::ConsumerGroup;
 use super::consumer_group::assignors::Assignor;
 use super::consumer_group::heartbeat::{Heartbeat, KnownTopics};
 use super::index::{LoadedPages, PageRef};
 use super::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use super::partition::{ChangeId, CompactionRules, Partition, PartitionUpdate};
+use super::partition::{ChangeId, Partition, PartitionUpdate};
 use super::producers::SendOrder;
 use super::share::group::{ShareGroupChange, ShareHeartbeat};
 use super::share::partition::{Delivery, DeliveryOutcome, SharePartition, ShareUpdate};
@@ -328,6 +329,33 @@ fn the_expiries_of_level_two_keep_their_bytes() {
 
     assert_eq!(groups.unwrap(), [20, 100, 1]);
     assert_eq!(ids.unwrap(), [5, 100]);
+}
+
+#[test]
+fn the_updates_of_level_three_keep_their_bytes() {
+    let updates = [
+        CatalogUpdate::MarkTimeAfterPause(TimeMark {
+            time_ms: 9,
+            end: FIRST,
+        }),
+        CatalogUpdate::ExpirePlainGroups(GroupExpiry {
+            unchanged_since: FIRST,
+            with_shares: true,
+            with_transactional: false,
+        }),
+        CatalogUpdate::ConfigureNamespace(SettingUpdate {
+            setting: StoreSetting::OffsetsRetentionMinutes,
+            value: 7,
+            source: SettingSource::Admin,
+        }),
+    ];
+
+    let encoded = updates.map(|update| postcard::to_vec(&update).unwrap());
+
+    assert_eq!(
+        encoded,
+        [&[24, 9, 100][..], &[25, 100, 1, 0], &[22, 5, 7, 1]]
+    );
 }
 
 /// The update with which a member joins a new group.

@@ -412,6 +412,12 @@ impl Transactor {
         {
             write.require(catalog, &plan.topic_conditions);
             for (name, offset) in plan.offsets {
+                // This marks the offset as that of a transaction, which keeps it (KAFKA-95).
+                let announcement = CatalogUpdate::AnnounceOffsets {
+                    group: name.group.clone(),
+                    partitions: vec![(name.topic.clone(), name.partition)],
+                };
+                write.update(catalog, &announcement);
                 write.update(catalog, &CatalogUpdate::SetOffset(name, offset));
             }
         }

@@ -98,6 +98,13 @@ impl Cluster {
         self.server(server).host.clock.set_wall(by_ms);
     }
 
+    /// The clocks of all servers are ahead of those of the clients.
+    pub fn set_all_clocks_ahead(&self, by: Duration) {
+        for server in self.layout().all_servers() {
+            self.set_clock_ahead(server.name.as_str(), by);
+        }
+    }
+
     /// The newest term that the layout server of that name knows.
     pub fn knows(&self, name: &str) -> Option<Term> {
         let newest = self.server(name).layout_service().unwrap().newest()?;

@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 
+use milonga_store::settings::StoreSetting;
 use milonga_store::topics::catalog::METADATA_BYTES_MAX;
 use milonga_store::topics::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
 use milonga_store::topics::setting_codes::{
@@ -12,7 +13,7 @@ use milonga_store::topics::setting_codes::{
 };
 use milonga_store::topics::shown_settings::{ShownSetting, show_defaults};
 
-use crate::service::cleaner::UNUSED_MS;
+use crate::service::cleaner::UNUSED_ID_MS;
 use crate::service::options::IDLE_TIMEOUT;
 use crate::service::services::Services;
 use crate::service::transactions::TIMEOUT_MS_MAX;
@@ -21,6 +22,9 @@ use crate::service::transactions::TIMEOUT_MS_MAX;
 pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
     let id = services.membership.broker_id();
     let copies = services.namespace.replica_counts().await.factor();
+    let offset_minutes = services
+        .topics
+        .setting(StoreSetting::OffsetsRetentionMinutes);
     #[rustfmt::skip] // One row for each.
     let mut all = vec![
         fixed("auto.create.topics.enable", TYPE_BOOLEAN, &services.topics.creates_on_use(),
@@ -42,7 +46,7 @@ pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
             "The default number of partitions of a topic."),
         fixed("offset.metadata.max.bytes", TYPE_INT, &METADATA_BYTES_MAX,
             "The longest text that can be committed with an offset."),
-        fixed("offsets.retention.minutes", TYPE_INT, &(UNUSED_MS / 60_000),
+        fixed("offsets.retention.minutes", TYPE_INT, &offset_minutes,
             "A group without members is deleted with its offsets after this time."),
         fixed("offsets.topic.replication.factor", TYPE_SHORT, &copies,
             "The copies that the log makes of committed offsets."),
@@ -50,7 +54,7 @@ pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
             "The longest timeout of a transaction."),
         fixed("transaction.state.log.replication.factor", TYPE_SHORT, &copies,
             "The copies that the log makes of the state of transactions."),
-        fixed("transactional.id.expiration.ms", TYPE_INT, &UNUSED_MS,
+        fixed("transactional.id.expiration.ms", TYPE_INT, &UNUSED_ID_MS,
             "A transactional id expires after this time without use."),
     ];
     let rack = services.membership.rack();

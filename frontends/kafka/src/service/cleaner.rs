@@ -6,9 +6,12 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use milonga_client::agreed_time;
 use milonga_objects::directory::{DirectoryEntry, Folder};
+use milonga_objects::retention::Pauses;
 use milonga_objects::{Object, PlayError};
 use milonga_store::namespace::Namespace;
+use milonga_store::settings::{Configurable, StoreSetting};
 use milonga_store::topics::catalog::{CatalogUpdate, PartitionName, folder_of, object_of};
+use milonga_store::topics::cleanup_rules::CompactionRules;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
 use milonga_store::topics::partition::PartitionUpdate;
@@ -16,7 +19,7 @@ use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::settings::{self, TopicSettings};
 use milonga_store::topics::time_marks::TimeMark;
 use milonga_store::topics::transaction_table::TransactionUpdate;
-use milonga_wire::Position;
+use milonga_wire::{FeatureLevel, Position};
 
 use crate::service::compactor::{Compactor, CopyRound, PlannedCopies, give_up_lost};
 use crate::service::feeds::Feeds;
@@ -26,8 +29,15 @@ use crate::service::shares::Shares;
 use crate::service::tiering::Tiering;
 use crate::service::transactions::Transactions;
 
-/// Time after which groups without members, and transactional ids, are forgotten: seven days.
-pub(crate) const UNUSED_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// Time after which an unused transactional id is forgotten: seven days.
+pub(crate) const UNUSED_ID_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+
+/// The moment at which a round of cleanup measures all ages.
+pub(crate) struct RoundTime {
+    now_ms: u64,
+    /// Taken once, so that they always reach up to `now_ms`.
+    pauses: Pauses,
+}
 
 /// Cleans up this front end's share of the namespace. All its progress is in the log.
 pub(crate) struct Cleaner {
@@ -64,8 +74,8 @@ impl Cleaner {
 
     /// Applies retention, and removes unused objects, groups and ids.
     pub(crate) async fn expire(&self) {
-        if let Some(now) = self.now().await
-            && let Err(error) = self.expire_at(now).await
+        if let Some(time) = self.mark_time().await
+            && let Err(error) = self.expire_at(&time).await
         {
             tracing::debug!(?error, "cleanup failed; retrying later");
         }
@@ -74,30 +84,56 @@ impl Cleaner {
     /// Compacts the partitions that [`Cleaner::expire`] has opened, one at a time. That may take
     /// long, so both run side by side.
     pub(crate) async fn compact(&self) {
-        if let Some(now) = self.now().await {
-            self.compact_at(now.time_ms).await;
+        if let Some(time) = self.mark_time().await {
+            self.compact_at(&time).await;
         }
     }
 
-    /// Runs retention and compaction at the given time.
+    /// Runs retention and compaction as if front ends had served until `now_ms`.
     #[cfg(test)]
-    pub(crate) async fn clean_up_at(&self, time_ms: u64) -> Result<(), KafkaError> {
-        let end = self.namespace.catalog.played();
-        self.expire_at(TimeMark { time_ms, end }).await?;
-        self.compact_at(time_ms).await;
+    pub(crate) async fn clean_up_at(&self, now_ms: u64) -> Result<(), KafkaError> {
+        let time = RoundTime {
+            now_ms,
+            pauses: Pauses::default(),
+        };
+        self.expire_at(&time).await?;
+        self.compact_at(&time).await;
         Ok(())
     }
 
-    async fn now(&self) -> Option<TimeMark> {
-        // The end comes first: after a pause between the two, new records must not look old.
-        let end = self.namespace.catalog.played();
+    /// Takes the time for a round, and notes in the catalogue that a front end serves. Any round of
+    /// any front end does that, since a gap in the marks is a pause (R17).
+    pub(crate) async fn mark_time(&self) -> Option<RoundTime> {
+        let namespace = &self.namespace;
+        // The end comes first: after a stall between the two, new records must not look old.
+        let end = namespace.catalog.played();
         // Deleted records do not come back, so no single clock decides.
-        let time_ms = agreed_time(self.namespace.log()).await?;
-        Some(TimeMark { time_ms, end })
+        let now_ms = agreed_time(namespace.log()).await?;
+        let level = namespace.log().layout().await.ok()?.layout.level;
+
+        let mark = TimeMark {
+            time_ms: now_ms,
+            end,
+        };
+        let (due, pauses) = namespace.read_stale(|catalog| {
+            let update = if catalog.is_paused(now_ms) && level >= FeatureLevel::PAUSES {
+                CatalogUpdate::MarkTimeAfterPause(mark)
+            } else {
+                CatalogUpdate::MarkTime(mark)
+            };
+            let due = catalog.times.is_due(now_ms).then_some(update);
+            (due, catalog.pauses_at(now_ms))
+        });
+        if let Some(update) = due.filter(|_| !namespace.log().is_mirror())
+            && let Err(error) = namespace.change(&update).await
+        {
+            tracing::debug!(?error, "cannot mark the time");
+        }
+        Some(RoundTime { now_ms, pauses })
     }
 
-    async fn expire_at(&self, now: TimeMark) -> Result<(), KafkaError> {
-        self.membership.forget_stopped(now.time_ms);
+    async fn expire_at(&self, time: &RoundTime) -> Result<(), KafkaError> {
+        self.membership.forget_stopped(time.now_ms);
         let trimmed = self
             .namespace
             .log()
@@ -120,9 +156,7 @@ impl Cleaner {
         let clean = |(topic, number): PartitionName| async move {
             tokio::task::coop::consume_budget().await;
             // Its topic may have been deleted meanwhile.
-            if let Err(error) = self
-                .expire_partition(&topic, number, trimmed, now.time_ms)
-                .await
+            if let Err(error) = self.expire_partition(&topic, number, trimmed, time).await
                 && error != KafkaError::UnknownTopic
             {
                 tracing::warn!(
@@ -139,10 +173,7 @@ impl Cleaner {
 
         if self.membership.owns("unused") {
             self.feeds.remove_cursors().await?;
-            self.forget_unused(now.time_ms).await?;
-            if self.namespace.read_stale(|it| it.times.is_due(now.time_ms)) {
-                self.namespace.change(&CatalogUpdate::MarkTime(now)).await?;
-            }
+            self.forget_unused(time).await?;
         }
         Ok(())
     }
@@ -182,7 +213,7 @@ impl Cleaner {
         topic: &str,
         number: i32,
         trimmed: Position,
-        now_ms: u64,
+        time: &RoundTime,
     ) -> Result<(), KafkaError> {
         let partition = self.partitions.open(topic, number).await?;
         let Ok(_cleanup) = partition.cleanup.try_lock() else {
@@ -203,8 +234,8 @@ impl Cleaner {
         }
 
         // These two may need the archive, and no transaction should wait for that.
-        let retained = self.apply_retention(&partition, now_ms).await;
-        let tiered = Box::pin(self.tiering.clean_up(&partition, now_ms)).await;
+        let retained = self.apply_retention(&partition, time).await;
+        let tiered = Box::pin(self.tiering.clean_up(&partition, time.now_ms)).await;
         self.transactions.abort_orphans(&partition.view).await?;
         retained.and(tiered)
     }
@@ -212,9 +243,11 @@ impl Cleaner {
     async fn apply_retention(
         &self,
         partition: &PartitionHandle,
-        now_ms: u64,
+        time: &RoundTime,
     ) -> Result<(), KafkaError> {
+        let now_ms = time.now_ms;
         let limits = self.read_settings(partition, settings::retention_limits)?;
+        let limits = limits.with_pauses(&time.pauses, now_ms);
         let old =
             partition.look_up(|it, loaded| it.old_below(limits, now_ms.cast_signed(), loaded));
         let mut old = old.await?;
@@ -238,7 +271,7 @@ impl Cleaner {
         Ok(())
     }
 
-    async fn compact_at(&self, now_ms: u64) {
+    async fn compact_at(&self, time: &RoundTime) {
         // Old settings may allow more than the present ones.
         if self.namespace.read(|_| ()).await.is_err() {
             return;
@@ -251,7 +284,7 @@ impl Cleaner {
             if !self.partitions.leads(number, &partition) {
                 continue;
             }
-            match self.compact_partition(&partition, now_ms, &mut round).await {
+            match self.compact_partition(&partition, time, &mut round).await {
                 Ok(planned) => joined.extend(planned.map(|it| (number, partition, it))),
                 Err(error) => report_failed_compaction(&partition, number, error),
             }
@@ -260,8 +293,8 @@ impl Cleaner {
         for (number, partition, planned) in joined {
             let copied = async {
                 let _cleanup = partition.cleanup.lock().await;
-                let rules = self.read_settings(&partition, settings::compaction_rules)?;
-                let now_ms = now_ms.cast_signed();
+                let rules = self.compaction_rules(&partition, time)?;
+                let now_ms = time.now_ms.cast_signed();
                 round.copy(&partition, &planned, rules, now_ms).await
             };
             if let Err(error) = Box::pin(copied).await {
@@ -273,16 +306,22 @@ impl Cleaner {
     async fn compact_partition(
         &self,
         partition: &PartitionHandle,
-        now_ms: u64,
+        time: &RoundTime,
         round: &mut CopyRound,
     ) -> Result<Option<PlannedCopies>, KafkaError> {
         let _cleanup = partition.cleanup.lock().await;
         give_up_lost(partition).await?;
-        let rules = self.read_settings(partition, settings::compaction_rules)?;
+        let rules = self.compaction_rules(partition, time)?;
         let front_ends = self.namespace.read_stale(|it| it.brokers().count());
         let planned = self
             .compactor
-            .compact(partition, rules, now_ms.cast_signed(), front_ends, round)
+            .compact(
+                partition,
+                rules,
+                time.now_ms.cast_signed(),
+                front_ends,
+                round,
+            )
             .await?;
 
         while let Some(page) = partition
@@ -293,6 +332,15 @@ impl Cleaner {
             partition.update(&merge).await?;
         }
         Ok(planned)
+    }
+
+    fn compaction_rules(
+        &self,
+        partition: &PartitionHandle,
+        time: &RoundTime,
+    ) -> Result<Option<CompactionRules>, KafkaError> {
+        let rules = self.read_settings(partition, settings::compaction_rules)?;
+        Ok(rules.map(|rules| rules.with_pauses(&time.pauses, time.now_ms)))
     }
 
     /// The defaults must not stand in for the settings of a topic that this copy lacks.
@@ -307,20 +355,31 @@ impl Cleaner {
         found.flatten().ok_or(KafkaError::UnknownTopic)
     }
 
-    /// Forgets groups and transactional ids that were not used for a week, as Kafka does.
-    async fn forget_unused(&self, now_ms: u64) -> Result<(), KafkaError> {
-        let since = self
-            .namespace
-            .read_stale(|it| it.times.older_than(UNUSED_MS, now_ms));
-        // Time spent in a backup does not count.
-        if self.membership.adopted().is_none_or(|it| since <= it) {
+    /// The position below which all records have been served for `age_ms`.
+    fn older_than(&self, age_ms: u64, time: &RoundTime) -> Position {
+        let wall_age_ms = time.pauses.wall_age_ms(age_ms, time.now_ms);
+        self.namespace
+            .read_stale(|catalog| catalog.times.older_than(wall_age_ms, time.now_ms))
+    }
+
+    /// Forgets groups and transactional ids that were not used for long, as Kafka does.
+    async fn forget_unused(&self, time: &RoundTime) -> Result<(), KafkaError> {
+        if self.membership.adopted().is_none() {
             return Ok(());
         }
 
+        let setting = StoreSetting::OffsetsRetentionMinutes;
+        let minutes = self
+            .namespace
+            .read_stale(|catalog| catalog.settings().value(setting));
+        let since = self.older_than(minutes * 60_000, time);
         let groups = self
             .namespace
             .read_stale(|catalog| catalog.unused_groups(since));
         for group in groups {
+            if !matches!(self.namespace.has_needed_offset(&group).await, Ok(false)) {
+                continue;
+            }
             let unchanged_since = Some(since);
             let delete = CatalogUpdate::DeleteGroup {
                 group,
@@ -331,8 +390,8 @@ impl Cleaner {
         }
 
         let transactions = &self.namespace.transactions;
-        for id in transactions.read_stale(|all| all.unused_ids(since)) {
-            let unchanged_since = since;
+        let unchanged_since = self.older_than(UNUSED_ID_MS, time);
+        for id in transactions.read_stale(|all| all.unused_ids(unchanged_since)) {
             let forget = TransactionUpdate::Forget {
                 id,
                 unchanged_since,

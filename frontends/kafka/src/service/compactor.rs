@@ -13,15 +13,14 @@ use milonga_client::{EntryKind, Log};
 use milonga_host::sync::Mutex;
 use milonga_objects::{Object, PlayError};
 use milonga_store::topics::batch::{self, BatchHeader};
+use milonga_store::topics::cleanup_rules::CompactionRules;
 use milonga_store::topics::compaction::{CompactedBatch, Compaction};
 use milonga_store::topics::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::index::PageRef;
 use milonga_store::topics::lost_page::PageBuilder;
 use milonga_store::topics::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use milonga_store::topics::partition::{
-    CompactionRules, DueCompaction, Partition, PartitionUpdate,
-};
+use milonga_store::topics::partition::{DueCompaction, Partition, PartitionUpdate};
 use milonga_store::topics::partition_handle::{BATCHES_MAX, PartitionHandle};
 use milonga_wire::{Position, ServerKind, Span};
 

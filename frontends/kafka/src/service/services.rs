@@ -123,6 +123,10 @@ impl Services {
             feeds.clone(),
             shares.clone(),
         );
+        // Otherwise the first round would take all earlier time for a pause, and keep old records.
+        if namespace.read_stale(|catalog| catalog.times.newest_ms().is_none()) {
+            cleaner.mark_time().await;
+        }
 
         let services = Arc::new(Self {
             snapshots: Snapshots::new(namespace.clone(), partitions.clone()),

@@ -48,7 +48,8 @@ impl Topics {
         self.setting(StoreSetting::AutoCreateTopics) == 1
     }
 
-    fn setting(&self, setting: StoreSetting) -> u64 {
+    /// The value of a setting that applies at this front end.
+    pub(crate) fn setting(&self, setting: StoreSetting) -> u64 {
         self.namespace
             .read_stale(|catalog| self.flags.value(catalog.settings(), setting))
     }

@@ -13,7 +13,9 @@ pub(crate) fn parse_value(setting: StoreSetting, text: &str) -> Result<u64, Stri
             return switch.map_err(|_| "expected `true` or `false`".to_owned());
         }
         StoreSetting::QuotaBytes | StoreSetting::RequestBytesMax => Some(parse_size(text)?),
-        StoreSetting::Partitions | StoreSetting::TxnOperationsMax => text.parse().ok(),
+        StoreSetting::Partitions
+        | StoreSetting::TxnOperationsMax
+        | StoreSetting::OffsetsRetentionMinutes => text.parse().ok(),
     };
 
     let range = setting.range();
@@ -28,7 +30,9 @@ pub(crate) fn show_value(setting: StoreSetting, value: u64) -> String {
     match setting {
         StoreSetting::AutoCreateTopics => (value == 1).to_string(),
         StoreSetting::QuotaBytes | StoreSetting::RequestBytesMax => BinaryBytes(value).to_string(),
-        StoreSetting::Partitions | StoreSetting::TxnOperationsMax => value.to_string(),
+        StoreSetting::Partitions
+        | StoreSetting::TxnOperationsMax
+        | StoreSetting::OffsetsRetentionMinutes => value.to_string(),
     }
 }
 

@@ -233,14 +233,18 @@ impl Inspect for Catalog {
             CatalogUpdate::AnnounceOffsets { group, .. } => {
                 of_group("announce offsets", group).housekeeping()
             }
-            CatalogUpdate::ExpireGroups { .. } => Effect::whole("expire groups"),
+            CatalogUpdate::ExpireGroups { .. } | CatalogUpdate::ExpirePlainGroups(_) => {
+                Effect::whole("expire groups")
+            }
             CatalogUpdate::ConfigureNamespace(update) => update.describe(),
             CatalogUpdate::Join { .. } | CatalogUpdate::JoinDescribed { .. } => {
                 Effect::whole("heartbeat").housekeeping()
             }
             CatalogUpdate::Leave { .. } => Effect::whole("report stopped front end").housekeeping(),
             CatalogUpdate::Adopt { .. } => Effect::whole("adopt namespace").housekeeping(),
-            CatalogUpdate::MarkTime(_) => Effect::whole("mark time").housekeeping(),
+            CatalogUpdate::MarkTime(_) | CatalogUpdate::MarkTimeAfterPause(_) => {
+                Effect::whole("mark time").housekeeping()
+            }
         }]
     }
 

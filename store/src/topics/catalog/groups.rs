@@ -24,15 +24,6 @@ impl Catalog {
         used.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Groups without members that were not changed since a position.
-    pub fn unused_groups(&self, since: Position) -> Vec<String> {
-        let unused = self
-            .groups
-            .iter()
-            .filter(|(_, group)| !group.has_members() && group.changed < since);
-        unused.map(|(name, _)| name.clone()).collect()
-    }
-
     pub(super) fn save(
         &mut self,
         at: Position,

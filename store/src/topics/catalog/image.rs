@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use milonga_objects::retention::Pauses;
 use milonga_objects::{ImageError, ImageReader, ImageWriter};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,8 @@ enum SnapshotHead {
     V1(HeadV1),
     /// Written only if an update of feature level 2 has left a trace.
     V2(HeadV1, HeadAdditions),
+    /// Written only once there was a pause.
+    V3(HeadV1, HeadAdditions, Pauses),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -60,7 +63,9 @@ impl Catalog {
             descriptions: descriptions.collect(),
             settings: self.settings.clone(),
         };
-        to.write(&if additions == HeadAdditions::default() {
+        to.write(&if !self.pauses.is_empty() {
+            SnapshotHead::V3(head, additions, self.pauses.clone())
+        } else if additions == HeadAdditions::default() {
             SnapshotHead::V1(head)
         } else {
             SnapshotHead::V2(head, additions)
@@ -85,9 +90,10 @@ impl Catalog {
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let (head, mut additions) = match from.read_required()? {
-            SnapshotHead::V1(head) => (head, HeadAdditions::default()),
-            SnapshotHead::V2(head, additions) => (head, additions),
+        let (head, mut additions, pauses) = match from.read_required()? {
+            SnapshotHead::V1(head) => (head, HeadAdditions::default(), Pauses::default()),
+            SnapshotHead::V2(head, additions) => (head, additions, Pauses::default()),
+            SnapshotHead::V3(head, additions, pauses) => (head, additions, pauses),
         };
         let HeadV1 {
             owner,
@@ -107,6 +113,7 @@ impl Catalog {
         let mut restored = Self {
             owner,
             times,
+            pauses,
             division: Arc::new(WorkDivision::of(&brokers)),
             brokers,
             names_by_id: ids.collect(),

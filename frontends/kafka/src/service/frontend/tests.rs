@@ -54,6 +54,7 @@ mod admin;
 mod client;
 mod consumer_groups;
 mod differences;
+mod expiry;
 mod group_requests;
 mod group_settings;
 mod histories;

@@ -579,28 +579,6 @@ async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
     assert!(join(&own).await.1 > generation);
 }
 
-/// Regression: the time in a backup counted, so groups lost their offsets a minute after a restore.
-#[tokio::test(start_paused = true)]
-async fn a_group_of_an_old_copy_is_kept_for_another_week() {
-    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
-    let original = Cluster::with_writes(1, 1, 1, 1, true);
-    let copy = Cluster::another(1);
-    let theirs = front_end(&original, 1).await;
-    create(&theirs, "t").await;
-    let committed = theirs
-        .groups()
-        .commit_offsets(member("", -1), vec![offset_of(0)], None);
-    committed.await.unwrap();
-    theirs.cleaner().clean_up_at(0).await.unwrap();
-    promote_copy(&original, &copy).await;
-    let own = front_end(&copy, 2).await;
-
-    for (since_ms, groups) in [(0, 1), (WEEK_MS - 1, 1), (WEEK_MS, 0)] {
-        own.cleaner().clean_up_at(WEEK_MS + since_ms).await.unwrap();
-        assert_eq!(own.namespace().read(|it| it.groups.len()).await, Ok(groups));
-    }
-}
-
 /// Regression: franz-go failed its records if it happened to connect to such a front end.
 #[tokio::test(start_paused = true)]
 async fn a_front_end_without_the_log_resets_new_connections() {
