@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Layout, Position, Segment, ServerEntry, Span, StreamId, StreamUsage, Stripes, UnitReply,
-    UnitRequest,
+    FeatureLevel, Layout, Position, Segment, ServerEntry, Span, StreamId, StreamUsage, Stripes,
+    UnitReply, UnitRequest,
 };
 
 use crate::chain::ChainClient;
@@ -18,6 +18,18 @@ use crate::log::Log;
 
 /// Streams in one answer. A unit looks each up in all its files, and writes wait meanwhile.
 const PAGE_STREAMS: u32 = 512;
+
+const WHOLE_LOG: Span = Span {
+    start: Position::FIRST,
+    end: Position(u64::MAX),
+};
+
+/// The way in which the bytes of a record of several streams count.
+#[derive(Clone, Copy)]
+enum Counting {
+    ForEachStream,
+    Divided,
+}
 
 impl Log {
     /// The records and bytes that each stream keeps, in the order of ids. Records without a stream
@@ -31,7 +43,24 @@ impl Log {
     /// # Errors
     /// [`Unavailable`] if no unit of some chain answers.
     pub fn stream_usage(&self) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
-        self.stream_usage_in(Span::new(Position::FIRST, Position(u64::MAX)))
+        self.stream_usage_in(WHOLE_LOG)
+    }
+
+    /// Like [`Log::stream_usage`], but each record's bytes are divided among the streams that still
+    /// keep it, so their sum is the size of the log. For a long stream with such records, the
+    /// result is an estimate. Below [`FeatureLevel::STREAM_SHARES`] nothing is divided.
+    ///
+    /// # Errors
+    /// As [`Log::stream_usage`].
+    pub fn stream_shares(&self) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
+        Box::pin(self.retry(move |newest| async move {
+            let counting = if newest.layout.level >= FeatureLevel::STREAM_SHARES {
+                Counting::Divided
+            } else {
+                Counting::ForEachStream
+            };
+            count_in_log(self, &newest.layout, WHOLE_LOG, counting).await
+        }))
     }
 
     /// Like [`Log::stream_usage`], for the records within `span`.
@@ -42,9 +71,9 @@ impl Log {
         &self,
         span: Span,
     ) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
-        Box::pin(
-            self.retry(move |newest| async move { count_in_log(self, &newest.layout, span).await }),
-        )
+        Box::pin(self.retry(move |newest| async move {
+            count_in_log(self, &newest.layout, span, Counting::ForEachStream).await
+        }))
     }
 
     /// The payload bytes that `stream` keeps within `span`. No record counts twice, but some may
@@ -110,6 +139,7 @@ async fn count_in_log(
     log: &Log,
     layout: &Layout,
     span: Span,
+    counting: Counting,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let mut totals = BTreeMap::new();
     for segment in &layout.segments {
@@ -120,7 +150,7 @@ async fn count_in_log(
         let chains = segment
             .chains
             .iter()
-            .map(|chain| count_in_chain(log.chain(layout, chain), span));
+            .map(|chain| count_in_chain(log.chain(layout, chain), span, counting));
         for counted in join_all(chains).await {
             for usage in counted? {
                 let total = totals.entry(usage.stream);
@@ -137,10 +167,11 @@ async fn count_in_log(
 async fn count_in_chain(
     chain: ChainClient<'_>,
     span: Span,
+    counting: Counting,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let mut counted = Ok(vec![]);
     for unit in chain.units().rev() {
-        counted = count_in_unit(chain, unit, span).await;
+        counted = count_in_unit(chain, unit, span, counting).await;
         if counted.is_ok() {
             break;
         }
@@ -152,15 +183,23 @@ async fn count_in_unit(
     chain: ChainClient<'_>,
     unit: &ServerEntry,
     span: Span,
+    counting: Counting,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let count_max = PAGE_STREAMS;
     let mut from = StreamId([0; 16]);
     let mut found = vec![];
     loop {
-        let request = UnitRequest::StreamUsage {
-            from,
-            count_max,
-            span,
+        let request = match counting {
+            Counting::ForEachStream => UnitRequest::StreamUsage {
+                from,
+                count_max,
+                span,
+            },
+            Counting::Divided => UnitRequest::StreamShares {
+                from,
+                count_max,
+                span,
+            },
         };
         let reply = chain.calls.unit(unit, chain.layout.term, request).await?;
         let UnitReply::StreamUsage { streams, next } = reply else {

@@ -370,6 +370,10 @@ pub trait Storage: Send + 'static {
     /// The usage within `span` of the first stream at or after `from`, in the order of ids.
     fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage>;
 
+    /// The payload bytes of `stream` within `span`, with each record divided among the streams that
+    /// keep it. An estimate if it has many records, of which some are shared.
+    fn stream_share(&self, stream: StreamId, span: Span) -> u64;
+
     /// The payload bytes that `stream` keeps in `stripes`. May be too low if the store also holds
     /// records between them.
     fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64;

@@ -500,6 +500,7 @@ impl Unit {
             | UnitRequest::CheckDirectory { .. }
             | UnitRequest::StreamTrims { .. }
             | UnitRequest::StreamUsage { .. }
+            | UnitRequest::StreamShares { .. }
             | UnitRequest::StreamBytes { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::WriteVouched(_)

@@ -10,7 +10,7 @@ use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{FreeSpace, SlotContent, Storage, StorageChange, StreamChange};
 use milonga_logunit::store::inspect::inspect;
 use milonga_logunit::store::{StoreOptions, UnitStore};
-use milonga_wire::{Backpointers, Position, StreamId, StreamLink, StreamTrim, Stripes, Term};
+use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink, StreamTrim, Stripes, Term};
 
 const BUSY: u8 = 1;
 const KEPT: u8 = 2;
@@ -95,6 +95,39 @@ fn a_record_is_dead_once_all_its_streams_are_trimmed() {
         .unwrap();
 
     assert_eq!(dead(&store), [0, 1, 2, 3, 4]);
+}
+
+/// Regression: a transaction over 24 partitions counted 24 times.
+#[test]
+fn a_record_is_divided_among_the_streams_that_keep_it() {
+    // The first is short enough for exact numbers. The second fills several files.
+    for count in [40, 4_000] {
+        let mut store = open(&disk(128));
+        for position in 0..count {
+            let streams: &[u8] = if position < count / 4 {
+                &[1]
+            } else {
+                &[1, 2, 3]
+            };
+            store.commit(&[record(position, streams, 300)]).unwrap();
+        }
+        let check = |store: &UnitStore, expected: [u64; 3]| {
+            for (stream, per_record) in (1..).zip(expected) {
+                let all = Span::new(Position::FIRST, Position(count));
+                let share = store.stream_share(stream_id(stream), all);
+                let error = share.abs_diff(per_record * count);
+                assert!(error <= share / 20, "{count}, {stream}: {share}");
+                assert!(error == 0 || count > 40, "{stream}: {share}");
+            }
+        };
+        check(&store, [150, 75, 75]);
+
+        store
+            .commit(&[trim_stream(2, count), trim_stream(3, count)])
+            .unwrap();
+
+        check(&store, [300, 0, 0]);
+    }
 }
 
 /// The current file and the unused ones shrink too, without another append.

@@ -82,6 +82,7 @@ impl RequiredRole {
                 | UnitRequest::StreamTails { .. }
                 | UnitRequest::StreamTrims { .. }
                 | UnitRequest::StreamUsage { .. }
+                | UnitRequest::StreamShares { .. }
                 | UnitRequest::StreamBytes { .. }
                 | UnitRequest::StreamPositions { .. } => Self::AtLeastOrServer(Role::Reader),
                 UnitRequest::Write { kind, .. } | UnitRequest::Fill(FillRequest { kind, .. }) => {
@@ -467,6 +468,7 @@ mod tests {
                     | U::StreamTails { .. }
                     | U::StreamTrims { .. }
                     | U::StreamUsage { .. }
+                    | U::StreamShares { .. }
                     | U::StreamBytes { .. },
                 )
                 | Request::Sequencer(S::WaitFor { .. } | S::Issued { .. })

@@ -58,6 +58,8 @@ impl FeatureLevel {
     pub const PROTECTIONS: Self = Self(3);
     /// The trust record lists the certificates that the machines have issued.
     pub const ISSUED_CERTIFICATES: Self = Self(3);
+    /// All log units can divide a record among its streams.
+    pub const STREAM_SHARES: Self = Self(3);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self(3);

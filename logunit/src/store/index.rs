@@ -10,6 +10,7 @@
 //!   oldest first.
 
 mod by_stream;
+mod shares;
 
 use std::collections::BTreeMap;
 

@@ -758,6 +758,10 @@ impl Storage for UnitStore {
         self.index.stream_usage(from, span)
     }
 
+    fn stream_share(&self, stream: StreamId, span: Span) -> u64 {
+        self.index.stream_share(stream, span)
+    }
+
     fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
         self.index.stream_bytes(stream, stripes)
     }

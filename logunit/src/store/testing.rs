@@ -305,6 +305,10 @@ impl Storage for TestStore {
         self.0.lock().store.stream_usage(from, span)
     }
 
+    fn stream_share(&self, stream: StreamId, span: Span) -> u64 {
+        self.0.lock().store.stream_share(stream, span)
+    }
+
     fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
         self.0.lock().store.stream_bytes(stream, stripes)
     }

@@ -136,7 +136,12 @@ impl TrimPoints {
         {
             point.shared += 1;
         }
-        self.passed_in(Span::one(position)).count() == links
+        self.count_passed(position) == links
+    }
+
+    /// The number of streams that have swept the record at `position`, which others still keep.
+    pub(super) fn count_passed(&self, position: Position) -> usize {
+        self.passed_in(Span::one(position)).count()
     }
 
     /// Forgets which streams have swept the records in `span`, since those are no longer held.

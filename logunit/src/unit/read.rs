@@ -2,7 +2,8 @@
 
 use milonga_wire::limits::{READ_ANSWERS_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX};
 use milonga_wire::{
-    HeldKind, Position, ReadAnswer, Refusal, Span, StreamId, Stripes, Term, UnitReply, UnitRequest,
+    HeldKind, Position, ReadAnswer, Refusal, Span, StreamId, StreamUsage, Stripes, Term, UnitReply,
+    UnitRequest,
 };
 
 use super::batch::PositionContent;
@@ -65,7 +66,25 @@ impl Unit {
                 span,
             } => {
                 self.state.check_term(term)?;
-                usage_page(storage, from, count_max, span, is_late)
+                usage_page(
+                    |from| storage.stream_usage(from, span),
+                    from,
+                    count_max,
+                    is_late,
+                )
+            }
+            UnitRequest::StreamShares {
+                from,
+                count_max,
+                span,
+            } => {
+                self.state.check_term(term)?;
+                usage_page(
+                    |from| shared_usage(storage, from, span),
+                    from,
+                    count_max,
+                    is_late,
+                )
             }
             UnitRequest::StreamBytes { stream, stripes } => {
                 self.state.check_term(term)?;
@@ -300,20 +319,23 @@ fn outline_page(storage: &dyn Storage, mut rest: Span, count_max: u32) -> UnitRe
     UnitReply::Outline { held, next }
 }
 
+/// Like [`Storage::stream_usage`], with only the stream's share of the bytes.
+fn shared_usage(storage: &dyn Storage, from: StreamId, span: Span) -> Option<StreamUsage> {
+    let usage = storage.stream_usage(from, span)?;
+    let bytes = storage.stream_share(usage.stream, span);
+    Some(StreamUsage { bytes, ..usage })
+}
+
 /// The usage of streams from `from` on: at least one, and no more once `is_late` returns true.
 fn usage_page(
-    storage: &dyn Storage,
+    first_usage_from: impl Fn(StreamId) -> Option<StreamUsage>,
     from: StreamId,
     count_max: u32,
-    span: Span,
     is_late: &dyn Fn() -> bool,
 ) -> UnitReply {
     let mut streams = vec![];
     let mut next = Some(from);
-    while let Some(usage) = next
-        .take()
-        .and_then(|from| storage.stream_usage(from, span))
-    {
+    while let Some(usage) = next.take().and_then(&first_usage_from) {
         let following = u128::from_be_bytes(usage.stream.0).checked_add(1);
         next = following.map(|id| StreamId(id.to_be_bytes()));
         streams.push(usage);

@@ -22,6 +22,7 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::StreamTails { .. }
         | UnitRequest::StreamTrims { .. }
         | UnitRequest::StreamUsage { .. }
+        | UnitRequest::StreamShares { .. }
         | UnitRequest::StreamBytes { .. }
         | UnitRequest::StreamPositions { .. }
         | UnitRequest::Lacking { .. }

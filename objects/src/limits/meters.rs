@@ -79,7 +79,7 @@ impl Meter for StoredBytesMeter {
                 None if owners.lacks_name(stream) => has_all_streams,
                 None => owners.allows(policy, user, StreamAccess::Write, stream),
             };
-            let usage = log.stream_usage().await.map_err(PlayError::from)?;
+            let usage = log.stream_shares().await.map_err(PlayError::from)?;
             let own = usage.iter().filter(|it| is_own(it.stream));
             Ok(own
                 .map(|it| it.bytes + it.records * RECORD_OVERHEAD_BYTES)

@@ -47,7 +47,7 @@ pub struct StreamSummary {
     pub removed: bool,
     /// Records that are not trimmed.
     pub records: u64,
-    /// The bytes of one copy of them. A record of several streams counts for each.
+    /// The bytes of one copy of them. A record is divided among the streams that keep it.
     pub bytes: u64,
     /// The share of `records` that only the archive has.
     pub offloaded_records: u64,
@@ -133,7 +133,7 @@ impl RetentionPolicy {
     /// [`PlayError`].
     pub fn streams(&self) -> BoxFuture<'_, Result<Vec<StreamSummary>, PlayError>> {
         Box::pin(async move {
-            let survey = self.survey().await?;
+            let survey = self.survey_shares().await?;
             let mut names = self.log().stream_names().await;
             names.insert(leases_stream(), LEASES_STREAM.to_owned());
             names.insert(StreamId::NONE, NO_STREAM_NAME.to_owned());

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::{Log, StreamUsage, agreed_time};
+use milonga_client::{Log, StreamUsage, Unavailable, agreed_time};
+use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span, StreamId};
 
 use super::holds::StreamHolds;
@@ -78,9 +79,23 @@ impl RetentionPolicy {
         self.survey_kinds(&[]).await
     }
 
+    /// Like [`RetentionPolicy::survey`], but each byte counts for only one stream. Those sizes are
+    /// estimates, so the result must not decide on trims.
+    pub(super) async fn survey_shares(&self) -> Result<StreamSurvey, PlayError> {
+        self.survey_with(&[], self.log().stream_shares()).await
+    }
+
     /// Like [`RetentionPolicy::survey`], but leaves out the objects of other kinds, if any are
     /// given. Their streams then seem to have no owner, so the result must not decide on trims.
     pub(super) async fn survey_kinds(&self, kinds: &[&str]) -> Result<StreamSurvey, PlayError> {
+        self.survey_with(kinds, self.log().stream_usage()).await
+    }
+
+    async fn survey_with(
+        &self,
+        kinds: &[&str],
+        usage: BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>>,
+    ) -> Result<StreamSurvey, PlayError> {
         let log = self.log();
         let watermark = log.watermark().await?;
         let (directory, cursors) = (self.objects().directory(), Cursors::of(self.objects()));
@@ -90,7 +105,7 @@ impl RetentionPolicy {
         let holds = |cursors: &_| StreamHolds::new(cursors, &policy);
         let holds = round.read(&cursors, holds).await?;
 
-        let usage = log.stream_usage().await?.into_iter();
+        let usage = usage.await?.into_iter();
         let mut usage: BTreeMap<_, _> = usage.map(|it| (it.stream, it)).collect();
         let offloaded = match self.tier().await? {
             Some(archive) => self.read(|it| it.offloaded(archive).clone()).await?,

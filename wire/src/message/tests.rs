@@ -167,7 +167,7 @@ pub(crate) fn vouched_tokens(streams: Vec<StreamId>) -> SequencerRequest {
     }
 }
 
-fn about_streams() -> [UnitRequest; 7] {
+fn about_streams() -> [UnitRequest; 8] {
     let stream = StreamId::of_name("s");
     let trim = StreamTrim {
         stream,
@@ -191,6 +191,11 @@ fn about_streams() -> [UnitRequest; 7] {
             check_only: true,
         },
         UnitRequest::StreamUsage {
+            from: stream,
+            count_max: 2,
+            span: SPAN,
+        },
+        UnitRequest::StreamShares {
             from: stream,
             count_max: 2,
             span: SPAN,

@@ -277,6 +277,16 @@ pub enum UnitRequest {
         /// loss.
         sealed_in: Term,
     },
+    /// Like [`UnitRequest::StreamUsage`], but divides the bytes of each record among the streams
+    /// that keep it. It needs [`FeatureLevel::STREAM_SHARES`](crate::FeatureLevel::STREAM_SHARES).
+    StreamShares {
+        /// The lowest stream.
+        from: StreamId,
+        /// Maximum number of streams.
+        count_max: u32,
+        /// Range in which records count.
+        span: Span,
+    },
 }
 
 impl UnitRequest {
@@ -312,6 +322,7 @@ impl UnitRequest {
             Self::CopyTombstones { .. } => "copy-tombstones",
             Self::ForgetStreams { .. } => "forget-streams",
             Self::StreamUsage { .. } => "stream-usage",
+            Self::StreamShares { .. } => "stream-shares",
             Self::StreamBytes { .. } => "stream-bytes",
             Self::Outline { .. } => "outline",
             Self::Rewind { .. } => "rewind",
@@ -503,7 +514,7 @@ pub enum UnitReply {
     /// Reply to [`UnitRequest::ForgetStreams`]: the streams of which the unit holds no record, and
     /// whose trim point was the named one or absent.
     StreamsForgotten(Vec<StreamId>),
-    /// Reply to [`UnitRequest::StreamUsage`].
+    /// Reply to [`UnitRequest::StreamUsage`] and [`UnitRequest::StreamShares`].
     StreamUsage {
         /// Streams that have a record or a trim point, or once had a record.
         streams: Vec<StreamUsage>,

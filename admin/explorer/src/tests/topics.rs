@@ -2,6 +2,7 @@
 
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::users::{Operation, ResourceKind};
+use milonga_store::{Store, StoreTransaction, TopicRecord};
 use milonga_wire::Position;
 
 use super::kafka_client::{GZIP, KafkaClient, NO_PRODUCER, TRANSACTIONAL};
@@ -221,6 +222,24 @@ async fn old_records_keep_their_offsets_in_the_timeline() {
         list!(world, records, {"topic": "t", "order": "oldest", "limit": 500}).len(),
         2_500 - 249
     );
+}
+
+/// Regression: the whole transaction counted for each of its partitions.
+#[tokio::test(start_paused = true)]
+async fn a_transaction_over_all_partitions_counts_once_in_the_size_of_its_topic() {
+    let (world, _kafka) = with_topic(24).await;
+    let store = Store::new(&world.log);
+    let send = |transaction: StoreTransaction, partition| {
+        transaction.send_to("t", partition, TopicRecord::new("", vec![7; 1_000]))
+    };
+    for _ in 0..20 {
+        let transaction = (0..24).fold(StoreTransaction::new(), send);
+        store.transact(&transaction).await.unwrap();
+    }
+
+    let bytes = list!(world, topics, {})[0].bytes.unwrap();
+
+    assert!((480_000..600_000).contains(&bytes), "{bytes}");
 }
 
 /// Regression: a consumer that had read one partition and closed looked caught up.

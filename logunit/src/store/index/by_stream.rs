@@ -247,12 +247,24 @@ impl Index {
 
         let mut usage = StreamUsage::empty(stream);
         usage.trimmed = self.trims.of(stream).to;
-        let start = span.start.max(usage.trimmed).max(self.trimmed);
-        let span = Span::new(start, span.end.max(start));
-        for (_, file) in self.files_within(span) {
-            usage.add(&self.usage_in(file, stream, span));
+        for (_, in_file) in self.usage_by_file(stream, span) {
+            usage.add(&in_file);
         }
         Some(usage)
+    }
+
+    /// The records that `stream` keeps within `span`, for each file that has any.
+    pub(super) fn usage_by_file(
+        &self,
+        stream: StreamId,
+        span: Span,
+    ) -> impl Iterator<Item = (&FileIndex, StreamUsage)> {
+        let start = span.start.max(self.trims.of(stream).to).max(self.trimmed);
+        let span = Span::new(start, span.end.max(start));
+        let files = self.files_within(span);
+        files
+            .map(move |(_, file)| (file, self.usage_in(file, stream, span)))
+            .filter(|(_, usage)| usage.records > 0)
     }
 
     pub(crate) fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
