@@ -11,7 +11,7 @@ use milonga_wire::FeatureLevel;
 
 use super::ChangeStream;
 use crate::keys::DEFAULT_KEYSPACE;
-use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
+use crate::keys::keyspace::{Keyspace, KeyspaceUpdate, LATER_FEEDS};
 use crate::keys::messages::EventType;
 use crate::topics::batch::TopicRecord;
 
@@ -27,7 +27,7 @@ pub struct EtcdChange {
     pub key: Bytes,
     /// Its new value; `None` if it was deleted.
     pub value: Option<Bytes>,
-    /// Its time, in milliseconds since 1970; `None` if it is older than the feed.
+    /// Its time, in milliseconds since 1970; `None` if the keyspace has not kept it.
     pub time_ms: Option<u64>,
 }
 
@@ -97,7 +97,7 @@ impl KeyChanges {
                 next: from.map_or(retained, |from| retained.max(from)),
             };
             opened.retain().await.map_err(OpenError::from)?;
-            opened.keep_times().await;
+            keep_times(&opened.view, &opened.object).await;
             Ok(opened)
         })
     }
@@ -109,27 +109,6 @@ impl KeyChanges {
             from: self.next,
         };
         self.view.update(&retain).await.map(drop)
-    }
-
-    /// Has the keyspace note the times of changes, as soon as the feature level allows it.
-    async fn keep_times(&self) {
-        let object = &self.object;
-        if self
-            .view
-            .read_stale(|keyspace| keyspace.keeps_times_for(object))
-        {
-            return;
-        }
-
-        let decided = self.view.log().layout().await;
-        if decided.is_ok_and(|it| it.layout.level >= FeatureLevel::STORE_TRANSACTIONS) {
-            let object = object.clone();
-            // After a failure, the next change tries again.
-            let _ = self
-                .view
-                .update(&KeyspaceUpdate::KeepTimes { object })
-                .await;
-        }
     }
 
     /// Waits for changes, once those returned before are in the object. Returns those of whole
@@ -155,7 +134,7 @@ impl KeyChanges {
                     tracing::debug!(%error, "history is kept for longer");
                 }
 
-                self.keep_times().await;
+                keep_times(&self.view, &self.object).await;
 
                 let from = self.next;
                 let (events, revision) = self.view.read_stale(|keyspace| {
@@ -193,6 +172,25 @@ impl KeyChanges {
                 }
             }
         })
+    }
+}
+
+/// Has a keyspace note the second of each change, for feeds that are created later. It writes at
+/// most one record, and after a failure the next call tries again.
+pub async fn keep_times_for_later_feeds(view: &View<Keyspace>) {
+    keep_times(view, LATER_FEEDS).await;
+}
+
+/// Has a keyspace note the times of changes for `object`, as soon as the feature level allows it.
+async fn keep_times(view: &View<Keyspace>, object: &str) {
+    if view.read_stale(|keyspace| keyspace.keeps_times_for(object)) {
+        return;
+    }
+
+    let decided = view.log().layout().await;
+    if decided.is_ok_and(|decided| decided.layout.level >= FeatureLevel::STORE_TRANSACTIONS) {
+        let object = object.to_owned();
+        let _ = view.update(&KeyspaceUpdate::KeepTimes { object }).await;
     }
 }
 

@@ -42,8 +42,6 @@ struct MapChanges {
     name: String,
     map: Map,
     watch: Watch,
-    /// The position that created the topic.
-    timed_from: Position,
     cursors: Cursors,
     cursor_name: String,
     cursor: Cursor,
@@ -73,10 +71,7 @@ impl MapChanges {
             while changes.len() < RECORDS_MAX && !has_all {
                 let next = self.watch.next_ready().await.map_err(text)?;
                 has_all = next.is_none();
-                changes.extend(next.map(|change| {
-                    let is_timed = change.position > self.timed_from;
-                    record(change, self.watch.last_time_ms().filter(|_| is_timed))
-                }));
+                changes.extend(next.map(|change| record(change, self.watch.last_time_ms())));
             }
 
             let last = changes.last().map(|(at, _)| Position(*at));
@@ -157,7 +152,6 @@ pub fn open_map(
     name: String,
     object: String,
     known: Option<u64>,
-    timed_from: Position,
 ) -> BoxFuture<'static, Result<ChangeStream, String>> {
     Box::pin(async move {
         let log = objects.log();
@@ -200,7 +194,6 @@ pub fn open_map(
             name,
             map,
             watch,
-            timed_from,
             cursors,
             cursor_name: object,
             cursor,

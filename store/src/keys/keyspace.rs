@@ -50,6 +50,7 @@ use crate::keys::error::EtcdError;
 use crate::keys::messages::KeyValue;
 use crate::settings::{Configurable, SettingTable, SettingUpdate};
 
+pub(crate) use self::change_times::LATER_FEEDS;
 pub(crate) use self::condition::KeyCondition;
 pub use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub use self::history::{HistoryCursor, SortedKeys};

@@ -108,7 +108,7 @@ impl Namespace {
         let object = object_of(&self.name, name, 0, created);
 
         match kind {
-            "map" => open_map(maps.clone(), source, object, known, created).await,
+            "map" => open_map(maps.clone(), source, object, known).await,
             "etcd" => open_keys(self.objects().clone(), source, object, known).await,
             _ => Err(format!("no change source `{kind}` here")),
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow};
 use milonga_objects::Objects;
+use milonga_store::feeds::keys::keep_times_for_later_feeds;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
 use milonga_wire::{DEFAULT_LISTENER, Listener};
@@ -50,6 +51,10 @@ impl Members {
             member: self.own.clone(),
         };
         let joined = self.replica.update(&update).await;
+        if joined.is_ok() {
+            keep_times_for_later_feeds(self.replica.view()).await;
+        }
+
         // A client may have chosen the same number for a lease.
         matches!(joined, Ok(_) | Err(EtcdError::LeaseExists))
     }

@@ -4,11 +4,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+/// The reader that stands for feeds which do not exist yet. No object has this name.
+pub(crate) const LATER_FEEDS: &str = "";
+/// The time between two marks that only those need, so that they cost little memory.
+const COARSE_STEP_MS: u64 = 1_000;
+
 #[derive(Debug, Default)]
 pub(super) struct ChangeTimes {
     /// The objects that need times, each with its first revision. Without any, none are added.
     pub(super) readers: BTreeMap<String, i64>,
-    /// The first revision of each millisecond with a change, and that time.
+    /// The first revision of each millisecond with a change, and that time. Without a feed, that of
+    /// each second.
     pub(super) marks: VecDeque<(i64, u64)>,
     /// The time of the record that is being applied.
     pub(super) now_ms: u64,
@@ -25,18 +31,22 @@ impl ChangeTimes {
     }
 
     pub(super) fn add(&mut self, revision: i64) {
-        let is_new = self
-            .marks
-            .back()
-            .is_none_or(|(_, last_ms)| *last_ms != self.now_ms);
-        if is_new && !self.readers.is_empty() {
+        let step_ms = match self.readers.last_key_value() {
+            None => return,
+            Some((reader, _)) if reader == LATER_FEEDS => COARSE_STEP_MS,
+            Some(_) => 1,
+        };
+        let last = self.marks.back();
+        if last.is_none_or(|(_, last_ms)| last_ms.abs_diff(self.now_ms) >= step_ms) {
             self.marks.push_back((revision, self.now_ms));
         }
     }
 
+    /// A revision below the history gets the time of the oldest one in it.
     pub(super) fn find(&self, object: &str, revision: i64) -> Option<u64> {
-        self.readers.get(object).filter(|from| **from <= revision)?;
-        Some(self.marks[self.index_of(revision)?].1)
+        let readers = [object, LATER_FEEDS].map(|reader| self.readers.get(reader));
+        readers.iter().flatten().find(|from| ***from <= revision)?;
+        Some(self.marks.get(self.index_of(revision).unwrap_or(0))?.1)
     }
 
     pub(super) fn drop_below(&mut self, revision: i64) {

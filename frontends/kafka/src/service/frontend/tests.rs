@@ -1024,15 +1024,9 @@ async fn partly_fed_changes_are_read_again() {
     let at = map.put("shoes", "6").await.unwrap();
     let clock = objects.log().host().clock.clone();
     let known = Some(at.0);
-    let mut changes = open_map(
-        objects,
-        "stock".to_owned(),
-        String::new(),
-        known,
-        Position::FIRST,
-    )
-    .await
-    .unwrap();
+    let mut changes = open_map(objects, "stock".to_owned(), String::new(), known)
+        .await
+        .unwrap();
     let told = clock.within(SECOND * 10, changes.next()).await;
     assert_eq!(told.expect("it is there").unwrap().unwrap()[0].0, at.0);
 }

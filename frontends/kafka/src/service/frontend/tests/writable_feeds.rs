@@ -340,6 +340,31 @@ async fn a_change_keeps_its_time_while_no_front_end_runs() {
     }
 }
 
+/// Regression: they had the time of their copy.
+#[tokio::test(start_paused = true)]
+async fn changes_from_before_a_feed_keep_their_times() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let store = Store::new(&connect(&cluster));
+    let log = store.objects().log();
+    let keyspace = store.objects().open::<Keyspace>("etcd").await.unwrap();
+    milonga_store::feeds::keys::keep_times_for_later_feeds(&keyspace).await;
+    let mut times = vec![];
+    for key in ["/a", "/b"] {
+        store.keys().await.unwrap().put(key, "").await.unwrap();
+        let put = log.read(keyspace.applied().unwrap()).await.unwrap();
+        times.push(put.time_ms().unwrap().cast_signed());
+        log.host().clock.sleep(SECOND * 60).await;
+    }
+
+    let front = front_end(&cluster, 1).await;
+    let settings = [(CHANGES.into(), "etcd:/".into())].into();
+    front.topics().create("f", None, settings).await.unwrap();
+    log.host().clock.sleep(SECOND * 5).await;
+
+    let records = store.read("f", 0, 0).await.unwrap();
+    assert!(records.iter().map(|(_, record)| record.time_ms).eq(times));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_pattern_and_a_writable_map_are_refused_with_advice() {
     let bench = FeedBench::new().await;
