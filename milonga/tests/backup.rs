@@ -1,9 +1,10 @@
 //! Backups of real processes' logs, and new clusters that start from them.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 
-use crate::support::{Cluster, Ran, SMALL, run};
+use crate::support::{Cluster, Ran, SMALL, milonga, run};
 
 const SHAPE: [&str; 10] = [
     "--chains",
@@ -440,4 +441,51 @@ async fn a_dev_cluster_with_an_interrupted_restore_asks_for_its_backup() {
 
     let refusal = started.map(drop).unwrap_err().to_string();
     assert!(refusal.contains("pass `--restore` again"), "{refusal}");
+}
+
+/// Serves an empty bucket on loopback, which takes no object. Returns its URL.
+fn serve_empty_bucket() -> String {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            let (status, body) = match head.first() {
+                Some(request) if request.contains("list-type=2") => (200, "<ListBucketResult/>"),
+                Some(request) if request.starts_with("GET") => (404, ""),
+                Some(_) | None => (403, "<Error><Code>AccessDenied</Code></Error>"),
+            };
+            let _ = write!(stream, "HTTP/1.0 {status} -\r\n\r\n{body}");
+            let _ = stream.shutdown(std::net::Shutdown::Write);
+            let _ = std::io::copy(&mut stream, &mut std::io::sink());
+        }
+    });
+    url
+}
+
+#[test]
+fn the_hashes_of_passwords_go_to_a_bucket_only_with_a_key_or_on_request() {
+    let cluster = Cluster::separate(&SMALL);
+    let url = serve_empty_bucket();
+    let back_up = |flags: &[&str]| {
+        let mut command = milonga();
+        command
+            .args(["--cluster", &cluster.file("milonga.toml")])
+            .args(["cluster", "backup", "s3://backups/a"])
+            .args(flags)
+            .env("AWS_ENDPOINT_URL", &url)
+            .envs([("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")]);
+        Ran::from(command.output().unwrap())
+    };
+    back_up(&[]).refused(1, &["AccessDenied"]);
+
+    let added = cluster.feed(&["user", "add", "ann", "--password-stdin"], b"secret");
+    added.done();
+
+    back_up(&[]).refused(4, &["hashes", "--unencrypted"]);
+    back_up(&["--unencrypted"]).refused(1, &["AccessDenied"]);
+    cluster
+        .run(&["cluster", "backup", &cluster.file("folder")])
+        .done();
 }

@@ -14,6 +14,7 @@ use milonga_wire::{ArchiverState, Identity, Role};
 
 use super::backup::parse_interval;
 use super::context::CommandContext;
+use super::passwords::{PlainConsent, refuse_plain};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{counted, notice, or_dash, printed, progress, show_on, table};
 use crate::serve::local_path::path_or_bucket;
@@ -37,8 +38,10 @@ pub(super) enum ArchiveCommand {
         location: BackupLocation,
         /// Encrypts the archive with the key in the file that `MILONGA_BACKUP_KEY_FILE` names on
         /// each machine. Without that key, nothing can be restored.
-        #[arg(long)]
+        #[arg(long, conflicts_with = "unencrypted")]
         encrypt: bool,
+        #[command(flatten)]
+        consent: PlainConsent,
         /// Keeps the moments of this last period restorable, e.g. `7d`. Records that the log
         /// trimmed earlier are deleted; live ones always stay. A new archive has 30 days.
         #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -92,6 +95,7 @@ impl ArchiveCommand {
             Self::Enable {
                 location,
                 encrypt,
+                consent,
                 keep,
                 interval,
             } => {
@@ -102,6 +106,11 @@ impl ArchiveCommand {
                         format!("the URL is too long; expected {TEXT_BYTES_MAX} bytes at most");
                     return Err(Failure::usage(text));
                 }
+                let is_new = log.newest_layout().await?.layout.archive.is_none();
+                if is_new && !encrypt && consent.is_missing(&log, &location).await? {
+                    return Err(refuse_plain("give the machines a key and pass --encrypt"));
+                }
+
                 let options = ArchiveOptions {
                     url,
                     is_encrypted: encrypt,

@@ -10,9 +10,11 @@ use milonga_admin::backup::{
 };
 use milonga_admin::stopped_cluster::StoppedCluster;
 use milonga_buckets::BackupLocation;
+use milonga_client::Log;
 
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
+use super::passwords::{PlainConsent, refuse_plain};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{counted, notice, or_dash, progress, show_on, table};
 use crate::serve::admin::{self, MetricsRegistry};
@@ -60,6 +62,8 @@ pub(super) struct BackupArguments {
     /// in flight during a failover can leave a few.
     #[arg(long, requires = "dirs")]
     force_lose_data: bool,
+    #[command(flatten)]
+    consent: PlainConsent,
 }
 
 #[derive(Debug, clap::Args)]
@@ -116,6 +120,18 @@ impl BackupArguments {
         error.into().about(&self.location)
     }
 
+    /// An existing backup goes on as it is, or a new password would stop all later runs.
+    async fn check_consent(&self, log: &Log, store: &SharedStore) -> Outcome {
+        if store.keys().is_some() || !self.consent.is_missing(log, &self.location).await? {
+            return Ok(());
+        }
+        let earlier = backup::read_progress(store).await;
+        match earlier.map_err(|why| self.failure(why))? {
+            Some(_) => Ok(()),
+            None => Err(refuse_plain("set MILONGA_BACKUP_KEY_FILE")),
+        }
+    }
+
     async fn take_once(
         &self,
         context: &CommandContext,
@@ -125,6 +141,7 @@ impl BackupArguments {
         let progress = &show_on(&bar);
         let taken = if self.dirs.is_empty() {
             let log = context.cluster.connect()?;
+            Box::pin(self.check_consent(&log, store)).await?;
             let observer = Observer {
                 progress,
                 notice: &notice,
@@ -153,6 +170,7 @@ impl BackupArguments {
     ) -> Outcome<BackupSummary> {
         let registry = MetricsRegistry::install()?;
         let log = context.cluster.connect()?;
+        Box::pin(self.check_consent(&log, store)).await?;
         let host = log.host();
         let mut writer = BackupWriter::open(&log, store, self.options())
             .await

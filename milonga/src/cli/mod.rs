@@ -33,6 +33,7 @@ mod mirror;
 mod namespace;
 mod node;
 mod object;
+mod passwords;
 mod printed_layout;
 mod queue;
 mod ready;
