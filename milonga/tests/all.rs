@@ -47,6 +47,7 @@ mod retention;
 mod seats;
 mod signals;
 mod stale_clients;
+mod steps;
 mod store;
 mod support;
 mod threats;
