@@ -65,6 +65,8 @@ impl SavedCluster {
         let observer = Observer::silent();
         let copy = copy::RoundCopy::new(&self.log, &mut draft, small(false), &observer);
         copy.run(&[], false).await.unwrap();
+        // The cluster has a later level.
+        draft.index.protections = None;
         draft.commit().await.unwrap();
     }
 }

@@ -59,17 +59,19 @@ async fn one_clock_that_is_ahead_deletes_nothing_and_holds_nothing_up() {
     };
     policy.update(&RetentionUpdate::Mark(ahead)).await.unwrap();
     assert_eq!(append(20).await, 0);
-    work_for(&mut task, 3 * HOUR).await;
-    assert!(task.work().await.unwrap().is_some(), "it is old by now");
+    let trimmed = work_for(&mut task, 3 * HOUR).await;
+    assert!(trimmed.is_some(), "it is old by now");
 }
 
-/// Runs rounds so often that no time counts as a pause.
-async fn work_for(task: &mut RetentionTask, time: Duration) {
+/// Runs rounds so often that no time counts as a pause. Returns the last trim.
+async fn work_for(task: &mut RetentionTask, time: Duration) -> Option<TrimResult> {
     const STEP: Duration = Duration::from_mins(5);
+    let mut last = None;
     for _ in 0..time.as_secs() / STEP.as_secs() {
         milonga_host::Clock::real().sleep(STEP).await;
-        task.work().await.unwrap();
+        last = task.work().await.unwrap().or(last);
     }
+    last
 }
 
 /// R7, R17. To a log, ten days in a backup look the same.
@@ -332,11 +334,9 @@ async fn old_records_are_trimmed_automatically() {
         .unwrap();
     let asked = log.end().await.unwrap().counter;
     assert_eq!(task.work().await.unwrap(), None);
-    work_for(&mut task, hour / 4).await;
-    assert_eq!(task.work().await.unwrap(), None);
-    work_for(&mut task, hour).await;
+    assert_eq!(work_for(&mut task, hour / 4).await, None);
     // The pin's lease expired long ago, and this process has watched it.
-    let kept = task.work().await.unwrap().unwrap();
+    let kept = work_for(&mut task, hour).await.unwrap();
     assert_eq!(kept.held_by, None, "{kept:?}");
     assert!(kept.trimmed >= asked && kept.trimmed > Position(20));
 

@@ -166,7 +166,7 @@ impl<'a> EventDecoder<'a> {
         let whole = record_outcome(position, content, &self.outcomes);
         let mut first = None;
         let mut parts = BTreeMap::new();
-        for write in &content.writes {
+        for (index, write) in content.writes.iter().enumerate() {
             let part = *parts
                 .entry(write.stream)
                 .and_modify(|it| *it += 1)
@@ -198,7 +198,16 @@ impl<'a> EventDecoder<'a> {
                 outcome: verdict.0,
                 known,
             };
-            for effect in effects.iter().filter(|it| viewer.sees_effect(object, it)) {
+            // Housekeeping within a transaction only prepares the next write of its object.
+            let next = content
+                .writes
+                .get(index + 1)
+                .filter(|_| content.is_transaction);
+            let is_preparation = next.is_some_and(|next| next.stream == write.stream);
+            let is_shown = |effect: &&Effect| {
+                !(is_preparation && effect.is_housekeeping) && viewer.sees_effect(object, effect)
+            };
+            for effect in effects.iter().filter(is_shown) {
                 match object.scope {
                     _ if viewer.sees_all() => list.add(&facts, effect),
                     ObjectScope::Topic { .. }
