@@ -9,7 +9,8 @@
 //! wakes go in one write. Large frames take a second stream (`lanes.rs`).
 //!
 //! - `transport.rs`, `options.rs` bind, call, serve and close; all limits.
-//! - `client/` pools connections and matches replies to calls (N1, FLOW-1).
+//! - `client/` looks up names (QUIC-8), pools connections, and matches replies to calls (N1,
+//!   FLOW-1).
 //! - `server/` accepts connections, and limits the work of each (FLOW-2, FLOW-3).
 //! - `sockets.rs`, `quinn_runtime.rs` give quinn the node's sockets, clock, randomness and tasks.
 //!
@@ -49,6 +50,7 @@ mod transport;
 mod tests;
 
 pub use self::byte_streams::{ByteReceiver, ByteSender, ByteService};
+pub use self::client::names::NameCache;
 pub use self::options::TransportOptions;
 pub use self::server::listener::ServerHandle;
 pub use self::sockets::BindError;

@@ -2,6 +2,7 @@
 
 pub(super) mod connection;
 pub(super) mod dial;
+pub(super) mod names;
 mod pending;
 pub(super) mod pool;
 pub(super) mod port_check;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use quinn::VarInt;
 
+use super::client::names::NameCache;
+
 /// Maximum size of a datagram on loopback. Larger ones would exceed what one system call can send
 /// as a batch, and the whole batch would be lost.
 const LOOPBACK_DATAGRAM_MAX: u16 = 65_000;
@@ -25,7 +27,9 @@ const WINDOW_BYTES: u32 = 16 << 20;
 pub struct TransportOptions {
     /// Maximum bytes of queued or unanswered requests per connection, on the client (FLOW-1).
     pub call_bytes_max: usize,
-    /// Timeout of a connection attempt.
+    /// Finds the addresses of peers that are known by name.
+    pub names: NameCache,
+    /// Timeout of a connection attempt, from when it has an address.
     pub connect_within: Duration,
     /// First backoff after a failed attempt; it doubles.
     pub back_off_min: Duration,
@@ -57,6 +61,7 @@ impl Default for TransportOptions {
     fn default() -> Self {
         Self {
             call_bytes_max: 64 << 20,
+            names: NameCache::default(),
             connect_within: Duration::from_secs(3),
             back_off_min: Duration::from_millis(20),
             back_off_max: Duration::from_secs(1),

@@ -1,5 +1,7 @@
 //! Tests of the whole stack, on loopback sockets and on a simulated one.
 
+mod names;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::net::{SocketAddr, UdpSocket};
@@ -1218,12 +1220,6 @@ async fn while_a_server_is_down_calls_fail_at_once_with_the_last_reason() {
         why.to_call_error(&to).to_string(),
         format!("{to} cannot be reached: {first}")
     );
-    let unknown = Peer {
-        address: "no-such-host.invalid:1".parse().unwrap(),
-        ..to
-    };
-    let why = client.refused(&unknown).await;
-    assert!(!why.is_empty());
 }
 
 #[tokio::test]

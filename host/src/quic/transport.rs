@@ -11,7 +11,6 @@ use quinn::Runtime;
 use tokio::sync::broadcast;
 
 use super::byte_streams::{ByteReceiver, ByteSender, ByteService, halves};
-use super::client::dial::resolve;
 use super::client::pool::{ConnectionPool, PeerState, call_result};
 use super::client::port_check::PortCheck;
 use super::close::{CLOSE_WITHIN, CloseReason};
@@ -199,7 +198,8 @@ impl Transport {
     /// [`CallError::NotSent`].
     pub async fn open_bytes(&self, peer: &Peer) -> Result<(ByteSender, ByteReceiver), CallError> {
         let not_sent = |why| CallError::not_sent(peer, why);
-        let addresses = resolve(&peer.address).await.map_err(not_sent)?;
+        let mut addresses = self.pool.options.names.look_up(&peer.address);
+        let addresses = addresses.latest().await.map_err(not_sent)?;
         let round_trip = Arc::default();
         let connected = self.pool.connect_any(peer, addresses, &round_trip).await;
         let (connection, (send, receive)) = connected.map_err(|why| why.to_call_error(peer))?;

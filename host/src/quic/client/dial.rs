@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use milonga_wire::{Address, FORMAT_VERSION};
+use milonga_wire::FORMAT_VERSION;
 use quinn::ConnectionError;
 use quinn::crypto::rustls::QuicClientConfig;
 use tokio::task::JoinSet;
@@ -65,14 +65,31 @@ impl ConnectionPool {
         peer: &Peer,
         round_trip: &Arc<OnceLock<Duration>>,
     ) -> Result<Arc<ClientConnection>, DialError> {
+        let mut addresses = self.options.names.look_up(&peer.address);
+        loop {
+            let tried = addresses.latest().await?;
+            tokio::select! {
+                biased;
+                // The peer has moved (QUIC-8).
+                () = addresses.await_new(&tried) => {}
+                outcome = self.dial_at(peer, &tried, round_trip) => return outcome,
+            }
+        }
+    }
+
+    async fn dial_at(
+        &self,
+        peer: &Peer,
+        addresses: &[SocketAddr],
+        round_trip: &Arc<OnceLock<Duration>>,
+    ) -> Result<Arc<ClientConnection>, DialError> {
         let within = self.options.connect_within;
         let attempt = async {
-            let addresses = resolve(&peer.address).await?;
             let (connection, stream) = tokio::select! {
                 biased;
-                connected = self.connect_any(peer, addresses.clone(), round_trip) => connected?,
+                connected = self.connect_any(peer, addresses.to_vec(), round_trip) => connected?,
                 // A server that is known by its address alone may be starting for the first time.
-                () = self.all_closed(&addresses), if peer.name.is_some() => {
+                () = self.all_closed(addresses), if peer.name.is_some() => {
                     return Err(DialError::PortClosed);
                 }
             };
@@ -198,15 +215,4 @@ async fn read_greeting(mut stream: quinn::RecvStream) -> Result<(), String> {
         )),
         _ => Err("its greeting is not that of a milonga server".to_owned()),
     }
-}
-
-pub(crate) async fn resolve(address: &Address) -> Result<Vec<SocketAddr>, String> {
-    let found = tokio::net::lookup_host(address.socket()).await;
-    let addresses: Vec<_> = found
-        .map_err(|error| format!("its name cannot be resolved: {error}"))?
-        .collect();
-    if addresses.is_empty() {
-        return Err("its name has no address".to_owned());
-    }
-    Ok(addresses)
 }
