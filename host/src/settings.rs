@@ -15,6 +15,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use milonga_wire::Address;
+use toml::de::DeTable;
 use toml::{Table, Value};
 
 pub use self::values::{InRange, SettingPath};
@@ -42,11 +43,15 @@ pub struct SettingsReader {
 /// The text is not TOML. The error names the line without quoting it, since it may have a secret.
 pub fn parse_table(path: &Path, text: &str) -> Result<Table, InvalidSettings> {
     text.parse().map_err(|error: toml::de::Error| {
-        let before = error.span().and_then(|span| text.get(..span.start));
-        let line = before.unwrap_or_default().matches('\n').count() + 1;
+        let line = line_at(text, error.span().unwrap_or_default().start);
         let why = error.message().replace('\n', " ");
         InvalidSettings(format!("{}: line {line}: {why}", path.display()))
     })
+}
+
+/// The number of the line of `text` that has the byte at `offset`.
+fn line_at(text: &str, offset: usize) -> usize {
+    text.get(..offset).unwrap_or_default().matches('\n').count() + 1
 }
 
 impl SettingsReader {
@@ -170,13 +175,34 @@ impl SettingsReader {
 
     /// The line of a key in the file, for messages.
     fn place(&self, key: &str) -> String {
-        let is_here = |line: &str| {
-            let rest = line.trim_start().strip_prefix(key);
-            rest.is_some_and(|rest| rest.trim_start().starts_with('='))
-        };
-        match self.text.lines().position(is_here) {
-            Some(index) if !self.flags.contains_key(key) => format!("line {}: ", index + 1),
+        let (table, _) = DeTable::parse_recoverable(&self.text);
+        match table.get_ref().get_key_value(key) {
+            Some((found, _)) if !self.flags.contains_key(key) => {
+                format!("line {}: ", line_at(&self.text, found.span().start))
+            }
             _ => String::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a search for the key found it inside a string, and missed it in quotes.
+    #[test]
+    fn a_problem_names_the_line_of_its_key() {
+        let text = "dir = '''\nsize = 1\n'''\n\"size\" = 'large'\n[extra]\n";
+        let reader = SettingsReader::new(Path::new("f"), text.to_owned(), Table::new()).unwrap();
+
+        let read =
+            reader.read(|keys| (keys.required_path("dir"), keys.number::<u8>("size", 1..=9)));
+
+        let problems = read.unwrap_err().to_string();
+        assert!(problems.contains("line 4: `size` is"), "{problems}");
+        assert!(
+            problems.contains("line 5: unknown key `extra`"),
+            "{problems}"
+        );
     }
 }
