@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcetera::BaseStrategy;
 use milonga_client::{ClusterConfig, Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Transport, join_all};
@@ -112,19 +113,12 @@ impl ClusterAccess {
 }
 
 fn default_paths() -> Vec<PathBuf> {
-    let home = || {
-        let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
-        home.map(|home| Path::new(&home).join(".config"))
-    };
-    let user = std::env::var_os("XDG_CONFIG_HOME")
-        .filter(|path| !path.is_empty())
-        .map(PathBuf::from)
-        .or_else(home);
+    let user = etcetera::choose_base_strategy().ok();
     let mut places = vec![
         PathBuf::from(CLUSTER_FILE),
         Path::new(DEV_DIR).join(CLUSTER_FILE),
     ];
-    places.extend(user.map(|user| user.join("milonga").join("cluster.toml")));
+    places.extend(user.map(|user| user.config_dir().join("milonga/cluster.toml")));
     places
 }
 

@@ -476,12 +476,8 @@ impl EndingSignals {
 }
 
 fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.unwrap_or_default() >> (signal.as_raw() - 1) & 1 == 1
+    let status = procfs::process::Process::myself().and_then(|own| own.status());
+    status.is_ok_and(|status| status.sigign >> (signal.as_raw() - 1) & 1 == 1)
 }
 
 async fn find_lock(objects: &Objects, name: &str) -> Outcome<Lock> {

@@ -116,13 +116,9 @@ pub(super) fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
 
 /// Start time of a process in clock ticks since boot, which tells apart processes with the same id.
 pub(super) fn started(pid: u32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name, in parentheses, may contain anything; the start time is the twentieth field after
-    // it.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    let state = fields.next()?;
-    let is_dead = matches!(state, "Z" | "X");
-    fields.nth(18)?.parse().ok().filter(|_| !is_dead)
+    let process = procfs::process::Process::new(pid.try_into().ok()?);
+    let stat = process.and_then(|process| process.stat()).ok()?;
+    (!matches!(stat.state, 'Z' | 'X')).then_some(stat.starttime)
 }
 
 /// Kills a process that an earlier parent left behind, unless its id has been reused.

@@ -4,6 +4,8 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 use milonga_node::ProcessLimits;
+use procfs::ProcessCGroups;
+use procfs::process::Process;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub(crate) fn read_limits() -> ProcessLimits {
@@ -14,8 +16,8 @@ pub(crate) fn read_limits() -> ProcessLimits {
 
     let system = rustix::system::sysinfo();
     let installed = (system.totalram as usize).saturating_mul(system.mem_unit as usize);
-    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let allowed = cgroup_memory(Path::new("/sys/fs/cgroup"), &groups);
+    let groups = Process::myself().and_then(|own| own.cgroups()).ok();
+    let allowed = groups.and_then(|groups| cgroup_memory(Path::new("/sys/fs/cgroup"), &groups));
 
     ProcessLimits {
         descriptors: descriptors as usize,
@@ -36,42 +38,59 @@ pub(crate) fn raise_descriptors() {
     }
 }
 
-/// The lowest limit of the process's control group (version 2) and of those above it.
-fn cgroup_memory(root: &Path, groups: &str) -> Option<usize> {
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let limit_of = |group| {
-        read_to_string(root.join(group).join("memory.max"))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()
-    };
-    Path::new(own).ancestors().filter_map(limit_of).min()
+/// The lowest limit of the process's control groups, of either version, and of those above them.
+fn cgroup_memory(root: &Path, groups: &ProcessCGroups) -> Option<usize> {
+    let files = groups.0.iter().flat_map(|group| {
+        let is_version_1 = group.controllers.iter().any(|name| name == "memory");
+        let (mount, file) = if is_version_1 {
+            ("memory", "memory.limit_in_bytes")
+        } else {
+            ("", "memory.max")
+        };
+        let enclosing = Path::new(group.pathname.trim_start_matches('/')).ancestors();
+        enclosing.map(move |path| root.join(mount).join(path).join(file))
+    });
+    let texts = files.flat_map(read_to_string);
+    texts.filter_map(|text| text.trim().parse().ok()).min()
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+
     use super::*;
+
+    /// The limit of a process with these `groups`, where the `files` have these contents.
+    fn limit(groups: &str, files: &[(&str, &str)]) -> Option<usize> {
+        let root = tempfile::tempdir().unwrap();
+        for (file, content) in files {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+        }
+        let groups = ProcessCGroups::from_read(groups.as_bytes()).unwrap();
+        cgroup_memory(root.path(), &groups)
+    }
 
     /// A container sees its group as the root, and systemd may limit the slice above a service.
     #[test]
     fn the_lowest_limit_of_all_enclosing_groups_counts() {
-        let root = tempfile::tempdir().unwrap();
-        for (group, limit) in [
-            ("", "900\n"),
-            ("slice", "500\n"),
-            ("slice/service", "max\n"),
-        ] {
-            let folder = root.path().join(group);
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(folder.join("memory.max"), limit).unwrap();
-        }
+        let files = [
+            ("memory.max", "900\n"),
+            ("slice/memory.max", "500\n"),
+            ("slice/service/memory.max", "max\n"),
+        ];
 
-        assert_eq!(cgroup_memory(root.path(), "0::/\n"), Some(900));
-        assert_eq!(
-            cgroup_memory(root.path(), "1:cpu:/\n0::/slice/service\n"),
-            Some(500)
-        );
-        assert_eq!(cgroup_memory(root.path(), ""), None);
+        assert_eq!(limit("0::/\n", &files), Some(900));
+        assert_eq!(limit("1:cpu:/\n0::/slice/service\n", &files), Some(500));
+        assert_eq!(limit("", &files), None);
+    }
+
+    /// Docker mounts a container's group as the root, though the process sees its whole path.
+    #[test]
+    fn a_limit_of_version_1_counts() {
+        let files = [("memory/memory.limit_in_bytes", "700\n")];
+
+        assert_eq!(limit("4:memory:/docker/1\n0::/\n", &files), Some(700));
     }
 }

@@ -2,11 +2,10 @@
 //!
 //! Read from `/proc/self`; the metrics are absent without it.
 
-use std::fs;
-
 use metrics::{describe_gauge, gauge};
 use milonga_host::Clock;
-use rustix::param::page_size;
+use procfs::WithCurrentSystemInfo;
+use procfs::process::Process;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -37,23 +36,13 @@ pub(super) fn collect() {
     if let Some(most) = getrlimit(Resource::Nofile).current {
         gauge!("process_max_fds").set(most as f64);
     }
-    for (name, folder) in [
-        ("process_open_fds", "/proc/self/fd"),
-        ("process_threads", "/proc/self/task"),
-    ] {
-        if let Ok(entries) = fs::read_dir(folder) {
-            gauge!(name).set(entries.count() as f64);
-        }
+    let Ok(own) = Process::myself() else { return };
+    if let Ok(count) = own.fd_count() {
+        gauge!("process_open_fds").set(count as f64);
     }
-    // Total pages, then resident pages.
-    let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let names = [
-        "process_virtual_memory_bytes",
-        "process_resident_memory_bytes",
-    ];
-    for (name, pages) in names.into_iter().zip(pages.split_whitespace()) {
-        if let Ok(pages) = pages.parse::<u64>() {
-            gauge!(name).set((pages * page_size() as u64) as f64);
-        }
+    if let Ok(stat) = own.stat() {
+        gauge!("process_threads").set(stat.num_threads as f64);
+        gauge!("process_virtual_memory_bytes").set(stat.vsize as f64);
+        gauge!("process_resident_memory_bytes").set(stat.rss_bytes().get() as f64);
     }
 }

@@ -6,21 +6,19 @@
 //!   leave any.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, Stdio};
 use std::sync::LazyLock;
 
+use procfs::process::{Process, Stat};
 use rustix::process::{Pid, Signal, getpgrp, kill_process, kill_process_group};
 use rustix::termios::tcgetpgrp;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
 
-/// Fields of `/proc/PID/stat`, counted from the first behind the name.
-const STATE: usize = 0;
-const GROUP: usize = 2;
-const SESSION: usize = 3;
 /// Searches for processes to kill. Those of another user survive, and may start ever new ones.
 const SEARCHES_MAX: usize = 16;
 
@@ -46,7 +44,7 @@ impl LockedCommand {
 
     /// The command, its orphans, and the descendants of both.
     fn all_processes(&self) -> Vec<Pid> {
-        let own = numbered_entries("/proc")
+        let own = all_pids()
             .filter(|pid| group_of(*pid) == Some(self.pid) || is_marked(*pid, &self.mark));
         process_trees(own.chain([self.pid]).collect())
     }
@@ -88,21 +86,25 @@ impl LockedCommand {
 
 /// True for a process of this session with `mark` in its environment.
 fn is_marked(pid: i32, mark: &str) -> bool {
-    let environment = || std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let is_mark =
-        |variable: &[u8]| matches!(variable.strip_prefix(mark.as_bytes()), Some([b'=', ..]));
-    is_in_this_session(pid) && environment().split(|byte| *byte == 0).any(is_mark)
+    is_in_this_session(pid)
+        && Process::new(pid)
+            .and_then(|process| process.environ())
+            .is_ok_and(|variables| variables.contains_key(OsStr::new(mark)))
 }
 
 fn group_of(pid: i32) -> Option<i32> {
-    process_stat(pid, GROUP)?.parse().ok()
+    Some(stat_of(pid)?.pgrp)
+}
+
+fn session_of(pid: i32) -> Option<i32> {
+    Some(stat_of(pid)?.session)
 }
 
 /// Reads `/proc`, as in a container the leader of a session or group may have the id 0.
 fn is_in_this_session(pid: i32) -> bool {
-    static OWN: LazyLock<Option<String>> =
-        LazyLock::new(|| process_stat(std::process::id().cast_signed(), SESSION));
-    process_stat(pid, SESSION) == *OWN
+    static OWN: LazyLock<Option<i32>> =
+        LazyLock::new(|| session_of(std::process::id().cast_signed()));
+    session_of(pid) == *OWN
 }
 
 /// Starts the process that kills the command if this one is killed: nothing renews the lock then,
@@ -128,7 +130,7 @@ pub(super) fn run_guard() -> Outcome {
 
     let running = match input.lines().collect::<Vec<_>>()[..] {
         // `lock run` died before it could name the command, which may have started.
-        [mark] => numbered_entries("/proc")
+        [mark] => all_pids()
             .filter(|pid| is_marked(*pid, mark))
             .map(|pid| LockedCommand {
                 pid,
@@ -159,23 +161,16 @@ pub(super) fn signal_each(processes: &[Pid], signal: Signal) {
 /// False for a process that has exited, even if it was not waited for: a container may never do
 /// that.
 pub(super) fn is_running(process: Pid) -> bool {
-    process_stat(process.as_raw_pid(), STATE).is_some_and(|state| state != "Z")
+    stat_of(process.as_raw_pid()).is_some_and(|stat| stat.state != 'Z')
 }
 
-fn process_stat(pid: i32, field: usize) -> Option<String> {
-    // The kernel may cut the name within a character.
-    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    let (_, fields) = stat.rsplit_once(") ")?;
-    fields.split(' ').nth(field).map(str::to_owned)
+fn stat_of(pid: i32) -> Option<Stat> {
+    Process::new(pid).and_then(|process| process.stat()).ok()
 }
 
-/// The processes or threads in a directory of `/proc`.
-fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
-    std::fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+fn all_pids() -> impl Iterator<Item = i32> {
+    let processes = procfs::process::all_processes().into_iter().flatten();
+    processes.flatten().map(|process| process.pid)
 }
 
 /// Processes and their living descendants, each once.
@@ -186,10 +181,10 @@ fn process_trees(mut unvisited: Vec<i32>) -> Vec<Pid> {
             continue;
         }
         // Each thread has its own children.
-        for thread in numbered_entries(&format!("/proc/{pid}/task")) {
-            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/children"))
-                .unwrap_or_default();
-            unvisited.extend(children.split_whitespace().flat_map(str::parse::<i32>));
+        let threads = Process::new(pid).and_then(|process| process.tasks());
+        for thread in threads.into_iter().flatten().flatten() {
+            let children = thread.children().unwrap_or_default();
+            unvisited.extend(children.into_iter().map(u32::cast_signed));
         }
     }
     all.into_iter().filter_map(Pid::from_raw).collect()
