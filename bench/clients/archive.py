@@ -54,6 +54,7 @@ def produce(cluster, options):
 def measure(place, options):
     with contextlib.ExitStack() as stack:
         home = stack.enter_context(scratch_folder("archive"))
+        (home / "key").touch(0o600)
         (home / "key").write_bytes(base64.b64encode(os.urandom(32)))
         os.environ["MILONGA_BACKUP_KEY_FILE"] = str(home / "key")
         if place == "s3":

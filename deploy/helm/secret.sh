@@ -37,6 +37,8 @@ for file in $files; do
     [ -s "$dir/$file" ] && [ -r "$dir/$file" ] || fail "$dir/$file is missing, empty or unreadable"
 done
 
+# The output has the machines' keys.
+[ ! -f /dev/stdout ] || chmod go= /dev/stdout
 printf 'apiVersion: v1\nkind: Secret\nmetadata: {name: "%s-certs", namespace: "%s"}\ndata:\n' "$release" "$namespace"
 for file in $files; do
     printf '  %s: %s\n' "$file" "$(base64 <"$dir/$file" | tr -d '\n')"

@@ -5,14 +5,10 @@
 //!   authority's URI has the cluster alone. For writers, `/<stream>,<stream>…` may follow, which
 //!   limits them to these streams. All other contents are ignored for access.
 //!
-//! Except for `fs.rs`, this is the only file here that accesses files.
-//!
 //! Source: RFC 5280, "Subject Alternative Name" and "Basic Constraints".
 
-use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -21,6 +17,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
+
+use crate::fs::{ExposedSecret, check_private, decode_text, open_regular};
 
 /// Scheme of the URIs.
 pub const SCHEME: &str = "milonga://";
@@ -300,28 +298,26 @@ pub fn read(path: &Path, hint: &'static str) -> Result<String, CertificateError>
     crate::fs::read_regular(path).map_err(|why| file_error(path, why, hint))
 }
 
-/// Reads a private key. Only its owner may have access; if that is root, its group may
-/// read it, too, as for mounted secrets.
+/// Reads a private key, unless it fails [`check_private`].
 ///
 /// # Errors
 /// [`CertificateError::Exposed`], and those of [`read`].
 pub fn read_key(path: &Path, hint: &'static str) -> Result<String, CertificateError> {
-    let found = fs::metadata(path).map_err(|why| file_error(path, why, hint))?;
-    let others = if found.uid() == 0 { 0o037 } else { 0o077 };
-    if found.mode() & others != 0 {
-        return Err(CertificateError::Exposed {
-            path: path.to_path_buf(),
-            mode: found.mode() & 0o777,
-        });
-    }
-    read(path, hint)
+    let text = open_regular(path).and_then(|file| {
+        check_private(&file)?;
+        io::read_to_string(decode_text(file))
+    });
+    text.map_err(|why| file_error(path, why, hint))
 }
 
 /// Converts an I/O error on `path`.
 pub fn file_error(path: &Path, why: io::Error, hint: &'static str) -> CertificateError {
     let path = path.to_path_buf();
-    match why.kind() {
-        io::ErrorKind::NotFound => CertificateError::Missing { path, hint },
-        _ => CertificateError::File { path, why },
+    match why.downcast() {
+        Ok(ExposedSecret { mode }) => CertificateError::Exposed { path, mode },
+        Err(why) if why.kind() == io::ErrorKind::NotFound => {
+            CertificateError::Missing { path, hint }
+        }
+        Err(why) => CertificateError::File { path, why },
     }
 }

@@ -1,19 +1,19 @@
-//! Directory of a server on a real file system. Except for `certificates.rs`, the only file here
-//! that accesses files.
+//! Directory of a server on a real file system, and files that people write. This is the only file
+//! here that accesses files.
 //!
 //! Servers read with `pread`, not through memory maps: an I/O error on a mapped page would kill the
 //! process. Offline commands, which can simply be run again, have [`map_closed_file`].
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
-use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags};
+use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, IFlags, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::{Disk, File};
@@ -116,11 +116,12 @@ impl Disk for FsDisk {
 
     fn create(&self, name: &str, size: u64) -> io::Result<Arc<dyn File>> {
         let fd = self.open_at(name, OFlags::CREATE | OFlags::EXCL)?;
-        match rustix::fs::fallocate(&fd, FallocateFlags::empty(), 0, size) {
-            Ok(()) => Ok(Arc::new(FsFile { fd, size })),
+        let file = FsFile { fd, size };
+        match file.allocate() {
+            Ok(()) => Ok(Arc::new(file)),
             Err(error) => {
                 rustix::fs::unlinkat(&self.directory, name, AtFlags::empty())?;
-                Err(error.into())
+                Err(error)
             }
         }
     }
@@ -197,6 +198,38 @@ pub fn read_regular(path: &Path) -> io::Result<String> {
     io::read_to_string(decode_text(open_regular(path)?))
 }
 
+/// Checks that other users cannot get at the secret in `file`. Only its owner may have access; if
+/// that is root, its group may read it, too, as for Kubernetes' secrets and systemd's credentials.
+/// Pipes and terminals pass.
+///
+/// # Errors
+/// [`ExposedSecret`] inside the error, and those of `fstat`.
+pub fn check_private(file: impl AsFd) -> io::Result<()> {
+    let found = rustix::fs::fstat(file)?;
+    let others = if found.st_uid == 0 { 0o037 } else { 0o077 };
+    if FileType::from_raw_mode(found.st_mode).is_file() && found.st_mode & others != 0 {
+        let mode = found.st_mode & 0o777;
+        return Err(io::Error::other(ExposedSecret { mode }));
+    }
+    Ok(())
+}
+
+/// Makes `file` pass [`check_private`], before a secret is written to it.
+///
+/// # Errors
+/// Those of `fchmod`: the file may belong to another user.
+pub fn make_private(file: impl AsFd) -> io::Result<()> {
+    check_private(&file).or_else(|_| Ok(rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR)?))
+}
+
+/// The error of [`check_private`].
+#[derive(Debug, thiserror::Error)]
+#[error("it has a secret that others can read (mode {mode:o}); try `chmod 600` on it")]
+pub struct ExposedSecret {
+    /// The permissions of the file.
+    pub mode: u32,
+}
+
 /// Maps a regular file into memory, so that a file larger than memory can be read without copies.
 ///
 /// This is for offline commands, and for files that no process writes any more: a snapshot of etcd,
@@ -234,6 +267,31 @@ fn regular_file(opened: OwnedFd, path: &Path) -> io::Result<OwnedFd> {
 struct FsFile {
     fd: OwnedFd,
     size: u64,
+}
+
+impl FsFile {
+    /// Gives an empty file all the space that writes to it will need.
+    fn allocate(&self) -> io::Result<()> {
+        static ZEROS: [u8; 64 << 10] = [0; _];
+
+        // Otherwise btrfs needs new space whenever a block is written again. File systems that
+        // overwrite in place refuse the flag.
+        if let Ok(flags) = rustix::fs::ioctl_getflags(&self.fd) {
+            let _ = rustix::fs::ioctl_setflags(&self.fd, flags | IFlags::NOCOW);
+        }
+
+        match rustix::fs::fallocate(&self.fd, FallocateFlags::empty(), 0, self.size) {
+            // As on ext3, and on NFS before 4.2. The latter reports a full disk only at a sync.
+            Err(Errno::OPNOTSUPP) => {
+                for offset in (0..self.size).step_by(ZEROS.len()) {
+                    let len = (self.size - offset).min(ZEROS.len() as u64);
+                    self.write_at(offset, &[IoSlice::new(&ZEROS[..len as usize])])?;
+                }
+                self.sync()
+            }
+            allocated => Ok(allocated?),
+        }
+    }
 }
 
 impl File for FsFile {
@@ -434,6 +492,20 @@ mod tests {
         assert_eq!(listed, ["a"]);
         assert!(disk.list().unwrap().is_empty());
         assert!(disk.free_bytes().unwrap() > 0);
+    }
+
+    #[test]
+    fn a_secret_is_private_once_it_is_made_so_and_a_pipe_always_is() {
+        let file = tempfile::tempfile().unwrap();
+        rustix::fs::fchmod(&file, Mode::from_raw_mode(0o644)).unwrap();
+        let (pipe, _) = io::pipe().unwrap();
+
+        let refused = check_private(&file).unwrap_err().to_string();
+        make_private(&file).unwrap();
+
+        assert!(refused.contains("mode 644"), "{refused}");
+        check_private(&file).unwrap();
+        check_private(&pipe).unwrap();
     }
 
     /// A file that does not fit must not leave its name behind, or it would count as a data file.

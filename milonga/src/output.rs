@@ -167,6 +167,15 @@ pub(crate) fn write_line(bytes: &[u8]) -> io::Result<()> {
     out.flush()
 }
 
+/// Keeps other users from reading stdout if that is a file. Call it before a secret is printed.
+pub(crate) fn make_stdout_private() -> Outcome {
+    milonga_host::fs::make_private(io::stdout()).map_err(|why| {
+        Failure::failed(format!(
+            "stdout is a file that others can read, and its mode cannot be changed: {why}; use a file of your own, or a pipe"
+        ))
+    })
+}
+
 pub(crate) fn raw(bytes: &[u8]) -> Outcome {
     let mut out = io::stdout().lock();
     let written = out.write_all(bytes).and_then(|()| out.flush());

@@ -322,6 +322,7 @@ fn an_encrypted_archive_is_read_only_with_its_key() {
     let mut fleet = Fleet::new();
     let (place, key_file) = (fleet.path("archive"), fleet.path("key"));
     fs::write(&key_file, format!("{}=\n", "A".repeat(43))).unwrap();
+    milonga_host::fs::make_private(fs::File::open(&key_file).unwrap()).unwrap();
     start_with_key(&mut fleet, 1, &key_file, &["--new-cluster"]);
     fleet.run(1, &["kv", "put", "pin", "top-secret"]).done();
     let inspect = |key_file: &str| -> Ran {

@@ -81,6 +81,7 @@ def check_repair(store, cluster):
 def main():
     with tempfile.TemporaryDirectory() as home, SeaweedFs(TOOLS, Path(home)) as store:
         key = Path(home) / "key"
+        key.touch(0o600)
         key.write_bytes(base64.b64encode(os.urandom(32)))
         os.environ["MILONGA_BACKUP_KEY_FILE"] = str(key)
 

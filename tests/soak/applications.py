@@ -195,6 +195,7 @@ def main():
 
             (home / "store").mkdir()
             store = stack.enter_context(SeaweedFs(arguments.programs, home / "store", client.host))
+            (home / "archive.key").touch(0o600)
             (home / "archive.key").write_bytes(base64.b64encode(os.urandom(32)))
             os.environ["MILONGA_BACKUP_KEY_FILE"] = str(home / "archive.key")
 

@@ -266,9 +266,8 @@ const SIMULATED: [&str; 14] = [
 const TRANSPORT: [&str; 2] = ["host/src/quic.rs", "host/src/quic/"];
 
 /// The only code outside the binary that names the file system.
-const FILE_SYSTEM: [&str; 3] = [
+const FILE_SYSTEM: [&str; 2] = [
     "host/src/fs.rs",
-    "host/src/certificates.rs",
     "client/src/cluster/config.rs", // Reads the cluster file.
 ];
 

@@ -98,8 +98,12 @@ impl BackupLocation {
     }
 }
 
-/// An empty variable is an error too, so that a mistake in a script leaves no backup unencrypted.
-fn read_keys() -> Result<Option<BackupKeys>, StoreError> {
+/// Reads the keys in the file that `MILONGA_BACKUP_KEY_FILE` names, if that is set.
+///
+/// # Errors
+/// [`StoreError::Refused`] if the file is unusable, or others can read it. An empty variable is an
+/// error too, so that a mistake in a script leaves no backup unencrypted.
+pub fn read_keys() -> Result<Option<BackupKeys>, StoreError> {
     let Some(path) = env::var_os(KEY_FILE) else {
         return Ok(None);
     };
@@ -110,7 +114,10 @@ fn read_keys() -> Result<Option<BackupKeys>, StoreError> {
 
     let mut bytes = vec![];
     fs::File::open(path)
-        .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))
+        .and_then(|file| {
+            milonga_host::fs::check_private(&file)?;
+            milonga_host::fs::decode_text(file.take(KEY_FILE_BYTES_MAX)).read_to_end(&mut bytes)
+        })
         .map_err(|why| refusal(&why))?;
     let keys = BackupKeys::parse(&String::from_utf8_lossy(&bytes));
     keys.map(Some).map_err(|why| refusal(&why))

@@ -21,7 +21,7 @@ use super::genesis::print_layout;
 use super::trust;
 use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::{Failure, Outcome};
-use crate::output::{counted, notice, or_dash, printed, progress, show_on};
+use crate::output::{counted, make_stdout_private, notice, or_dash, printed, progress, show_on};
 use crate::serve::front_ends::restore::{BackupToRestore, check_base_archive, restore_on_machine};
 
 /// Pause between two polls of a change that caretakers carry out.
@@ -136,6 +136,7 @@ impl NodeCommand {
 }
 
 async fn token(context: &CommandContext, log: &Log, valid_seconds: u32) -> Outcome {
+    make_stdout_private()?;
     let newest = log.newest_layout().await?;
     let mut failure = Failure::from(MembershipError::NoMachines);
     let mut has_reason = false;

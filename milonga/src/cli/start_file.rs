@@ -14,10 +14,12 @@
 //! ```
 
 use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use milonga_host::fs::{check_private, decode_text, open_regular};
 use milonga_host::settings::parse_table;
 use toml::{Table, Value};
 
@@ -51,8 +53,12 @@ pub(super) fn add_keys(
     };
 
     let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let text = milonga_host::fs::read_regular(path).map_err(|why| invalid(why.to_string()))?;
+    let opened = open_regular(path).map_err(|why| invalid(why.to_string()))?;
+    let text = io::read_to_string(decode_text(&opened)).map_err(|why| invalid(why.to_string()))?;
     let keys = parse_table(path, &text)?;
+    if has_secret(&keys) {
+        check_private(&opened).map_err(|why| invalid(why.to_string()))?;
+    }
 
     let file = StartFile {
         start: milonga.find_subcommand("start").expect("it was parsed"),
@@ -65,6 +71,23 @@ pub(super) fn add_keys(
         arguments.extend(flags.iter().map(|it| format!("--{it}").into()));
     }
     Ok(arguments)
+}
+
+/// True if the file has a join token, or a URL with a login.
+fn has_secret(keys: &Table) -> bool {
+    let token = keys.get("join").and_then(Value::as_str);
+    token.is_some_and(|token| !token.is_empty()) || keys.values().any(has_login)
+}
+
+fn has_login(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text
+            .split_once("://")
+            .is_some_and(|(_, rest)| rest.contains('@')),
+        Value::Array(values) => values.iter().any(has_login),
+        Value::Table(keys) => keys.values().any(has_login),
+        _ => false,
+    }
 }
 
 /// Turns keys into flags without their dashes. An error names the key.

@@ -238,6 +238,8 @@ impl PasswordArguments {
         }
 
         let (file, mut input) = (Path::new("-"), vec![]);
+        milonga_host::fs::check_private(std::io::stdin())
+            .map_err(|why| Failure::failed(format!("the file on standard input: {why}")))?;
         // One byte more than the longest line, which is refused below.
         let read = open(file)?
             .take(PASSWORD_BYTES_MAX as u64 + 3)

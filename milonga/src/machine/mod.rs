@@ -60,6 +60,8 @@ pub(crate) async fn run(mut settings: MachineSettings, output: OutputFormat) -> 
     let address = settings.advertised()?;
     let asked = &settings.front_ends.asked.0;
     let front_ends = PlannedFrontends::plan(asked, &settings.port_flags(), address.host())?;
+    // The archiver reads the keys only once there is an archive.
+    milonga_buckets::read_keys().map_err(Failure::failed)?;
     MetricsRegistry::install()?;
 
     let mut directory = MachineDirectory::open(&settings.dir)?;

@@ -29,6 +29,15 @@ impl Disk {
         self.mount()
     }
 
+    /// Like [`Disk::create`], with btrfs. That needs 128 MiB, and cannot be shut down.
+    pub fn create_btrfs(&self, size_bytes: u64) -> Result<()> {
+        fs::create_dir_all(&self.0)?;
+        File::create_new(self.image())?.set_len(size_bytes)?;
+
+        output_of(command_of("mkfs.btrfs").arg("-q").arg(self.image()))?;
+        self.mount()
+    }
+
     /// The sparse file with its blocks.
     pub fn image(&self) -> PathBuf {
         self.0.with_extension("ext4")
