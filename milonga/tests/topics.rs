@@ -4,11 +4,15 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+use axum::Router;
+use axum::http::{StatusCode, Uri};
+use axum::routing::get;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 
 use crate::kafka::Connection;
 use crate::support::fleet::Fleet;
-use crate::support::{Cluster, Ran, milonga};
+use crate::support::{Cluster, Ran, SMALL, milonga};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -155,4 +159,43 @@ fn groups_of_a_front_end_are_listed_reset_and_deleted() {
         column(run("group list -o json"), "kind"),
         ["classic", "share"]
     );
+}
+
+/// Serves one schema, which only a request with the subject of its topic finds, as in a context.
+async fn serve_registry() -> String {
+    let find = async |uri: Uri| match uri.query() {
+        Some("subject=t-value") => Ok(json!({"schema": "\"int\""}).to_string()),
+        Some(_) | None => Err(StatusCode::NOT_FOUND),
+    };
+    let routes = Router::new().route("/schemas/ids/1", get(find));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    url
+}
+
+/// Regression: the proxy for `https` got the requests for `http`, too.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_is_asked_with_the_subject_and_through_the_proxy_of_its_scheme() {
+    let cluster = Cluster::separate(&SMALL);
+    cluster.run(&words("topic create t")).done();
+    cluster
+        .feed(&words("topic produce t"), &[0, 0, 0, 0, 1, 14])
+        .done();
+    let (registry, closed) = (serve_registry().await, "http://127.0.0.1:1");
+
+    // As a proxy, the registry answers for any host.
+    for (url, variable, proxy) in [
+        (&*registry, "HTTPS_PROXY", closed),
+        (closed, "http_proxy", &registry),
+    ] {
+        let mut consume = milonga();
+        consume.env_clear().env(variable, proxy);
+        consume.args(["--cluster", &cluster.file("milonga.toml")]);
+        consume.args(["topic", "consume", "t", "--schema-registry", url]);
+
+        let consumed = Ran::from(consume.output().unwrap()).done();
+
+        assert_eq!(consumed.out, "7\n", "{variable}: {}", consumed.err);
+    }
 }

@@ -8,7 +8,7 @@ use milonga_host::Moment;
 
 use crate::compiled::CompiledSchema;
 use crate::error::DecodeError;
-use crate::framing::SchemaId;
+use crate::framing::SchemaKey;
 
 pub(crate) const CACHE_BYTES_MAX: usize = 64 << 20;
 /// Memory of an entry beside its schema.
@@ -23,7 +23,7 @@ pub(crate) type LoadedSchema = Result<Arc<CompiledSchema>, DecodeError>;
 #[derive(Default)]
 pub(crate) struct SchemaCache {
     /// Each with the moment at which it expires.
-    entries: BTreeMap<SchemaId, (Moment, LoadedSchema)>,
+    entries: BTreeMap<SchemaKey, (Moment, LoadedSchema)>,
     /// The memory of all entries since it was last empty.
     bytes: usize,
     /// Stands for all other schemas, so that each does not wait for the same timeout.
@@ -31,13 +31,19 @@ pub(crate) struct SchemaCache {
 }
 
 impl SchemaCache {
-    pub(crate) fn find(&self, id: SchemaId, now: Moment) -> Option<LoadedSchema> {
-        let mut candidates = self.entries.get(&id).into_iter().chain(&self.outage);
+    pub(crate) fn find(&self, key: &SchemaKey, now: Moment) -> Option<LoadedSchema> {
+        let mut candidates = self.entries.get(key).into_iter().chain(&self.outage);
         let (_, schema) = candidates.find(|(expires, _)| now < *expires)?;
         Some(schema.clone())
     }
 
-    pub(crate) fn insert(&mut self, id: SchemaId, schema: LoadedSchema, bytes: usize, now: Moment) {
+    pub(crate) fn insert(
+        &mut self,
+        key: SchemaKey,
+        schema: LoadedSchema,
+        bytes: usize,
+        now: Moment,
+    ) {
         let entry = match &schema {
             Ok(_) => (now.plus(SCHEMA_LIFETIME), schema),
             Err(_) => (now.plus(FAILURE_LIFETIME), schema),
@@ -52,6 +58,6 @@ impl SchemaCache {
             *self = Self::default();
         }
         self.bytes += bytes;
-        self.entries.insert(id, entry);
+        self.entries.insert(key, entry);
     }
 }

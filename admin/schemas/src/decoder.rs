@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 use crate::cache::{LoadedSchema, SchemaCache};
 use crate::compiled::CompiledSchema;
 use crate::error::DecodeError;
-use crate::framing::{FramedPart, SchemaId};
+use crate::framing::{FramedPart, SchemaKey};
 use crate::registry::{HttpRegistry, Registry};
 use crate::schema::{DecodedPart, SchemaSize};
 use crate::sources::collect_sources;
@@ -54,20 +54,19 @@ impl BlockingDecoder {
     }
 
     pub(crate) fn decode(&mut self, part: &FramedPart) -> Result<DecodedPart, DecodeError> {
-        let known = self.cache.find(part.schema, self.clock.now());
-        known
-            .unwrap_or_else(|| self.load(part.schema))?
-            .decode(part)
+        let key = part.key();
+        let known = self.cache.find(&key, self.clock.now());
+        known.unwrap_or_else(|| self.load(key))?.decode(part)
     }
 
-    fn load(&mut self, id: SchemaId) -> LoadedSchema {
+    fn load(&mut self, key: SchemaKey) -> LoadedSchema {
         let mut size = SchemaSize::default();
-        let schema = collect_sources(&*self.registry, &self.clock, id)
+        let schema = collect_sources(&*self.registry, &self.clock, &key)
             .and_then(|(format, sources)| CompiledSchema::new(format, &sources, &mut size))
             .map(Arc::new);
 
         self.cache
-            .insert(id, schema.clone(), size.bytes, self.clock.now());
+            .insert(key, schema.clone(), size.bytes, self.clock.now());
         schema
     }
 }

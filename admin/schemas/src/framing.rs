@@ -31,6 +31,8 @@ pub enum SchemaId {
 pub struct FramedPart {
     /// The schema.
     pub schema: SchemaId,
+    /// The subject under which producers register it by default, such as `orders-value`.
+    pub(crate) subject: String,
     /// The bytes after the id in a header; `None` for a prefix.
     pub(crate) header_rest: Option<Vec<u8>>,
     /// The bytes after any prefix; `None` if they are too many.
@@ -41,14 +43,15 @@ impl FramedPart {
     /// Returns `None` if neither the record's `headers` nor the part's `bytes` name a schema. As in
     /// Confluent's clients, the last header wins. A part above `bytes_max` will not be decoded.
     pub fn find<'a>(
+        topic: &str,
         part: RecordPart,
         bytes: &[u8],
         headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         bytes_max: usize,
     ) -> Option<Self> {
-        let wanted: &[u8] = match part {
-            RecordPart::Key => b"__key_schema_id",
-            RecordPart::Value => b"__value_schema_id",
+        let (wanted, suffix): (&[u8], _) = match part {
+            RecordPart::Key => (b"__key_schema_id", "key"),
+            RecordPart::Value => (b"__value_schema_id", "value"),
         };
         let header = headers.filter(|(name, _)| *name == wanted).last();
 
@@ -64,9 +67,27 @@ impl FramedPart {
         let fits = data.len() + header_rest.map_or(0, <[u8]>::len) <= bytes_max;
         Some(Self {
             schema,
+            subject: format!("{topic}-{suffix}"),
             header_rest: header_rest.filter(|_| fits).map(<[u8]>::to_vec),
             data: fits.then(|| data.to_vec()),
         })
+    }
+}
+
+/// All that finds a schema. Each context of a registry counts its ids from 1, and the registry
+/// tells the context by the subject.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct SchemaKey {
+    pub(crate) id: SchemaId,
+    pub(crate) subject: String,
+}
+
+impl FramedPart {
+    pub(crate) fn key(&self) -> SchemaKey {
+        SchemaKey {
+            id: self.schema,
+            subject: self.subject.clone(),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod avro;
 mod cache;
 mod compiled;
 mod decoder;
+mod download;
 mod error;
 mod framing;
 mod json;
@@ -24,6 +25,7 @@ mod tests;
 mod url;
 
 pub use self::decoder::SchemaDecoder;
+pub use self::download::download_config;
 pub use self::error::DecodeError;
 pub use self::framing::{FramedPart, RecordPart, SchemaId};
 pub use self::schema::{DecodedPart, SchemaFormat};

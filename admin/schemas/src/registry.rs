@@ -1,16 +1,12 @@
 //! Requests to a registry over HTTP. They block their thread.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use ureq::Agent;
-use ureq::tls::{Certificate, TlsConfig};
 
+use crate::download::download_config;
 use crate::error::DecodeError;
 use crate::sources::SOURCE_BYTES_MAX;
 use crate::url::RegistryUrl;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// An answer has its schema as a string, with escapes.
 const ANSWER_BYTES_MAX: u64 = 2 * SOURCE_BYTES_MAX as u64;
 
@@ -26,17 +22,8 @@ pub(crate) struct HttpRegistry {
 }
 
 impl HttpRegistry {
-    /// Trusts the system's authorities, or those in `SSL_CERT_FILE`.
     pub(crate) fn new(url: RegistryUrl) -> Self {
-        let roots = rustls_native_certs::load_native_certs().certs;
-        let roots = roots.iter().map(|it| Certificate::from_der(it).to_owned());
-        let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(milonga_host::tls::ring_provider()))
-            .root_certs(roots.into());
-
-        let config = Agent::config_builder()
-            .tls_config(tls.build())
-            .timeout_global(Some(REQUEST_TIMEOUT))
+        let config = download_config(&url.base)
             .http_status_as_error(false)
             // A registry may close an idle connection just as it is used again, and each schema is
             // fetched only once.

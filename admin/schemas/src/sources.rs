@@ -8,7 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use crate::error::DecodeError;
-use crate::framing::SchemaId;
+use crate::framing::{SchemaId, SchemaKey};
 use crate::registry::Registry;
 use crate::schema::{SchemaFormat, SchemaSource};
 
@@ -24,6 +24,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 #[serde(rename_all = "camelCase")]
 struct RegistryAnswer {
     schema: String,
+    /// Begins with `:.CONTEXT:`, except in the default context.
+    subject: Option<String>,
     schema_type: Option<String>,
     references: Option<Vec<SchemaReference>>,
 }
@@ -49,7 +51,7 @@ struct SourceCollector<'a> {
 pub(crate) fn collect_sources(
     registry: &dyn Registry,
     clock: &Clock,
-    id: SchemaId,
+    key: &SchemaKey,
 ) -> Result<(SchemaFormat, Vec<SchemaSource>), DecodeError> {
     let mut collector = SourceCollector {
         registry,
@@ -59,10 +61,7 @@ pub(crate) fn collect_sources(
         requested: BTreeSet::new(),
         sources: vec![],
     };
-    let answer = collector.fetch(&match id {
-        SchemaId::Number(_) => format!("/schemas/ids/{id}"),
-        SchemaId::Guid(_) => format!("/schemas/guids/{id}"),
-    })?;
+    let answer = collector.fetch_schema(key)?;
 
     let format = match answer.schema_type.as_deref() {
         None | Some("AVRO") => SchemaFormat::Avro,
@@ -75,14 +74,42 @@ pub(crate) fn collect_sources(
             )));
         }
     };
-    collector.add(format!("schema {id}"), answer)?;
+    collector.add(format!("schema {}", key.id), answer)?;
     Ok((format, collector.sources))
 }
 
+impl RegistryAnswer {
+    /// The `:.CONTEXT:` of its subject, or nothing.
+    fn context(&self) -> &str {
+        let subject = self.subject.as_deref().unwrap_or_default();
+        let name = subject
+            .strip_prefix(":.")
+            .and_then(|rest| rest.split_once(':'));
+        name.map_or("", |(_, name)| &subject[..subject.len() - name.len()])
+    }
+}
+
 impl SourceCollector<'_> {
-    fn add(&mut self, name: String, answer: RegistryAnswer) -> Result<(), DecodeError> {
-        for reference in answer.references.unwrap_or_default() {
+    fn fetch_schema(&mut self, key: &SchemaKey) -> Result<RegistryAnswer, DecodeError> {
+        let SchemaKey { id, subject } = key;
+        if let SchemaId::Guid(_) = id {
+            return self.fetch(&format!("/schemas/guids/{id}"));
+        }
+
+        let subject = utf8_percent_encode(subject, ESCAPED);
+        match self.fetch(&format!("/schemas/ids/{id}?subject={subject}")) {
+            // The producer may name its subjects after its types of records.
+            Err(DecodeError::UnknownSchema) => self.fetch(&format!("/schemas/ids/{id}")),
+            found => found,
+        }
+    }
+
+    fn add(&mut self, name: String, mut answer: RegistryAnswer) -> Result<(), DecodeError> {
+        for mut reference in answer.references.take().unwrap_or_default() {
             if self.requested.insert(reference.name.clone()) {
+                if !reference.subject.starts_with(":.") {
+                    reference.subject.insert_str(0, answer.context());
+                }
                 let answer = self.fetch_reference(&reference)?;
                 self.add(reference.name, answer)?;
             }

@@ -10,10 +10,11 @@ use serde_json::{Value, json};
 use crate::cache::{CACHE_BYTES_MAX, FAILURE_LIFETIME, SchemaCache};
 use crate::compiled::CompiledSchema;
 use crate::decoder::BlockingDecoder;
+use crate::framing::SchemaKey;
 use crate::registry::Registry;
 use crate::{DecodeError, DecodedPart, FramedPart, RecordPart, RegistryUrl, SchemaId};
 
-const FIRST: &str = "/schemas/ids/1";
+const FIRST: &str = "/schemas/ids/1?subject=t-value";
 
 /// Has answers by path, and remembers the requests. A null stands for an outage.
 #[derive(Clone, Default)]
@@ -48,7 +49,7 @@ fn find(part: RecordPart, bytes: &[u8], headers: &[(&str, &[u8])]) -> Option<Fra
     let headers = headers
         .iter()
         .map(|(name, value)| (name.as_bytes(), *value));
-    FramedPart::find(part, bytes, headers, 1 << 20)
+    FramedPart::find("t", part, bytes, headers, 1 << 20)
 }
 
 fn prefixed(id: u8, data: &[u8]) -> FramedPart {
@@ -137,6 +138,31 @@ fn each_reference_is_requested_once() {
     assert_eq!(registry.requests.lock().len(), 3);
 }
 
+/// Confluent's "Use Schema Contexts": ids and unqualified references count within a context.
+#[test]
+fn one_id_names_another_schema_in_each_context() {
+    let registry = MemoryRegistry::default();
+    let flag = json!({"type": "enum", "name": "Flag", "symbols": ["OFF", "ON"]}).to_string();
+    let in_context =
+        json!({"subject": ":.far:t-value", "schema": "\"Flag\"", "references": [reference("f")]});
+    registry
+        .set("/schemas/ids/1", json!({"schema": "\"int\""}))
+        .set(FIRST, in_context)
+        .set(
+            "/subjects/%3A.far%3Af/versions/1?deleted=true",
+            json!({"schema": flag}),
+        );
+    let mut decoder = registry.decoder();
+
+    let decoded = ["t", "other"].map(|topic| {
+        let bytes = [0, 0, 0, 0, 1, 2];
+        let part = FramedPart::find(topic, RecordPart::Value, &bytes, std::iter::empty(), 9);
+        decoder.decode(&part.unwrap()).unwrap().json
+    });
+
+    assert_eq!(decoded, ["\"ON\"", "1"]);
+}
+
 /// SCHEMA-1.
 #[test]
 fn a_long_chain_of_references_is_refused() {
@@ -166,12 +192,12 @@ async fn an_outage_costs_one_request_and_spares_known_schemas() {
     let null = json!({"schema": "\"null\""});
     registry
         .set(FIRST, null.clone())
-        .set("/schemas/ids/2", Value::Null);
+        .set("/schemas/ids/2?subject=t-value", Value::Null);
     let mut decoder = registry.decoder();
     let mut decodes = |id| decoder.decode(&prefixed(id, &[])).is_ok();
 
     let during = [1, 2, 3, 2, 1].map(&mut decodes);
-    registry.set("/schemas/ids/2", null);
+    registry.set("/schemas/ids/2?subject=t-value", null);
     Clock::real().sleep(FAILURE_LIFETIME).await;
 
     assert_eq!(during, [true, false, false, false, true]);
@@ -183,7 +209,10 @@ async fn an_outage_costs_one_request_and_spares_known_schemas() {
 #[test]
 fn the_cache_keeps_no_more_than_its_limit() {
     let (mut cache, now) = (SchemaCache::default(), Clock::real().now());
-    let ids = (0..10).map(SchemaId::Number);
+    let ids = (0..10).map(|number| SchemaKey {
+        id: SchemaId::Number(number),
+        subject: String::new(),
+    });
 
     for id in ids.clone() {
         cache.insert(
@@ -194,7 +223,7 @@ fn the_cache_keeps_no_more_than_its_limit() {
         );
     }
 
-    assert!((1..=4).contains(&ids.filter_map(|it| cache.find(it, now)).count()));
+    assert!((1..=4).contains(&ids.filter_map(|key| cache.find(&key, now)).count()));
 }
 
 /// SCHEMA-2. Confluent Cloud's secrets have slashes.

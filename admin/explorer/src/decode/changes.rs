@@ -81,6 +81,7 @@ impl ChangeList {
         use crate::api::kafka::TransactionState;
 
         let ObjectScope::Topic {
+            ref topic,
             partition: Some(partition),
             ..
         } = write.object.scope
@@ -94,6 +95,7 @@ impl ChangeList {
             .map_or(SCAN_BYTES_MAX / 4, UnpackedBatch::bytes);
         let facts = crate::kafka::rows::BatchFacts {
             batch: &batch?,
+            topic,
             partition,
             position: write.position,
             offset: write

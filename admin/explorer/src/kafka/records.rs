@@ -267,6 +267,7 @@ impl<'a> RecordScan<'a> {
         self.bytes += batch.bytes().max(indexed.bytes());
         let facts = BatchFacts {
             batch,
+            topic: &self.query.topic,
             partition: partition.number,
             position: indexed.place().0,
             offset: Some(offsets.start),

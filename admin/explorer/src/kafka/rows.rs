@@ -16,6 +16,7 @@ const DECODED_BYTES_MAX: usize = 256 << 10;
 /// The facts that all records of a batch share.
 pub(crate) struct BatchFacts<'a> {
     pub(crate) batch: &'a UnpackedBatch,
+    pub(crate) topic: &'a str,
     pub(crate) partition: i32,
     pub(crate) position: Position,
     pub(crate) offset: Option<u64>,
@@ -47,7 +48,7 @@ impl BatchFacts<'_> {
             let headers = record
                 .headers()
                 .map(|(name, value)| (name, value.unwrap_or_default()));
-            let framed = FramedPart::find(part, bytes, headers, DECODED_BYTES_MAX);
+            let framed = FramedPart::find(self.topic, part, bytes, headers, DECODED_BYTES_MAX);
             Blob {
                 framed: framed.map(|it| Box::new((it, bytes_max))),
                 ..Blob::new(bytes, bytes_max)

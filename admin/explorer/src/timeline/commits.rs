@@ -28,6 +28,7 @@ const READ_BYTES_MIN: usize = SCAN_BYTES_MAX / 512;
 /// A committed transaction in one partition.
 struct PartitionCommit<'a> {
     object: &'a NamedObject,
+    topic: &'a str,
     partition: i32,
     producer: i64,
     /// Other producers' records may lie among its own.
@@ -91,6 +92,7 @@ impl Inquiry {
         let marker = known.batches.iter().find(|it| it.place().1 == part)?;
         Some(PartitionCommit {
             object,
+            topic,
             partition: (*partition)?,
             producer: committing_producer(update)?,
             offsets: known.observations.get(part)?.number?..marker.offsets().start,
@@ -133,6 +135,7 @@ impl Inquiry {
             let offset = indexed.offsets().start;
             let facts = BatchFacts {
                 batch: &batch,
+                topic: commit.topic,
                 partition: commit.partition,
                 position: indexed.place().0,
                 offset: Some(offset),

@@ -59,7 +59,7 @@ impl ConsumeArguments {
         let from = self.offset.resolve(namespace.clock());
         let mut reader =
             TopicReader::open(&namespace, &self.name, self.partitions.clone(), from).await?;
-        let mut decoder = PartDecoder::new(self.registry.decoder(namespace.clock()));
+        let mut decoder = PartDecoder::new(self.registry.decoder(namespace.clock()), &self.name);
 
         let mut closed = Box::pin(stdout_closed());
         let mut left = self.count.unwrap_or(usize::MAX);

@@ -49,13 +49,15 @@ impl PrintedPart {
 pub(super) struct PartDecoder {
     /// `None` without a registry.
     decoder: Option<SchemaDecoder>,
+    topic: String,
     warnings: BTreeSet<String>,
 }
 
 impl PartDecoder {
-    pub(super) fn new(decoder: Option<SchemaDecoder>) -> Self {
+    pub(super) fn new(decoder: Option<SchemaDecoder>, topic: &str) -> Self {
         Self {
             decoder,
+            topic: topic.to_owned(),
             warnings: BTreeSet::new(),
         }
     }
@@ -73,7 +75,7 @@ impl PartDecoder {
         };
         let headers = record.headers.iter();
         let headers = headers.map(|(name, value)| (name.as_bytes(), &value[..]));
-        let framed = FramedPart::find(part, bytes, headers, PART_BYTES_MAX)?;
+        let framed = FramedPart::find(&self.topic, part, bytes, headers, PART_BYTES_MAX)?;
 
         let schema = framed.schema.to_string();
         let outcome = match decoder.decode(framed).await {
