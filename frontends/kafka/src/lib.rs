@@ -24,7 +24,7 @@ pub use listener::{KafkaServer, NamespaceRemoved};
 pub use milonga_store::topics::catalog::{BrokerAddress, BrokerListener, InvalidAddress};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use protocol::fuzzing;
-pub use protocol::sasl::jwt::ExpectedClaims;
+pub use protocol::sasl::jwt::{ExpectedClaims, check_key_set};
 pub use service::connection::ConnectionError;
 pub use service::frontend::Frontend;
 pub use service::membership::StartError;

@@ -69,9 +69,7 @@ impl TokenIssuer {
         let issuer = self.clone();
         // The closure stores the keys itself, so the load counts even if the client disconnects.
         let work = move || {
-            let loaded = (issuer.load)().and_then(|it| {
-                KeySet::parse(&it).ok_or_else(|| "the document is no JWKS".to_owned())
-            });
+            let loaded = (issuer.load)().and_then(|text| Ok(KeySet::parse(&text)?));
             let now = issuer.clock.now();
             *next_load = now.plus(LOAD_PAUSE);
             match loaded {

@@ -1,15 +1,13 @@
 //! The flags for logins of Kafka's clients, and the source of the keys for bearer tokens.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::Clock;
 use milonga_host::fs::read_regular;
-use milonga_kafka::{ExpectedClaims, SaslOptions, TokenIssuer};
-use ureq::tls::{Certificate, TlsConfig};
+use milonga_kafka::{ExpectedClaims, SaslOptions, TokenIssuer, check_key_set};
+use milonga_schemas::download_config;
 
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const KEY_SET_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -20,9 +18,17 @@ pub(super) struct SaslFlags {
     /// Issuer (`iss`) that a bearer token must name.
     #[arg(long, value_name = "TEXT", requires = "oauth_jwks")]
     oauth_issuer: Option<String>,
-    /// Audience (`aud`) that a bearer token must name.
+    /// Audience that a bearer token must name.
     #[arg(long, value_name = "TEXT", requires = "oauth_jwks")]
     oauth_audience: Option<String>,
+    /// Claim of a bearer token that has its audience, such as `client_id` for Amazon Cognito.
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "aud",
+        requires = "oauth_jwks"
+    )]
+    oauth_audience_claim: String,
     /// Claim of a bearer token that has the name of its user.
     #[arg(
         long,
@@ -52,6 +58,7 @@ impl SaslFlags {
             let expected = ExpectedClaims {
                 issuer,
                 audience,
+                audience_claim: self.oauth_audience_claim,
                 user_claim: self.oauth_user_claim,
             };
             options.issuer =
@@ -74,7 +81,8 @@ impl KeySource {
             Some(_) => Err("expected an https URL, or the path of a file".to_owned()),
             None => {
                 let file = Self::File(text.into());
-                file.load().map(|_| file)
+                check_key_set(&file.load()?)?;
+                Ok(file)
             }
         }
     }
@@ -87,21 +95,8 @@ impl KeySource {
     }
 }
 
-/// Trusts the system's authorities, or those in `SSL_CERT_FILE`.
 fn download(url: &str) -> Result<String, ureq::Error> {
-    let roots = rustls_native_certs::load_native_certs().certs;
-    let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(milonga_host::tls::ring_provider()))
-        .root_certs(
-            roots
-                .iter()
-                .map(|it| Certificate::from_der(it).to_owned())
-                .into(),
-        );
-    let config = ureq::Agent::config_builder()
-        .https_only(true)
-        .timeout_global(Some(DOWNLOAD_TIMEOUT))
-        .tls_config(tls.build());
+    let config = download_config(url).https_only(true);
     let body = config.build().new_agent().get(url).call()?.into_body();
     body.into_with_config()
         .limit(KEY_SET_BYTES_MAX)

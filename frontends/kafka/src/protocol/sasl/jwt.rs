@@ -29,10 +29,23 @@ const NAME_BYTES_MAX: usize = 255;
 pub struct ExpectedClaims {
     /// The value of `iss`.
     pub issuer: String,
-    /// The value of `aud`, or one of them.
+    /// The value of the audience's claim, or one of them.
     pub audience: String,
+    /// The claim that has the audience, usually `aud`.
+    pub audience_claim: String,
     /// The claim that has the name of the user, usually `sub`.
     pub user_claim: String,
+}
+
+/// Checks that `text` is a JWKS with which a token could be verified.
+///
+/// # Errors
+/// The reason why not.
+pub fn check_key_set(text: &str) -> Result<(), &'static str> {
+    if KeySet::parse(text)?.0.is_empty() {
+        return Err("the JWKS has no public key for signatures");
+    }
+    Ok(())
 }
 
 /// The public keys of a JWKS that are meant for signatures.
@@ -41,10 +54,12 @@ pub(crate) struct KeySet(Vec<(CommonParameters, DecodingKey)>);
 
 impl KeySet {
     /// Leaves out keys that it cannot use.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let document: Value = serde_json::from_str(text).ok()?;
-        let keys = document["keys"].as_array()?.iter().filter_map(|it| {
-            let jwk = Jwk::deserialize(it).ok()?;
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        let document: Value = serde_json::from_str(text).unwrap_or_default();
+        let listed = document["keys"].as_array();
+        let listed = listed.ok_or("the document is no JWKS; expected JSON with a list `keys`")?;
+        let keys = listed.iter().filter_map(|fields| {
+            let jwk = Jwk::deserialize(fields).ok()?;
             let key = DecodingKey::from_jwk(&jwk).ok()?;
             let signs = matches!(
                 jwk.common.public_key_use,
@@ -52,7 +67,7 @@ impl KeySet {
             );
             (signs && key.family() != AlgorithmFamily::Hmac).then_some((jwk.common, key))
         });
-        Some(Self(keys.collect()))
+        Ok(Self(keys.collect()))
     }
 
     /// The keys that may have signed a token.
@@ -100,25 +115,38 @@ impl<'a> SignedToken<'a> {
     ) -> Result<Duration, &'static str> {
         provider::install();
         let mut rules = Validation::new(self.header.alg);
-        rules.set_required_spec_claims(&["iss", "aud"]);
+        rules.set_required_spec_claims(&["iss"]);
         rules.set_issuer(&[&expected.issuer]);
-        rules.set_audience(&[&expected.audience]);
+        // The library knows the audience only as `aud`.
+        rules.validate_aud = false;
         // The library would ask the system's clock.
         rules.validate_exp = false;
 
         for key in keys.candidates(self) {
             let Err(error) = decode::<IgnoredAny>(self.text, key, &rules) else {
+                self.check_audience(expected)?;
                 return self.time_left(Duration::from_millis(now_ms));
             };
             match error.kind() {
                 ErrorKind::InvalidSignature => {}
                 ErrorKind::InvalidIssuer => return Err("it has another issuer"),
-                ErrorKind::InvalidAudience => return Err("it has another audience"),
-                ErrorKind::MissingRequiredClaim(_) => return Err("it has no issuer or audience"),
+                ErrorKind::MissingRequiredClaim(_) => return Err("it has no issuer"),
                 _ => return Err("it is malformed, or needs an extension"),
             }
         }
         Err("no key of the issuer has signed it")
+    }
+
+    fn check_audience(&self, expected: &ExpectedClaims) -> Result<(), &'static str> {
+        let named = match &self.claims[&expected.audience_claim] {
+            Value::Null => return Err("it has no audience; see `--oauth-audience-claim`"),
+            Value::Array(several) => several.as_slice(),
+            one => std::slice::from_ref(one),
+        };
+        if !named.iter().any(|audience| *audience == expected.audience) {
+            return Err("it has another audience");
+        }
+        Ok(())
     }
 
     fn time_left(&self, now: Duration) -> Result<Duration, &'static str> {

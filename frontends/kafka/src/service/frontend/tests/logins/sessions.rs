@@ -123,16 +123,13 @@ async fn a_session_ends_unless_its_own_user_renews_it() {
 #[tokio::test(start_paused = true)]
 async fn a_token_needs_a_user_a_published_key_and_the_expected_claims() {
     let published = Arc::new(Mutex::new(1));
-    let bench = with_issuer(published.clone()).await;
+    let bench = with_issuer(published.clone(), "aud").await;
     let now = bench.clock().wall_ms() / 1_000;
     let valid = json!({"alg": "EdDSA", "kid": "1", "iss": "i", "aud": ["a"], "sub": "ann", "exp": now + 100});
     let attempt = async |signer, field: &str, value: Value| {
         let mut fields = valid.clone();
         fields[field] = value;
-        // The same fields serve as header and as claims.
-        let signed = format!("{0}.{0}", BASE64_URL_SAFE_NO_PAD.encode(fields.to_string()));
-        let signature = BASE64_URL_SAFE_NO_PAD.encode(key(signer).sign(signed.as_bytes()));
-        let message = format!("n,,\x01auth=Bearer {signed}.{signature}\x01\x01");
+        let message = bearer_message(signer, &fields);
         log_in(&mut connection_to(&bench.front), "OAUTHBEARER", &message).await
     };
 
@@ -162,12 +159,41 @@ async fn a_token_needs_a_user_a_published_key_and_the_expected_claims() {
     assert_eq!(attempt(1, "kid", json!("1")).await.error_code, 58);
 }
 
+/// AUTH-17. Cognito's access tokens have no `aud`.
+#[tokio::test(start_paused = true)]
+async fn the_audience_can_be_in_another_claim() {
+    let bench = with_issuer(Arc::new(Mutex::new(1)), "client_id").await;
+    bench.change(PolicyChange::EnsureUser("ann".into())).await;
+    let expiry = bench.clock().wall_ms() / 1_000 + 100;
+
+    for (claim, audience, code) in [
+        ("client_id", "a", 0),
+        ("client_id", "b", 58),
+        ("aud", "a", 58),
+    ] {
+        let fields =
+            json!({"alg": "EdDSA", "iss": "i", claim: audience, "sub": "ann", "exp": expiry});
+        let message = bearer_message(1, &fields);
+
+        let answer = log_in(&mut connection_to(&bench.front), "OAUTHBEARER", &message).await;
+
+        assert_eq!(answer.error_code, code, "{fields}");
+    }
+}
+
+/// The same fields serve as header and as claims.
+fn bearer_message(signer: u8, fields: &Value) -> String {
+    let signed = format!("{0}.{0}", BASE64_URL_SAFE_NO_PAD.encode(fields.to_string()));
+    let signature = BASE64_URL_SAFE_NO_PAD.encode(key(signer).sign(signed.as_bytes()));
+    format!("n,,\x01auth=Bearer {signed}.{signature}\x01\x01")
+}
+
 fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
 }
 
 /// The issuer has the one key whose number is `published`.
-async fn with_issuer(published: Arc<Mutex<u8>>) -> LoginBench {
+async fn with_issuer(published: Arc<Mutex<u8>>, audience_claim: &str) -> LoginBench {
     let load = Box::new(move || {
         let number = *published.lock();
         let x = BASE64_URL_SAFE_NO_PAD.encode(key(number).public_key());
@@ -177,6 +203,7 @@ async fn with_issuer(published: Arc<Mutex<u8>>) -> LoginBench {
     let expected = ExpectedClaims {
         issuer: "i".into(),
         audience: "a".into(),
+        audience_claim: audience_claim.into(),
         user_claim: "sub".into(),
     };
     LoginBench::with(async |clock| SaslOptions {
