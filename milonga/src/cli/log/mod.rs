@@ -1,6 +1,7 @@
 //! `milonga log`: appends to and reads the log.
 
 mod append;
+mod pipe;
 mod read;
 mod retention;
 

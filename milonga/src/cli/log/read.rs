@@ -17,6 +17,7 @@ use milonga_objects::{ChangeSignal, Cursors, Objects, kind_of_record};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 use serde::Serialize;
 
+use super::pipe::StdoutPipe;
 use crate::cli::arguments::{StreamArgument, parse_cursor_name};
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
@@ -63,8 +64,8 @@ pub(crate) struct FollowArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "from")]
     since: Option<TimeArgument>,
     /// Starts at this cursor and moves it past printed entries. Each entry is printed once, or
-    /// again after a crash. Entries in a pipe are skipped if its reader crashes; to avoid
-    /// that, let the reader move the cursor (`milonga cursor set`).
+    /// again after a crash. A pipe gets one entry at a time; if its reader ends, the next run
+    /// begins with the last entry that it took.
     #[arg(long, value_name = "NAME", value_parser = parse_cursor_name)]
     cursor: Option<String>,
     /// Only entries of this stream.
@@ -257,7 +258,7 @@ impl FollowArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let log = context.cluster.connect()?;
         let stream = self.stream.as_ref().map(|stream| stream.0);
-        let mut cursor = match self.cursor {
+        let mut cursor = match self.cursor.clone() {
             Some(name) => Some(ExclusiveCursor::take(&log, name, stream).await?),
             None => None,
         };
@@ -271,6 +272,9 @@ impl FollowArguments {
         };
         if let Some(cursor) = &mut cursor {
             cursor.move_to(from).await?;
+            cursor.pipe = StdoutPipe::open(from).map_err(|why| {
+                Failure::failed(format!("cannot watch the reader of stdout: {why}"))
+            })?;
         }
 
         if let Some(stream) = stream
@@ -279,15 +283,32 @@ impl FollowArguments {
             notice("note: the stream has no records yet");
         }
 
+        let followed = self.print_from(context, &log, from, &mut cursor).await;
+        if let (Err(_), Some(cursor)) = (&followed, &mut cursor) {
+            cursor.return_to_unfinished().await?;
+        }
+        followed
+    }
+
+    async fn print_from(
+        &self,
+        context: &CommandContext,
+        log: &Log,
+        from: Position,
+        cursor: &mut Option<ExclusiveCursor>,
+    ) -> Outcome {
+        let stream = self.stream.as_ref().map(|stream| stream.0);
         let mut printer = EntryPrinter::new(context, self.raw, stream);
-        printer.decoder = (!self.raw).then(|| RequestDecoder::new(&log));
+        printer.decoder = (!self.raw).then(|| RequestDecoder::new(log));
         if cursor.is_some() {
             printer.on_error = left_unread;
         }
-        printer.read_names(&log).await;
+        printer.read_names(log).await;
 
-        let mut follower =
-            stream.map_or_else(|| log.follow(from), |it| log.follow_stream(it, from));
+        let mut follower = stream.map_or_else(
+            || log.follow(from),
+            |stream| log.follow_stream(stream, from),
+        );
         let mut left = self.count.unwrap_or(u64::MAX);
         let mut closed = Box::pin(stdout_closed());
         // Entries since the cursor was saved.
@@ -298,9 +319,9 @@ impl FollowArguments {
                 Ok(None) => {
                     printer.flush()?;
                     printer.report_trimmed();
-                    if let Some(cursor) = &mut cursor {
+                    if let Some(cursor) = cursor {
                         // Moves of this cursor are no reason to save it again.
-                        let reads_moves = stream.is_none_or(|it| it == cursor.cursors.stream());
+                        let reads_moves = stream.is_none_or(|own| own == cursor.cursors.stream());
                         let to = cursor.at.filter(|_| passed == 0 && reads_moves);
                         cursor.move_to(to.unwrap_or(follower.position())).await?;
                     }
@@ -328,15 +349,20 @@ impl FollowArguments {
                 Ok(entry) if entry.kind == EntryKind::Unknown => {
                     printer.lost = Some(entry.position);
                     printer.flush()?;
-                    if let Some(cursor) = &mut cursor {
+                    if let Some(cursor) = cursor {
                         cursor.move_to(entry.position).await?;
                     }
                     return printer.end();
                 }
                 Ok(entry) => {
                     let is_printed = !self.raw || shown_payload(&entry).is_some();
-                    left -= u64::from(is_printed && belongs_to(&entry, stream));
-                    printer.print_followed(&log, &mut follower, entry).await?;
+                    let is_printed = is_printed && belongs_to(&entry, stream);
+                    left -= u64::from(is_printed);
+                    let record = (is_printed && !entry.is_trimmed()).then_some(entry.position);
+                    printer.print_followed(log, &mut follower, entry).await?;
+                    if let (Some(cursor), Some(position)) = (cursor.as_mut(), record) {
+                        cursor.hand_over(&mut printer, position).await?;
+                    }
                     passed += 1;
                     if let Some(cursor) = cursor.as_mut().filter(|_| passed >= CURSOR_LAG_MAX) {
                         printer.flush()?;
@@ -379,7 +405,7 @@ async fn await_newcomer(cursor: Option<&mut ExclusiveCursor>) {
 #[allow(clippy::needless_pass_by_value)] // Fits `or_else`.
 fn left_unread(error: io::Error) -> Outcome {
     Err(Failure::failed(format!(
-        "cannot write to stdout: {error}; the cursor may have passed entries that were printed but not read; `milonga cursor set` moves it back"
+        "cannot write to stdout: {error}; the next run continues at the cursor"
     )))
 }
 
@@ -399,6 +425,7 @@ struct ExclusiveCursor {
     expect: CursorCondition,
     /// A cursor has moved since the last move of this one: there may be a newcomer.
     contested: bool,
+    pipe: Option<StdoutPipe>,
 }
 
 impl ExclusiveCursor {
@@ -433,6 +460,7 @@ impl ExclusiveCursor {
                 CursorCondition::Version(found.version)
             }),
             contested: false,
+            pipe: None,
         };
         let Some(at) = cursor.at else {
             return Ok(cursor);
@@ -478,6 +506,35 @@ impl ExclusiveCursor {
         let is_cursor_move = !streams.is_empty() && streams.iter().all(|link| link.stream == own);
         self.contested |= is_cursor_move;
         is_cursor_move
+    }
+
+    /// Waits until the reader of a pipe has taken the record at `position`, which was just printed.
+    /// Answers newcomers meanwhile.
+    async fn hand_over(&mut self, printer: &mut EntryPrinter, position: Position) -> Outcome {
+        while let Some(pipe) = &mut self.pipe {
+            printer.flush()?;
+            tokio::select! {
+                biased;
+                emptied = pipe.await_empty() => {
+                    emptied.or_else(left_unread)?;
+                    pipe.last_taken = position;
+                    break;
+                }
+                // The check that follows reports an error that lasts.
+                _ = self.changes.wait() => self.contested = true,
+            }
+            self.move_to(self.at.unwrap_or(position)).await?;
+        }
+        Ok(())
+    }
+
+    /// If the reader of a pipe has ended, moves to the last record that it took: it may have died
+    /// of that.
+    async fn return_to_unfinished(&mut self) -> Outcome {
+        match self.pipe.take_if(|pipe| pipe.is_closed()) {
+            Some(pipe) => self.move_to(pipe.last_taken).await,
+            None => Ok(()),
+        }
     }
 
     /// Saves that everything below `to` is printed, which also answers a newcomer.
