@@ -29,6 +29,7 @@ use self::failures::{check_key, find_map, report_conflict, report_ended_lease, r
 use self::options::{FenceOption, IdempotencyOptions, LeaseOption};
 use self::pair::KeyValue;
 use self::read::{ReadOptions, for_each_pair};
+use self::txn::first_updates;
 use super::context::CommandContext;
 use super::input::{given_value, read_value};
 use crate::cli::object::open_user_object;
@@ -377,11 +378,12 @@ async fn write_key(
     };
 
     if repeated {
-        let may_have_failed = match first_write(map, update, position).await? {
-            Some(first) => is_conditional(&first),
+        let is_refusable = match first_updates(map, position).await? {
+            Some(first) if first.contains(update) => is_conditional(update),
+            Some(_) => return Err(reused_key(position)),
             None => is_conditional(update) && fenced.fence.is_none(),
         };
-        if may_have_failed && result.is_none() {
+        if is_refusable && result.is_none() {
             result = map.outcome_at(position).await?;
         }
     }
@@ -405,27 +407,6 @@ async fn write_key(
 
 fn is_conditional(update: &MapUpdate) -> bool {
     matches!(update, MapUpdate::Cas { .. } | MapUpdate::PutLeased { .. })
-}
-
-/// The update like `repeated` at `first`, where an idempotency key was first used; `None` if that
-/// is trimmed.
-async fn first_write(
-    map: &Map,
-    repeated: &MapUpdate,
-    first: Position,
-) -> Outcome<Option<MapUpdate>> {
-    let entry = map.log().read(first).await?;
-    let Some(Ok(updates)) = entry.payload().map(|record| map.updates_in(record)) else {
-        return Ok(None);
-    };
-    let effect = |it: &MapUpdate| {
-        it.written()
-            .map(|(key, value)| (key.clone(), value.is_some()))
-    };
-    let found = updates
-        .into_iter()
-        .find(|it| effect(it) == effect(repeated));
-    found.map(Some).ok_or_else(|| reused_key(first))
 }
 
 fn print_write(context: &CommandContext, key: &str, position: Position, repeated: bool) -> Outcome {

@@ -1,6 +1,7 @@
 //! `milonga kv txn`: conditions, and the steps if they hold or not, in one transaction.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use milonga_client::Position;
 use milonga_objects::lock::LockState;
-use milonga_objects::map::{StoredEntry, VersionedValue};
+use milonga_objects::map::{MapUpdate, StoredEntry, VersionedValue};
 use milonga_objects::{
     CommitResult, IdempotencyKey, Map, Object, ObjectPart, Objects, PlayError, TransactError,
     Transaction,
@@ -302,12 +303,41 @@ pub(super) async fn run(
         }
     };
 
+    check_same_writes(&steps, first).await?;
     done.succeeded = Some(remark.as_deref() == Some(THEN.as_bytes()));
     let mut results = vec![];
     for (number, step) in steps.iter().enumerate() {
         results.extend(step.recall(first, &steps[..number]).await);
     }
     print_transaction(context, done, results)
+}
+
+/// The updates of `map` at `first`, where an idempotency key was first used; `None` if that is
+/// trimmed.
+pub(super) async fn first_updates(map: &Map, first: Position) -> Outcome<Option<Vec<MapUpdate>>> {
+    Ok(map.updates_at(&map.log().read(first).await?).await?)
+}
+
+/// Fails unless the transaction at `first` has made each write of `steps`.
+async fn check_same_writes(steps: &[DecodedStep], first: Position) -> Outcome {
+    let mut made = BTreeMap::new();
+    for step in steps {
+        let DecodedStep::Write(map, key, value, _) = step else {
+            continue;
+        };
+        let updates = match made.entry(map.stream()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(first_updates(map, first).await?),
+        };
+        let is_same = |update: &MapUpdate| update.written() == Some((key, value.as_ref()));
+        if updates
+            .as_ref()
+            .is_some_and(|updates| !updates.iter().any(is_same))
+        {
+            return Err(super::failures::reused_key(first));
+        }
+    }
+    Ok(())
 }
 
 /// A readable file with invalid content.
