@@ -46,7 +46,7 @@ stop() {
 batch=$((record_bytes > 65536 ? 1 : 65536 / record_bytes))
 for build in new old; do
     start "${programs[$build]}"
-    "${programs[$build]}" bench append --baseline false --rounds 1 --warm-up 0s --concurrency 16 --streams 8 \
+    MILONGA_BENCH_KEEP=1 "${programs[$build]}" bench append --baseline false --rounds 1 --warm-up 0s --concurrency 16 --streams 8 \
         --size "$record_bytes" --batch "$batch" --records $((megabytes * 1000000 / record_bytes / batch)) >/dev/null
     "${programs[$build]}" cluster backup "$home/$build"
     stop

@@ -36,7 +36,7 @@ class GrowingCluster:
     def grow_records(self, count):
         flags = ["--size", 16, "--batch", BATCH_RECORDS, "--streams", 100, "--baseline", "false", "--warm-up", "0s"]
         flags += ["-c", 64, "--rounds", 1, "--records", count // BATCH_RECORDS]
-        report = json.loads(self.cluster.run("bench", "append", *flags, "-o", "json"))
+        report = json.loads(self.cluster.run("bench", "append", "--keep", *flags, "-o", "json"))
         assert not report["errors"] and report["ops_in_all"] * BATCH_RECORDS >= count, report
 
     def grow_partitions(self, count):

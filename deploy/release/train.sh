@@ -28,6 +28,8 @@ etcd=127.0.0.1:${ports[0]} kafka=127.0.0.1:${ports[1]} console=127.0.0.1:${ports
 serve_cluster machines "$MILONGA" -- "--etcd $etcd --kafka $kafka --console $console" '' '--name old'
 
 echo "training: the log and objects" >&2
+# Later steps copy, back up and read these records.
+export MILONGA_BENCH_KEEP=1
 milonga bench append --baseline=false --records 2000 -c 1
 milonga bench append --baseline=false --records 100000 -c 256
 milonga bench append --baseline=false --records 5000 -c 64 --size 4096 --streams 8

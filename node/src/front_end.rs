@@ -13,7 +13,7 @@ use std::time::Duration;
 use milonga_client::Unavailable;
 use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Clock, Host, Tasks, run_blocking};
-use milonga_wire::{FrontendCondition, FrontendDescription, FrontendReport};
+use milonga_wire::{FrontendCondition, FrontendDescription, FrontendReport, SpaceClass};
 
 use crate::budget::FrontendBudget;
 use crate::error::NodeError;
@@ -37,6 +37,11 @@ pub trait Frontend: Send + Sync + 'static {
 
     /// Its protocol and its listeners, for other machines and the status.
     fn describe(&self) -> FrontendDescription;
+
+    /// The class of records that the log must take for it to be ready.
+    fn required_space(&self) -> SpaceClass {
+        SpaceClass::Essential
+    }
 
     /// Reads its state from the log, reports to `run` that it serves, and serves until that tells
     /// it to stop. No task, port or connection of it may outlive the result.
@@ -165,6 +170,7 @@ impl FrontendState {
 pub struct SupervisedFrontend {
     name: &'static str,
     description: FrontendDescription,
+    pub(crate) required_space: SpaceClass,
     /// Closed once the last run has ended.
     state: watch::Receiver<FrontendState>,
     order: watch::Sender<FrontendOrder>,
@@ -190,6 +196,7 @@ impl SupervisedFrontend {
         tasks: &Tasks,
     ) -> Self {
         let (name, description) = (front_end.name(), front_end.describe());
+        let required_space = front_end.required_space();
         let (reported, state) = watch::channel(FrontendState::Starting);
         let (order, ordered) = watch::channel(FrontendOrder::Serve);
 
@@ -200,6 +207,7 @@ impl SupervisedFrontend {
         Self {
             name,
             description,
+            required_space,
             state,
             order,
         }

@@ -371,12 +371,10 @@ impl Machine {
 
     /// Copies for other machines do not make this one unready: all would be at once, and leave no
     /// front end behind a load balancer.
-    pub(crate) async fn check_ready(&self) -> Result<(), String> {
-        check_front_end(
-            &self.log.with_space(SpaceClass::Essential),
-            self.check_own_roles(),
-        )
-        .await
+    pub(crate) async fn check_ready(&self, first: SpaceClass) -> Result<(), String> {
+        let required = self.front_ends().map(|front_end| front_end.required_space);
+        let space = required.min().unwrap_or(SpaceClass::Essential).max(first);
+        check_front_end(&self.log.with_space(space), self.check_own_roles()).await
     }
 
     fn check_own_roles(&self) -> Result<(), String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, Host, Service, TaskPanic};
 use milonga_layout::LayoutService;
-use milonga_wire::{Caller, MachineDescription};
+use milonga_wire::{Caller, MachineDescription, SpaceClass};
 
 use crate::assembly::Assembly;
 use crate::config::Roles;
@@ -125,15 +125,24 @@ impl Node {
         })
     }
 
-    /// The check of `/readyz`. It may ask other servers.
+    /// The check of `milonga ready`. It may ask other servers.
     ///
     /// # Errors
     /// The reason why the node is not ready, for operators.
     pub fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        self.check_ready_for(SpaceClass::Essential)
+    }
+
+    /// The check of `/readyz`: the log must take the records of each front end, from the class
+    /// `first` on.
+    ///
+    /// # Errors
+    /// As [`Node::check_ready`].
+    pub fn check_ready_for(&self, first: SpaceClass) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             match &self.roles {
                 RunningRoles::Single(server) => server.check_ready().await,
-                RunningRoles::Machine(machine) => machine.check_ready().await,
+                RunningRoles::Machine(machine) => machine.check_ready(first).await,
             }
         })
     }

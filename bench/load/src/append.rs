@@ -12,13 +12,18 @@ use crate::error::Outcome;
 use crate::records::record;
 use crate::report::BenchReport;
 use crate::rounds::{client_of, measure};
+use crate::scratch::ScratchSpace;
 
 /// Measures durable appends.
 ///
 /// # Errors
 /// [`BenchError`](crate::BenchError), if nothing could be measured.
-pub async fn append(logs: &[Log], args: &AppendArgs) -> Outcome<BenchReport> {
-    let streams = (0..args.streams).map(|n| [StreamId::of_name(&format!("bench-{n}"))]);
+pub async fn append(
+    logs: &[Log],
+    args: &AppendArgs,
+    scratch: &ScratchSpace,
+) -> Outcome<BenchReport> {
+    let streams = (0..args.streams).map(|number| [scratch.stream(number)]);
     let appends = Arc::new(AppendLoad {
         logs: logs.into(),
         records: vec![record(args.size); args.batch as usize],
@@ -52,10 +57,7 @@ struct AppendLoad {
 impl AppendLoad {
     async fn append(&self, task: u32) -> bool {
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        let streams: &[StreamId] = match self.streams.len() {
-            0 => &[],
-            count => &self.streams[turn % count],
-        };
+        let streams = &self.streams[turn % self.streams.len()];
         let appended = client_of(&self.logs, task)
             .append_batch(&self.records, streams)
             .await;

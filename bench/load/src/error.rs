@@ -1,7 +1,7 @@
 //! The error of a benchmark.
 
 use milonga_client::{AppendError, Unavailable};
-use milonga_objects::{OpenError, PlayError, SnapshotError, UpdateError};
+use milonga_objects::{DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 
 /// The reason why a benchmark has no report. Operations that fail while it measures are counted in
 /// the report instead.
@@ -25,6 +25,9 @@ pub enum BenchError {
     /// The snapshot to start from was not written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// The records of the benchmark may stay.
+    #[error(transparent)]
+    CleanUp(#[from] DecideError),
     /// A bare server did not start, or its folder cannot be written.
     #[error("the baseline: {0}; try --dir with a writable folder, or --baseline false")]
     Baseline(String),

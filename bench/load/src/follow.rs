@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use milonga_client::{Log, Unavailable};
+use milonga_client::{Log, StreamId, Unavailable};
 use milonga_host::Moment;
 
 use crate::args::FollowArgs;
@@ -14,6 +14,7 @@ use crate::meter::{Meter, RoundPlan, RoundSample, measure_once, repeat};
 use crate::records::{record, write_missing};
 use crate::report::BenchReport;
 use crate::rounds::{client_of, combine, measure_rounds};
+use crate::scratch::ScratchSpace;
 
 /// Bare answers that saturate the transport, and their size and concurrency.
 const BULK_BYTES: u32 = 1 << 20;
@@ -27,11 +28,18 @@ const BULK: MachineProbe = MachineProbe::Echo {
 ///
 /// # Errors
 /// [`BenchError`](crate::BenchError), if nothing could be measured.
-pub async fn follow(logs: &[Log], args: &FollowArgs) -> Outcome<BenchReport> {
+pub async fn follow(
+    logs: &[Log],
+    args: &FollowArgs,
+    scratch: &ScratchSpace,
+) -> Outcome<BenchReport> {
     let report = if args.live {
-        measure_rounds(&logs[0], &args.load, None, &|| Box::pin(live(logs, args))).await?
+        measure_rounds(&logs[0], &args.load, None, &|| {
+            Box::pin(live(logs, args, scratch.stream(0)))
+        })
+        .await?
     } else {
-        catch_up(&logs[0], args).await?
+        catch_up(&logs[0], args, scratch).await?
     };
     Ok(BenchReport {
         bench: "follow",
@@ -40,8 +48,8 @@ pub async fn follow(logs: &[Log], args: &FollowArgs) -> Outcome<BenchReport> {
 }
 
 /// Reads the newest records in order, once per round.
-async fn catch_up(log: &Log, args: &FollowArgs) -> Outcome<BenchReport> {
-    let span = write_missing(log, args.among, args.size).await?;
+async fn catch_up(log: &Log, args: &FollowArgs, scratch: &ScratchSpace) -> Outcome<BenchReport> {
+    let span = write_missing(log, scratch, args.among, args.size).await?;
     let bare = if args.baseline {
         Some(BareServers::start_for(log, &args.load, BULK).await?)
     } else {
@@ -73,7 +81,7 @@ async fn catch_up(log: &Log, args: &FollowArgs) -> Outcome<BenchReport> {
 }
 
 /// Appends records while a follower measures how long each takes to arrive.
-async fn live(logs: &[Log], args: &FollowArgs) -> RoundSample {
+async fn live(logs: &[Log], args: &FollowArgs, stream: StreamId) -> RoundSample {
     let host = logs[0].host();
     let stamps = StampedRecords {
         run: host.random.next(),
@@ -114,7 +122,7 @@ async fn live(logs: &[Log], args: &FollowArgs) -> RoundSample {
         async move {
             let log = client_of(&writers, number);
             let record = stamps.write(log.host().clock.now());
-            log.append(record).await.is_ok()
+            log.append_to(record, &[stream]).await.is_ok()
         }
     });
     let appended: RoundSample = tokio::select! {

@@ -20,6 +20,8 @@
 //! - BENCH-4 With a rate, the loop is open: operations fall due at fixed intervals and latency
 //!   counts from then, so that a stalled cluster is late for all of them. `concurrency` still
 //!   limits the operations in flight.
+//! - BENCH-5 A benchmark writes only to its [`ScratchSpace`], which can be deleted without a record
+//!   of others.
 
 mod append;
 mod args;
@@ -32,6 +34,7 @@ mod read;
 mod records;
 mod report;
 mod rounds;
+mod scratch;
 mod servers;
 mod token;
 
@@ -46,4 +49,5 @@ pub use follow::follow;
 pub use objects::{kv, playback, txn};
 pub use read::read;
 pub use report::BenchReport;
+pub use scratch::ScratchSpace;
 pub use token::token;

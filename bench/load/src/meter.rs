@@ -226,7 +226,8 @@ where
         });
         host.tasks.spawn(async move {
             let mut now = clock.now();
-            loop {
+            // An interrupted benchmark drops the receiver.
+            while !running.is_closed() {
                 if let Some(schedule) = &mut schedule {
                     if now >= meter.until {
                         break;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use milonga_client::{Log, StreamId};
+use milonga_client::Log;
 use milonga_host::Host;
 use milonga_objects::map::{Keys, MapState, MapUpdate};
 use milonga_objects::{Map, Objects, PlayError, TransactError, Transaction, Writes};
@@ -14,6 +14,7 @@ use crate::meter::measure_once;
 use crate::records::record;
 use crate::report::BenchReport;
 use crate::rounds::{client_of, combine, measure};
+use crate::scratch::ScratchSpace;
 
 /// Keys per append during preparation.
 const RUN: u64 = 2_000;
@@ -22,9 +23,9 @@ const RUN: u64 = 2_000;
 ///
 /// # Errors
 /// [`BenchError`], if nothing could be measured.
-pub async fn kv(logs: &[Log], args: &KvArgs) -> Outcome<BenchReport> {
+pub async fn kv(logs: &[Log], args: &KvArgs, scratch: &ScratchSpace) -> Outcome<BenchReport> {
     let log = &logs[0];
-    let all = KeyLoad::prepare(logs, "bench-kv", args.keys, args.size).await?;
+    let all = KeyLoad::prepare(logs, scratch, "kv", args.keys, args.size).await?;
     let writes = u64::from(args.writes);
     let report = measure(log, &args.load, None, move |number| {
         let keys = client_of(&all, number).clone();
@@ -51,9 +52,9 @@ pub async fn kv(logs: &[Log], args: &KvArgs) -> Outcome<BenchReport> {
 ///
 /// # Errors
 /// [`BenchError`], if nothing could be measured.
-pub async fn txn(logs: &[Log], args: &TxnArgs) -> Outcome<BenchReport> {
+pub async fn txn(logs: &[Log], args: &TxnArgs, scratch: &ScratchSpace) -> Outcome<BenchReport> {
     let log = &logs[0];
-    let all = KeyLoad::prepare(logs, "bench-txn", args.keys, args.size).await?;
+    let all = KeyLoad::prepare(logs, scratch, "txn", args.keys, args.size).await?;
     let reads = args.reads;
     let writes = u64::from(args.writes);
     let report = measure(log, &args.load, None, move |number| {
@@ -85,12 +86,13 @@ pub async fn txn(logs: &[Log], args: &TxnArgs) -> Outcome<BenchReport> {
 ///
 /// # Errors
 /// [`BenchError`], if nothing could be measured.
-pub async fn playback(log: &Log, args: &PlaybackArgs) -> Outcome<BenchReport> {
-    let name = format!(
-        "bench-playback-{}-{}-{}",
-        args.updates, args.keys, args.size
-    );
-    let stream = StreamId::of_name(&name);
+pub async fn playback(
+    log: &Log,
+    args: &PlaybackArgs,
+    scratch: &ScratchSpace,
+) -> Outcome<BenchReport> {
+    let name = format!("playback-{}-{}-{}", args.updates, args.keys, args.size);
+    let stream = scratch.unlisted_map(&name);
     let written = log.end_of(&[stream]).await?;
     let is_there = written.streams.iter().any(
         |link| !matches!(&link.backpointers, milonga_client::Backpointers::Known(before) if before.is_empty()),
@@ -148,17 +150,21 @@ struct KeyLoad {
 
 impl KeyLoad {
     /// Opens the same map with each client.
-    async fn prepare(logs: &[Log], name: &str, keys: u64, size: u32) -> Outcome<Arc<[Self]>> {
+    async fn prepare(
+        logs: &[Log],
+        scratch: &ScratchSpace,
+        name: &str,
+        keys: u64,
+        size: u32,
+    ) -> Outcome<Arc<[Self]>> {
         let mut all = vec![];
         for log in logs {
-            all.push(Self::open(log, name, keys, size).await?);
+            all.push(Self::fill(log, scratch.open_map(log, name).await?, keys, size).await?);
         }
         Ok(all.into())
     }
 
-    async fn open(log: &Log, name: &str, keys: u64, size: u32) -> Outcome<Self> {
-        let objects = Objects::new(log);
-        let map = Map::open(&objects, name).await?;
+    async fn fill(log: &Log, map: Map, keys: u64, size: u32) -> Outcome<Self> {
         let value = record(size);
         let page = map.scan(&Keys::all(), 1).await?;
         let has_size = page
@@ -171,7 +177,7 @@ impl KeyLoad {
                 for number in run..keys.min(run + RUN) {
                     writes.put(&map, key(number), value.clone());
                 }
-                objects.append(writes).await?;
+                map.objects().append(writes).await?;
             }
             map.sync().await?;
         }

@@ -15,6 +15,7 @@ use crate::error::Outcome;
 use crate::records::write_missing;
 use crate::report::{BenchReport, UnitReads};
 use crate::rounds::{client_of, measure};
+use crate::scratch::ScratchSpace;
 
 const WITHIN: Duration = Duration::from_secs(5);
 
@@ -22,12 +23,12 @@ const WITHIN: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// [`BenchError`](crate::BenchError), if nothing could be measured.
-pub async fn read(logs: &[Log], args: &ReadArgs) -> Outcome<BenchReport> {
+pub async fn read(logs: &[Log], args: &ReadArgs, scratch: &ScratchSpace) -> Outcome<BenchReport> {
     let log = &logs[0];
     let decided = log.layout().await?;
     let reads = Arc::new(ReadLoad {
         logs: logs.into(),
-        span: write_missing(log, args.among, args.size).await?,
+        span: write_missing(log, scratch, args.among, args.size).await?,
         order: args.order,
         next: AtomicU64::new(0),
     });

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use milonga_client::{Log, Position, Span};
 
 use crate::error::Outcome;
+use crate::scratch::ScratchSpace;
 
 /// Records per append during preparation, and their bytes.
 const BATCH_RECORDS: u64 = 512;
@@ -17,7 +18,12 @@ pub(crate) fn record(size: u32) -> Bytes {
 /// Returns the newest `among` positions, and writes the records of `size` bytes that they lack.
 /// Reading them also fills the holes of earlier token benchmarks, so that no fill disturbs the
 /// measurement.
-pub(crate) async fn write_missing(log: &Log, among: u64, size: u32) -> Outcome<Span> {
+pub(crate) async fn write_missing(
+    log: &Log,
+    scratch: &ScratchSpace,
+    among: u64,
+    size: u32,
+) -> Outcome<Span> {
     let newest = |end: Position| Span::new(Position(end.0.saturating_sub(among)), end);
     let end = log.end().await?.position;
     let mut rest = newest(end);
@@ -40,7 +46,7 @@ pub(crate) async fn write_missing(log: &Log, among: u64, size: u32) -> Outcome<S
             .clamp(1, BATCH_RECORDS)
             .min(lacking);
         let records = vec![record(size); count as usize];
-        log.append_batch(&records, &[]).await?;
+        log.append_batch(&records, &[scratch.stream(0)]).await?;
         lacking -= count;
     }
     Ok(newest(log.end().await?.position))

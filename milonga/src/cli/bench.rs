@@ -5,9 +5,10 @@ mod failover;
 
 use bytes::Bytes;
 use clap::Subcommand;
+use clap::builder::BoolishValueParser;
 use milonga_bench::{
-    self as bench, AppendArgs, BareServerArgs, BaselineArgs, BenchError, FollowArgs, KvArgs,
-    LoadArguments, PlaybackArgs, ReadArgs, TokenArgs, TxnArgs,
+    self as bench, AppendArgs, BareServerArgs, BaselineArgs, BenchError, BenchReport, FollowArgs,
+    KvArgs, LoadArguments, PlaybackArgs, ReadArgs, ScratchSpace, TokenArgs, TxnArgs,
 };
 use milonga_client::Log;
 use milonga_host::join_all;
@@ -16,9 +17,20 @@ use self::failover::FailoverArgs;
 use super::connect::ClusterAccess;
 use crate::failure::{Failure, Outcome};
 use crate::output::OutputFormat;
+use crate::serve::catch_signals;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct BenchArguments {
+    /// Leaves the records and maps that the benchmark has written in the cluster, where later runs
+    /// find them.
+    #[arg(long, global = true, env = "MILONGA_BENCH_KEEP", value_parser = BoolishValueParser::new())]
+    keep: bool,
+    #[command(subcommand)]
+    benchmark: Benchmark,
+}
 
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum Benchmark {
+enum Benchmark {
     /// Measures durable appends: a token, then a write to all units of a chain.
     #[command(
         after_help = "Example:\n  milonga bench append --concurrency 64 --size 128 --seconds 3s"
@@ -65,39 +77,83 @@ pub(crate) enum Benchmark {
     BareServer(BareServerArgs),
 }
 
-impl Benchmark {
+impl BenchArguments {
     /// Measures, and prints the report.
     pub(crate) async fn run(&self, cluster: &ClusterAccess, output: OutputFormat) -> Outcome {
-        let report = match self {
-            Self::Append(args) => bench::append(&connect(cluster, &args.load).await?, args).await?,
-            Self::Read(args) => bench::read(&connect(cluster, &args.load).await?, args).await?,
-            Self::Follow(args) => bench::follow(&connect(cluster, &args.load).await?, args).await?,
-            Self::Token(args) => bench::token(&connect(cluster, &args.load).await?, args).await?,
-            Self::Kv(args) => bench::kv(&connect(cluster, &args.load).await?, args).await?,
-            Self::Txn(args) => bench::txn(&connect(cluster, &args.load).await?, args).await?,
-            Self::Playback(args) => bench::playback(&cluster.connect()?, args).await?,
-            Self::Baseline(args) => bench::baseline(args).await?,
-            Self::BareServer(args) => return Ok(bench::serve_bare(args).await?),
-            Self::Failover(args) => {
-                let report = failover::failover(args).await?;
-                return output.one(&report, || report.text());
+        match &self.benchmark {
+            Benchmark::BareServer(args) => Ok(bench::serve_bare(args).await?),
+            Benchmark::Baseline(args) => {
+                let report = bench::baseline(args).await?;
+                output.one(&report, || report.text())
             }
-        };
-        output.one(&report, || report.text())
+            Benchmark::Failover(args) => {
+                let report = failover::failover(args).await?;
+                output.one(&report, || report.text())
+            }
+            _ => {
+                let log = cluster.connect()?;
+                let scratch = ScratchSpace::new(&log, self.keep);
+                let measured = tokio::select! {
+                    biased;
+                    _ = catch_signals()?.requested(&log.host().tasks) => {
+                        Err(Failure::failed("the benchmark was interrupted"))
+                    }
+                    report = self.measure(&log, cluster, &scratch) => report,
+                };
+
+                let cleaned = scratch.clean_up().await.map_err(Failure::from);
+                let report = measured?;
+                output.one(&report, || report.text())?;
+                cleaned.map_err(|why| why.about("its records stay; see `milonga stream list`"))
+            }
+        }
+    }
+
+    /// Runs one of the benchmarks that load the cluster, with `log` as its first client.
+    async fn measure(
+        &self,
+        log: &Log,
+        cluster: &ClusterAccess,
+        scratch: &ScratchSpace,
+    ) -> Outcome<BenchReport> {
+        let clients = |load| connect(log, cluster, load, scratch);
+        Ok(match &self.benchmark {
+            Benchmark::Append(args) => {
+                bench::append(&clients(&args.load).await?, args, scratch).await
+            }
+            Benchmark::Read(args) => bench::read(&clients(&args.load).await?, args, scratch).await,
+            Benchmark::Follow(args) => {
+                bench::follow(&clients(&args.load).await?, args, scratch).await
+            }
+            Benchmark::Token(args) => bench::token(&clients(&args.load).await?, args).await,
+            Benchmark::Kv(args) => bench::kv(&clients(&args.load).await?, args, scratch).await,
+            Benchmark::Txn(args) => bench::txn(&clients(&args.load).await?, args, scratch).await,
+            Benchmark::Playback(args) => bench::playback(log, args, scratch).await,
+            Benchmark::Failover(_) | Benchmark::Baseline(_) | Benchmark::BareServer(_) => {
+                unreachable!("they use no cluster")
+            }
+        }?)
     }
 }
 
 /// Connects the clients that share the load. Several append one record each, a few at a time: with
 /// all at once, the handshakes of one process would exceed their timeout.
-async fn connect(cluster: &ClusterAccess, load: &LoadArguments) -> Outcome<Vec<Log>> {
+async fn connect(
+    first: &Log,
+    cluster: &ClusterAccess,
+    load: &LoadArguments,
+    scratch: &ScratchSpace,
+) -> Outcome<Vec<Log>> {
     const AT_ONCE: usize = 16;
-    let logs = (0..load.clients)
-        .map(|_| cluster.connect())
+    let others = (1..load.clients).map(|_| cluster.connect());
+    let logs = std::iter::once(Ok(first.clone()))
+        .chain(others)
         .collect::<Outcome<Vec<_>>>()?;
     if logs.len() > 1 {
+        let streams = [scratch.stream(0)];
         for some in logs.chunks(AT_ONCE) {
             // Ignore errors: the benchmark reports them, or does not append.
-            join_all(some.iter().map(|log| log.append(Bytes::new()))).await;
+            join_all(some.iter().map(|log| log.append_to(Bytes::new(), &streams))).await;
         }
     }
     Ok(logs)
@@ -112,6 +168,7 @@ impl From<BenchError> for Failure {
             BenchError::Play(error) => error.into(),
             BenchError::Update(error) => error.into(),
             BenchError::Snapshot(error) => error.into(),
+            BenchError::CleanUp(error) => error.into(),
             BenchError::NothingSucceeded { .. } => Self::unavailable(error),
             BenchError::Baseline(_) | BenchError::WrongPlayback(_) => Self::failed(error),
         }

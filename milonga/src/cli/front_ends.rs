@@ -112,12 +112,12 @@ async fn serve_admin(
         return Ok(None);
     };
 
-    let writer = log.with_space(role.required_space());
-    let ready = Arc::new(move || {
+    let (writer, required) = (log.clone(), role.required_space());
+    let ready = Arc::new(move |space| {
         let own = check
             .get()
             .map_or(Err("starting".to_owned()), |check| check());
-        let log = writer.clone();
+        let log = writer.with_space(required.max(space));
         async move { check_front_end(&log, own).await }.boxed()
     });
 

@@ -282,13 +282,10 @@ enum Command {
     #[command(flatten)]
     FrontEnd(front_ends::FrontEndCommand),
     /// Measures performance, relative to a baseline of the same machine.
-    #[command(
-        subcommand,
-        after_help = "Example:
+    #[command(after_help = "Example:
   milonga bench append --records 100000 --size 200
-  milonga bench baseline -o json"
-    )]
-    Bench(bench::Benchmark),
+  milonga bench baseline -o json")]
+    Bench(bench::BenchArguments),
     /// Prints and checks the directory of a stopped server, or a backup.
     Inspect(inspect::InspectArguments),
     /// Exits 0 if a server is ready, and 3 if not: a health check for containers.
@@ -398,10 +395,13 @@ fn run(cli: Cli) -> Outcome {
         Command::Retain(retain) => block_on(&context, retain.run(&context)),
         Command::Explain(explain) => block_on(&context, explain.run(&context)),
         Command::FrontEnd(front_end) => front_end.run(&context),
-        Command::Bench(bench) => block_on(&context, bench.run(&context.cluster, context.output)),
+        Command::Bench(bench) => block_on(
+            &context,
+            Box::pin(bench.run(&context.cluster, context.output)),
+        ),
 
         Command::Inspect(inspect) => inspect.run(&context),
-        Command::Ready(ready) => block_on(&context, ready.run()),
+        Command::Ready(ready) => ready.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
         Command::Man(man) => man.run(&context, Cli::command()),
     }

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use milonga_host::Clock;
+use ureq::http::StatusCode;
 
 use crate::failure::{Failure, Outcome};
 use crate::output::line;
-use crate::serve::admin;
+use crate::serve::admin::EXCLUDE_BULK;
 use crate::serve::settings::parse_admin;
 
 const TIMEOUT: Duration = milonga_node::READY_TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -23,25 +23,26 @@ pub(super) struct ReadyArguments {
 }
 
 impl ReadyArguments {
-    pub(super) async fn run(self) -> Outcome {
+    pub(super) fn run(self) -> Outcome {
         let address = self.admin;
-        let no = |why: String| Failure::unavailable(format!("{address}: {why}"));
-        let asked = Clock::real()
-            .within(TIMEOUT, admin::ask(&address.to_string(), "/readyz"))
-            .await;
-        let answer = asked
-            .map_err(|_| no("no answer".to_owned()))?
-            .map_err(|why| no(why.to_string()))?;
-
-        let (head, text) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-        let text = text.trim();
-        if head.split(' ').nth(1) == Some("200") {
-            return line(text);
-        }
-        Err(no(if text.is_empty() {
-            "not a Milonga server".to_owned()
-        } else {
-            text.to_owned()
-        }))
+        let answer = ask(address).unwrap_or_else(|why| Err(why.to_string()));
+        line(&answer.map_err(|why| Failure::unavailable(format!("{address}: {why}")))?)
     }
+}
+
+/// The text of the server's answer, as an error unless it is ready.
+fn ask(address: SocketAddr) -> Result<Result<String, String>, ureq::Error> {
+    let request = ureq::get(format!("http://{address}/readyz?{EXCLUDE_BULK}")).config();
+    let request = request
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false);
+    let mut answer = request.timeout_global(Some(TIMEOUT)).build().call()?;
+
+    let text = answer.body_mut().read_to_string()?.trim().to_owned();
+    Ok(match answer.status() {
+        StatusCode::OK => Ok(text),
+        StatusCode::SERVICE_UNAVAILABLE => Err(text),
+        _ => Err("not a Milonga server".to_owned()),
+    })
 }

@@ -8,15 +8,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use milonga_client::SpaceClass;
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Clock, Tasks};
 use milonga_node::READY_TIMEOUT;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use super::bounded::{self, LIFETIME};
@@ -32,22 +32,25 @@ const SECONDS: [f64; 18] = [
 /// Interval of folding samples into buckets, which bounds their memory.
 const UPKEEP: Duration = Duration::from_secs(5);
 
-const ANSWER_MAX: u64 = 4 << 20;
+/// The query by which `/readyz` passes while only bulk records are refused. A restart, or a cure
+/// for the full disk, must not wait for room.
+pub(crate) const EXCLUDE_BULK: &str = "exclude=bulk";
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Beginning of the CPU time's type line.
 const CPU: &str = "# TYPE process_cpu_seconds_total";
 
-/// A check that returns the reason for not being ready. Each request for `/readyz` runs it.
+/// A check that returns the reason for not being ready. Each request for `/readyz` runs it, with
+/// the first class of records whose refusal counts.
 pub(crate) type ReadinessCheck =
-    Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+    Arc<dyn Fn(SpaceClass) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// A check of the state of this process alone. It must not block.
 pub(crate) fn local_check(
     check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
 ) -> ReadinessCheck {
-    Arc::new(move || Box::pin(std::future::ready(check())))
+    Arc::new(move |_| Box::pin(std::future::ready(check())))
 }
 
 /// Sets the metrics whose labels come and go, for one scrape. It may block briefly.
@@ -167,20 +170,14 @@ pub(crate) async fn serve(
     Ok(bound)
 }
 
-/// Asks the admin endpoint of a server, and returns its answer with the head.
-pub(crate) async fn ask(address: &str, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = vec![];
-    stream.take(ANSWER_MAX).read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
-}
-
 fn routes(metrics: MetricsRegistry, ready: ReadinessCheck, clock: Clock) -> Router {
     let render = move || metrics.response_with_reports();
-    let readyz = move || async move {
-        let checked = clock.within(READY_TIMEOUT, ready()).await;
+    let readyz = move |uri: Uri| async move {
+        let space = match uri.query() {
+            Some(EXCLUDE_BULK) => SpaceClass::Essential,
+            Some(_) | None => SpaceClass::Bulk,
+        };
+        let checked = clock.within(READY_TIMEOUT, ready(space)).await;
         let late = "the cluster does not answer; see `milonga cluster status`";
         match checked.unwrap_or_else(|_| Err(late.to_owned())) {
             Ok(()) => (StatusCode::OK, "ready\n".to_owned()),

@@ -92,8 +92,8 @@ impl ListeningNode {
 fn readiness(node: &Arc<Node>) -> ReadinessCheck {
     // The check lives in one of the node's own tasks.
     let node = Arc::downgrade(node);
-    Arc::new(move || {
+    Arc::new(move |space| {
         let node = node.upgrade();
-        Box::pin(async move { node.ok_or("it has stopped")?.check_ready().await })
+        Box::pin(async move { node.ok_or("it has stopped")?.check_ready_for(space).await })
     })
 }

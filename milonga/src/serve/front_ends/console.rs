@@ -6,7 +6,7 @@ use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use milonga_buckets::BackupLocation;
-use milonga_client::Log;
+use milonga_client::{Log, SpaceClass};
 use milonga_console::{ChangePolicy, ConsoleServer, ConsoleSettings};
 use milonga_frontend_server::listener::ClientListener;
 use serde_json::json;
@@ -78,6 +78,11 @@ impl FrontendRole for ConsoleOptions {
     }
 
     /// Unlike the other front ends it starts during an outage, in order to show the cause.
+    /// It shows the way out of a full disk.
+    fn required_space(&self) -> SpaceClass {
+        SpaceClass::Essential
+    }
+
     fn open<'a>(
         &'a self,
         log: &'a Log,

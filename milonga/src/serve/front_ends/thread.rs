@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use milonga_client::{ClusterConfig, Log};
+use milonga_client::{ClusterConfig, Log, SpaceClass};
 use milonga_host::{BoxFuture, SharedTrust, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
 use milonga_objects::Objects;
@@ -174,6 +174,10 @@ impl Frontend for FrontendThread {
 
     fn describe(&self) -> FrontendDescription {
         self.role.describe()
+    }
+
+    fn required_space(&self) -> SpaceClass {
+        self.role.required_space()
     }
 
     fn run(self: Arc<Self>, run: FrontendRun) -> BoxFuture<'static, Result<(), FrontendFailure>> {
