@@ -17,6 +17,7 @@ use super::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{counted, notice, or_dash, printed, progress, show_on, table};
 use crate::serve::local_path::path_or_bucket;
+use crate::serve::time::spell_duration;
 
 /// The time for which a deletion waits for the archive.
 const SAVE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -147,6 +148,7 @@ async fn release(context: &CommandContext, location: &BackupLocation, hold: Iden
 
 async fn enable(context: &CommandContext, log: &Log, options: &ArchiveOptions) -> Outcome {
     let report = archive::enable(log, options).await?;
+    super::backup::echo_keep(options.keep);
 
     warn_of_failures(&report);
     for silent in report.archivers.iter().filter(|it| it.state.is_none()) {
@@ -318,5 +320,5 @@ pub(super) fn base_summary(report: &BaseArchiveReport) -> String {
 }
 
 fn format_millis(time_ms: u64) -> String {
-    humantime::format_duration(Duration::from_millis(time_ms)).to_string()
+    spell_duration(Duration::from_millis(time_ms))
 }

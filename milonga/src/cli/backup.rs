@@ -18,6 +18,7 @@ use crate::output::{counted, notice, or_dash, progress, show_on, table};
 use crate::serve::admin::{self, MetricsRegistry};
 use crate::serve::front_ends::restore::{RestoreFlags, check_base_archive, restore_with_topics};
 use crate::serve::local_path::{local_path, path_or_bucket};
+use crate::serve::time::spell_duration;
 
 /// Time for the last round of a continuous backup, after a signal.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(8);
@@ -84,6 +85,7 @@ pub(super) fn parse_interval(text: &str) -> Result<Duration, &'static str> {
 impl BackupArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let store = self.location.open()?;
+        echo_keep(self.keep);
         let summary = if self.follow {
             Box::pin(self.follow_until_signal(context, &store)).await?
         } else {
@@ -196,6 +198,13 @@ impl BackupArguments {
     }
 }
 
+/// Says how `--keep` was understood.
+pub(super) fn echo_keep(keep: Option<Duration>) {
+    if let Some(keep) = keep.map(spell_duration) {
+        notice(format_args!("trimmed records stay for {keep}"));
+    }
+}
+
 /// Verifies the backup at `location`, and prints what can be restored.
 pub(super) async fn inspect(
     context: &CommandContext,
@@ -231,7 +240,7 @@ fn format_report(report: &BackupReport, depth: VerifyDepth) -> String {
         bytes,
         ..
     } = &report.summary;
-    let keep = humantime::format_duration(Duration::from_millis(*keep_ms));
+    let keep = spell_duration(Duration::from_millis(*keep_ms));
     let ranges = report.restorable.iter().map(|it| {
         vec![
             format!("{} to {}", it.lowest, it.highest),

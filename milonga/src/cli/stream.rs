@@ -21,6 +21,7 @@ use super::log::{deleted_records, parse_age};
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, or_dash, printed};
 use crate::serve::size::parse_size_with_unit;
+use crate::serve::time::spell_duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum StreamCommand {
@@ -382,10 +383,10 @@ fn print_list(context: &CommandContext, streams: &[StreamSummary]) -> Outcome {
 fn limits(retention: Retention) -> String {
     let age = retention
         .age_ms
-        .map(|age| humantime::format_duration(Duration::from_millis(age)));
+        .map(|age| spell_duration(Duration::from_millis(age)));
     match (age, retention.bytes.map(BinaryBytes)) {
         (Some(age), Some(size)) => format!("{age} or {size}"),
-        (Some(age), None) => age.to_string(),
+        (Some(age), None) => age,
         (None, Some(size)) => size.to_string(),
         (None, None) => "forever".to_owned(),
     }

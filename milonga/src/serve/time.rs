@@ -9,6 +9,7 @@ use milonga_client::{Log, Position, agreed_time};
 use milonga_host::clock::millis;
 
 use crate::failure::Outcome;
+use crate::output::counted;
 
 /// A wall time, or a duration before now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -37,6 +38,16 @@ fn parse_wall_time(text: &str) -> Option<SystemTime> {
         .parse::<Timestamp>()
         .or_else(|_| text.parse().and_then(in_utc));
     SystemTime::try_from(time.ok()?).ok()
+}
+
+/// Formats a duration with its minutes in words, since a user may have meant months by `6m`.
+pub(crate) fn spell_duration(duration: Duration) -> String {
+    let short = humantime::format_duration(duration).to_string();
+    let parts = short.split(' ').map(|part| match part.strip_suffix('m') {
+        Some(minutes) => counted(minutes, "minute"),
+        None => part.to_owned(),
+    });
+    parts.collect::<Vec<_>>().join(" ")
 }
 
 impl TimeArgument {

@@ -24,6 +24,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 use crate::serve::size::{parse_size, parse_size_with_unit};
 use crate::serve::time::TimeArgument;
+use crate::serve::time::spell_duration;
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;
@@ -126,7 +127,7 @@ impl RetentionArguments {
 
 pub(crate) fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
     let age = age_ms
-        .map(|age| humantime::format_duration(Duration::from_millis(age)))
+        .map(|age| spell_duration(Duration::from_millis(age)))
         .map(|age| format!("records older than {age}"));
     let size = bytes.map(|size| format!("the oldest records above {}", BinaryBytes(size)));
     let limits: Vec<String> = age.into_iter().chain(size).collect();
