@@ -61,8 +61,17 @@ init: null
 
 clusterDomain: cluster.local
 
+# Listens at the pods' addresses of IPv6, too. A cluster without IPv4 needs this.
+ipv6: false
+
+# An existing ServiceAccount for the machines and the Job, such as one with a cloud's role for the
+# archive's bucket. Empty for the default one.
+serviceAccountName: ""
+
 resources:
   requests: {cpu: "1", memory: 1Gi}
 podAnnotations: {}
+# For the machines and the Job.
+podLabels: {}
 nodeSelector: {}
 tolerations: []

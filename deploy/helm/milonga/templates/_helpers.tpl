@@ -11,6 +11,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: machine
 {{- end }}
 
+{{/* All addresses of a pod. A node whose kernel has no IPv6 refuses [::]. */}}
+{{- define "milonga.anyHost" -}}
+{{ if .Values.ipv6 }}[::]{{ else }}0.0.0.0{{ end }}
+{{- end }}
+
 {{- define "milonga.peerDomain" -}}
 {{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -24,7 +29,11 @@ app.kubernetes.io/component: machine
 
 {{/* The part of a pod that the machines and the Job share. */}}
 {{- define "milonga.pod" -}}
+# A cloud's role brings a token of its own.
 automountServiceAccountToken: false
+{{- with .Values.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true

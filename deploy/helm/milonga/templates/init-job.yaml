@@ -14,6 +14,7 @@ spec:
       labels:
         {{- include "milonga.labels" . | nindent 8 }}
         app.kubernetes.io/component: init
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "milonga.pod" . | nindent 6 }}
       restartPolicy: Never

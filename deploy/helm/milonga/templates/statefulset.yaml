@@ -1,3 +1,4 @@
+{{- $any := include "milonga.anyHost" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -12,7 +13,9 @@ spec:
     matchLabels: {{- include "milonga.machineLabels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "milonga.machineLabels" . | nindent 8 }}
+      labels:
+        {{- include "milonga.machineLabels" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "milonga.pod" . | nindent 6 }}
@@ -32,21 +35,21 @@ spec:
             - --dir=/data
             - --certs=/certs
             - --name=$(POD_NAME)
-            - --listen=0.0.0.0:7000
+            - --listen={{ $any }}:7000
             - --advertise=$(POD_NAME).{{ include "milonga.peerDomain" . }}
             # Only the first three, so that a change of `replicas` restarts no pod.
             - --peers={{ include "milonga.addresses" (dict "root" . "count" (min 3 .Values.replicas)) }}
-            - --etcd=0.0.0.0:2379
-            - --kafka=0.0.0.0:9092
-            - --admin=0.0.0.0:9700
+            - --etcd={{ $any }}:2379
+            - --kafka={{ $any }}:9092
+            - --admin={{ $any }}:9700
             {{- if .Values.plaintext }}
             - --plaintext
             {{- end }}
             {{- with .Values.outside }}
             {{- if .domain }}
             {{- $options := prepend (.options | default list) "" | join "," }}
-            - --etcd-listener=outside=0.0.0.0:12379,advertise=$(POD_NAME).{{ .domain }}:12379{{ $options }}
-            - --kafka-listener=outside=0.0.0.0:19092,advertise=$(POD_NAME).{{ .domain }}:19092{{ $options }}
+            - --etcd-listener=outside={{ $any }}:12379,advertise=$(POD_NAME).{{ .domain }}:12379{{ $options }}
+            - --kafka-listener=outside={{ $any }}:19092,advertise=$(POD_NAME).{{ .domain }}:19092{{ $options }}
             {{- end }}
             {{- end }}
             # All pods get their listeners from this template.
@@ -87,9 +90,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # The machine holds its share and its front ends serve, so the next one may be stopped.
+          # The machine holds its share and its front ends serve, so the next one may be stopped. A full
+          # disk leaves the pods in the Service, for consumers, etcd's clients and deletions.
           readinessProbe:
-            httpGet: {path: /readyz, port: admin}
+            httpGet: {path: "/readyz?exclude=bulk", port: admin}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
