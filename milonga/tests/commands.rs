@@ -345,7 +345,10 @@ fn writes_with_an_idempotency_key_are_done_once() {
             .json()
     };
     let first = put("v");
-    let second = put("w");
+    let second = put("v");
+    cluster
+        .run(&["kv", "put", "k", "w", "--idempotency-key", "a"])
+        .refused(4, &["belongs to another write"]);
     assert_eq!(second["position"], first["position"]);
     assert_eq!(
         (first.get("repeated"), &second["repeated"]),
@@ -368,9 +371,10 @@ fn writes_with_an_idempotency_key_are_done_once() {
     };
     cas("b", "nothing", "x").refused(4, &["not expected"]);
     cas("c", "v", "x").done();
-    cas("c", "v", "y").done();
+    cas("c", "v", "x").done();
+    cas("c", "v", "y").refused(4, &["belongs to another write"]);
     assert_eq!(cluster.run(&["kv", "get", "k"]).done().out, "x\n");
-    cas("b", "x", "z").refused(4, &["already, under this idempotency key"]);
+    cas("b", "nothing", "x").refused(4, &["already, under this idempotency key"]);
     let delete = ["kv", "delete", "k", "--idempotency-key", "c"];
     cluster
         .run(&delete)
@@ -385,10 +389,71 @@ fn writes_with_an_idempotency_key_are_done_once() {
     let fence = format!("--fence=l@{}", held.done().json()["fence"]);
     let put = ["kv", "put", "k", "v", "--idempotency-key", "b"];
     for asked in [&put[..], &[&put[..], &[&fence]].concat()] {
-        cluster
-            .run(asked)
-            .refused(4, &["under this idempotency key"]);
+        cluster.run(asked).refused(4, &["belongs to another write"]);
     }
+}
+
+/// Regression: it printed the second value as written.
+#[test]
+fn a_transaction_with_another_write_cannot_use_the_same_idempotency_key() {
+    let cluster = Cluster::separate(&SMALL);
+    let put = |value: &str| {
+        let text = format!(r#"{{"then": [{{"put": {{"key": "k", "value": "{value}"}}}}]}}"#);
+        cluster.feed(
+            &["kv", "txn", "-f-", "--idempotency-key=a"],
+            text.as_bytes(),
+        )
+    };
+    put("v").done();
+
+    assert!(put("v").done().out.contains("done before"));
+    put("w").refused(4, &["belongs to another write"]);
+}
+
+/// Regression: a second of `bench append` left 48 MB in the cluster.
+#[test]
+fn a_bench_leaves_no_records_unless_it_is_asked_to() {
+    let dev = Cluster::separate(&SMALL);
+    dev.run(&["log", "append", "own"]).done();
+    let run = |bench: &str| {
+        let line = format!("bench {bench} --rounds 1");
+        dev.run(&line.split(' ').collect::<Vec<_>>()).done();
+    };
+    // The caretakers free removed maps.
+    let records = || -> u64 {
+        let streams = dev.run(&["stream", "list", "-o", "json"]).done().lines();
+        let kept = streams.iter().filter(|stream| {
+            (stream["kind"].is_null() || stream["kind"] == "map") && stream["removed"] == false
+        });
+        kept.map(|stream| stream["records"].as_u64().unwrap()).sum()
+    };
+
+    let short = "--records 200 --warm-up 0s --clients 2";
+    for bench in [
+        "append --baseline=false",
+        "read --among 200",
+        "follow --live",
+        "kv --keys 200",
+    ] {
+        run(&format!("{bench} {short}"));
+    }
+    run("playback --updates 200 --from-snapshot");
+
+    assert_eq!(records(), 1);
+    run(&format!("append --baseline=false --keep {short}"));
+    assert!(records() > 200);
+}
+
+/// A user may have meant months.
+#[test]
+fn minutes_are_echoed_in_words() {
+    let dev = Cluster::separate(&SMALL);
+
+    let backup = dev.run(&["cluster", "backup", &dev.file("backup"), "--keep", "6m"]);
+    let retention = dev.run(&["log", "retention", "--age", "6m"]);
+
+    assert!(backup.done().err.contains("stay for 6 minutes"));
+    assert!(retention.done().out.contains("older than 6 minutes"));
 }
 
 /// A lock has one owner. Writes with an earlier owner's fence are refused.

@@ -15,9 +15,19 @@ use super::tools::skip;
 /// Prefix of the folders of all volumes. The id of the process that made them follows.
 const PREFIX: &str = "milonga-volume-";
 
-/// An ext4 file system, mounted until it is dropped.
+/// The kinds of a [`Volume`].
+#[derive(Clone, Copy)]
+pub(crate) enum FileSystem {
+    Ext4,
+    /// Without extents, as ext3, it has no `fallocate`.
+    Ext4WithoutExtents,
+    Btrfs,
+}
+
+/// A file system, mounted until it is dropped.
 pub(crate) struct Volume {
     disk: Disk,
+    kind: FileSystem,
     _home: TempDir,
 }
 
@@ -25,16 +35,25 @@ impl Volume {
     /// Creates an empty volume. None, with the reason printed, if this machine or user cannot have
     /// one.
     pub(crate) fn new(mebibytes: u64) -> Option<Self> {
+        Self::of(FileSystem::Ext4, mebibytes)
+    }
+
+    /// The same, with any file system.
+    pub(crate) fn of(kind: FileSystem, mebibytes: u64) -> Option<Self> {
         sweep();
         let prefix = format!("{PREFIX}{}-", std::process::id());
         let home = tempfile::Builder::new().prefix(&prefix).tempdir().unwrap();
         let disk = Disk(home.path().join("disk"));
-        let volume = Self { disk, _home: home };
+        let volume = Self {
+            disk,
+            kind,
+            _home: home,
+        };
         match volume.mount(mebibytes) {
             Ok(()) => Some(volume),
             Err(why) => {
                 skip(&format!(
-                    "no disk to break ({why}); run as root, with e2fsprogs and loop devices"
+                    "no disk to break ({why}); run as root, with e2fsprogs, btrfs-progs and loop devices"
                 ));
                 None
             }
@@ -42,7 +61,13 @@ impl Volume {
     }
 
     fn mount(&self, mebibytes: u64) -> Result<(), String> {
-        let created = self.disk.create(mebibytes << 20, &[]);
+        let created = match self.kind {
+            FileSystem::Ext4 => self.disk.create(mebibytes << 20, &[]),
+            FileSystem::Ext4WithoutExtents => {
+                self.disk.create(mebibytes << 20, &["-O^extent,^64bit"])
+            }
+            FileSystem::Btrfs => self.disk.create_btrfs(mebibytes << 20),
+        };
         created.map_err(|why| format!("{why:#}"))?;
         std::fs::create_dir(self.dir()).map_err(|why| why.to_string())
     }
