@@ -25,6 +25,7 @@ use std::time::Duration;
 use milonga_client::control::membership;
 use milonga_client::{Log, Options};
 use milonga_host::CredentialFiles;
+use milonga_host::quic::NameCache;
 use milonga_host::sync::Mutex;
 use milonga_layout::LayoutConfig;
 use milonga_logunit::UnitConfig;
@@ -189,6 +190,7 @@ async fn begin_cluster(
 ) -> Outcome {
     let Endpoint { host, caller, .. } = &machine.endpoint;
     let cluster = caller.cluster;
+    NameCache::default().await_lookup(address).await;
 
     let options = Options::default()
         .with_reconfigure(false)

@@ -70,6 +70,13 @@ impl NameCache {
         }
     }
 
+    /// Waits until the addresses of `address` are known, or its first lookup has failed. A call
+    /// that is not repeated needs this, since its own timeout may be shorter than a lookup.
+    pub async fn await_lookup(&self, address: &Address) {
+        // The call reports a failure.
+        let _ = self.look_up(address).latest().await;
+    }
+
     /// Starts a lookup of `address`, unless that has no name, or one is running.
     pub(crate) fn look_up(&self, address: &Address) -> PeerAddresses {
         let name = address.socket();

@@ -53,7 +53,7 @@ async fn an_attempt_moves_on_to_the_address_that_its_lookup_finds() {
         .send(Ok(vec![former.local_addr().unwrap()]))
         .unwrap();
     let (to, names) = (by_name(), &client.transport.pool.options.names);
-    names.look_up(&to.address).latest().await.unwrap();
+    names.await_lookup(&to.address).await;
 
     let (response, ()) = tokio::join!(client.probe(&to, number(1)), async {
         former.readable().await.unwrap();
