@@ -25,6 +25,7 @@ use std::time::Duration;
 use milonga_client::control::membership;
 use milonga_client::{Log, Options};
 use milonga_host::CredentialFiles;
+use milonga_host::quic::NameCache;
 use milonga_host::sync::Mutex;
 use milonga_layout::LayoutConfig;
 use milonga_logunit::UnitConfig;
@@ -61,6 +62,8 @@ pub(crate) async fn run(mut settings: MachineSettings, output: OutputFormat) -> 
     let address = settings.advertised()?;
     let asked = &settings.front_ends.asked.0;
     let front_ends = PlannedFrontends::plan(asked, &settings.port_flags(), address.host())?;
+    // The archiver reads the keys only once there is an archive.
+    milonga_buckets::read_keys().map_err(Failure::failed)?;
     MetricsRegistry::install()?;
 
     let mut directory = MachineDirectory::open(&settings.dir)?;
@@ -188,6 +191,7 @@ async fn begin_cluster(
 ) -> Outcome {
     let Endpoint { host, caller, .. } = &machine.endpoint;
     let cluster = caller.cluster;
+    NameCache::default().await_lookup(address).await;
 
     let options = Options::default()
         .with_reconfigure(false)
