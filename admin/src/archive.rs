@@ -22,7 +22,6 @@ mod election;
 mod offloads;
 mod reads;
 mod report;
-mod timeouts;
 
 pub use self::archiver::Archiver;
 pub use self::base::BaseArchiveReport;

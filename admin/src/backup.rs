@@ -9,8 +9,9 @@
 //! ```
 //! Manifests, layers and holds have a second copy, since the log cannot replace them. `writer.rs`
 //! runs rounds: `copy.rs` adds the new entries to a draft, `compaction.rs` rewrites older chunks,
-//! and `draft.rs` commits. `stored.rs` serves a restore, and `record_reader.rs` and `verify.rs`
-//! only read. `object.rs` compresses, encrypts and checks each object.
+//! `draft.rs` commits, and `sweep.rs` compares the store with the index. `stored.rs` serves a
+//! restore, and `record_reader.rs` and `verify.rs` only read. `object.rs` compresses, encrypts and
+//! checks each object.
 //!
 //! - BACKUP-1 Once a backup has finished, it can be restored at any time: a manifest is created
 //!   after all that it names, and an object is deleted only after a manifest without it.
@@ -45,6 +46,7 @@ mod retry;
 mod selection;
 mod store;
 pub(crate) mod stored;
+mod sweep;
 mod trims;
 mod verify;
 mod version;
@@ -64,17 +66,20 @@ pub use self::outcome::{
 };
 pub use self::progress::{BackupProgress, read_progress};
 pub(crate) use self::record_reader::{ReadError, ReadStep, RecordReader, streams_of};
-pub use self::retry::with_read_retries;
-pub use self::store::{BackupStore, Creation, SharedStore, StoreFuture};
+pub use self::retry::{CallProgress, StoreRetries};
+pub use self::store::{BackupStore, Creation, ListingPage, PageStart, SharedStore, StoreFuture};
 pub use self::stored::RestoreTarget;
 pub(crate) use self::verify::DamageReport;
 pub use self::verify::{BackupReport, DamagedObject, VerifyDepth, verify};
+pub(crate) use self::writer::with_round_retries;
 pub use self::writer::{BackupWriter, take};
 
 #[cfg(test)]
 mod fault_tests;
 #[cfg(test)]
 mod format_tests;
+#[cfg(test)]
+mod large_tests;
 #[cfg(test)]
 mod moment_tests;
 #[cfg(test)]

@@ -419,7 +419,7 @@ convert! {
         Conflict: NotMirror,
     }
     StoreError {
-        Failed: Refused | Unfit | OtherFormat | MissingKey | NotEncrypted,
+        Failed: Refused | Cold | Unfit | OtherFormat | MissingKey | NotEncrypted,
         Conflict: ForeignObject | Superseded,
         Unavailable: Unavailable,
         Damage: DamagedIndex,

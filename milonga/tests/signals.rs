@@ -30,17 +30,17 @@ fn a_url_is_not_taken_for_a_folder() {
     };
 
     for line in [
-        "cluster backup gs://backups/milonga",
+        "cluster backup ftp://backups/milonga",
         "cluster backup ann@vault:/backups",
-        "cluster restore gs://backups",
-        "dev --restore gs://backups/milonga",
+        "cluster restore ftp://backups",
+        "dev --restore ftp://backups/milonga",
         "etcd --import s3://backups/etcd.db",
         "inspect file:///backups",
     ] {
         run_there(line).refused(2, &["not a URL"]);
     }
 
-    assert!(!cluster.dir().join("gs:").exists());
+    assert!(!cluster.dir().join("ftp:").exists());
     run_there("cluster backup at-12:00/log").done();
 }
 

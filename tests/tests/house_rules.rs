@@ -40,7 +40,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
-    ("admin/buckets", &["milonga-admin", "milonga-host"]),
+    // The client is for tests.
+    (
+        "admin/buckets",
+        &[
+            "miniature",
+            "milonga-admin",
+            "milonga-client",
+            "milonga-host",
+        ],
+    ),
     ("admin/schemas", &["milonga-host"]),
     (
         "admin/explorer",

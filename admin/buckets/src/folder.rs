@@ -1,6 +1,6 @@
 //! A folder as a store. Each file is synced, then linked to its name, which fails if that exists.
 
-use std::collections::BTreeMap;
+use std::io::{Read, Seek};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
@@ -9,48 +9,70 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use milonga_admin::backup::{BackupStore, CHUNKS, Creation, HOLDS, INDEX, StoreError, StoreFuture};
+use milonga_admin::backup::{
+    BackupStore, CHUNKS, CallProgress, Creation, HOLDS, INDEX, ListingPage, OBJECT_BYTES_MAX,
+    PageStart, StoreError, StoreFuture,
+};
 use object_store::local::LocalFileSystem;
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 
-use crate::objects::{PrefixedObjects, root_cause};
+use crate::bucket::{path_below, too_large};
+use crate::errors::root_cause;
 
 /// The age at which a partly written file is deleted. If its writer lives, only that write fails.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 /// Chunks that are written between two searches for such files.
 const CHUNKS_PER_CLEANUP: u64 = 64;
+/// The names on one page of a listing. Each page reads all names of the folder, and the sizes of
+/// its own, so pages are larger than those of a bucket.
+const PAGE_NAMES: usize = 50_000;
+/// The bytes after which a read shows progress.
+const READ_STEP_BYTES: u64 = 64 << 10;
 
 pub(crate) struct FolderStore {
     root: PathBuf,
-    objects: PrefixedObjects,
+    writer: LocalFileSystem,
+    /// The root, as `writer` names it.
+    prefix: object_store::path::Path,
     chunks_written: AtomicU64,
 }
 
 impl FolderStore {
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let root = std::path::absolute(path)
-            .and_then(|it| resolve(&it))
+            .and_then(|path| resolve(&path))
             .map_err(|why| refusal(&why))?;
-        let objects = PrefixedObjects {
-            store: Box::new(LocalFileSystem::new().with_fsync(true)),
-            prefix: object_store::path::Path::from_absolute_path(&root)
-                .map_err(|why| refusal(&why))?,
-            explain: Box::new(|why| refusal(&why)),
-        };
+        let prefix = object_store::path::Path::from_absolute_path(&root);
         Ok(Self {
+            prefix: prefix.map_err(|why| refusal(&why))?,
             root,
-            objects,
+            writer: LocalFileSystem::new().with_fsync(true),
             chunks_written: AtomicU64::new(0),
         })
     }
 
-    /// A FIFO would block a read.
-    fn check_regular(&self, name: &str) -> Result<(), StoreError> {
-        if fs::metadata(self.root.join(name)).is_ok_and(|it| !it.is_file()) {
-            return Err(StoreError::Refused(format!(
-                "`{name}` is not a regular file; remove it"
-            )));
-        }
-        Ok(())
+    /// Reads the bytes `range` of an object, or all.
+    async fn read(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let (path, name) = (self.root.join(name), name.to_owned());
+        let read = in_thread(move |progress| {
+            let found = fs::metadata(&path)?;
+            // A FIFO would block the read.
+            if !found.is_file() {
+                let why = format!("`{name}` is not a regular file; remove it");
+                return Ok(Err(StoreError::Refused(why)));
+            }
+
+            match range {
+                _ if found.len() > OBJECT_BYTES_MAX => Ok(Err(too_large(&name))),
+                Some(range) if range.is_empty() || range.end > found.len() => Ok(Ok(None)),
+                range => read_file(&path, range.unwrap_or(0..found.len()), progress).map(Ok),
+            }
+        });
+        read.await?.unwrap_or(Ok(None))
     }
 
     /// Gives the object `name` and its folder to the owner of the root. A restore may run as root,
@@ -72,8 +94,7 @@ impl FolderStore {
     fn delete_abandoned(&self) {
         let folders = [CHUNKS, HOLDS, INDEX].map(|it| fs::read_dir(self.root.join(it)));
         for entry in folders.into_iter().flatten().flatten().flatten() {
-            if let Some((_, number)) = entry.file_name().to_string_lossy().rsplit_once('#')
-                && number.parse::<u32>().is_ok()
+            if is_partial(&entry.file_name().to_string_lossy())
                 && let Ok(modified) = entry.metadata().and_then(|it| it.modified())
                 && modified.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
             {
@@ -95,17 +116,25 @@ impl BackupStore for FolderStore {
                 }
             }
 
-            let created = self.objects.create(name, bytes).await;
+            let path = path_below(&self.prefix, name);
+            let created = (self.writer).put_opts(&path, bytes.into(), PutMode::Create.into());
+            let created = created.await;
             self.give_to_owner(name);
-            created
+            match created {
+                Ok(_) => Ok(Creation::Created),
+                Err(Error::AlreadyExists { .. }) => {
+                    // An earlier attempt of this call may not have synced the name yet.
+                    let folder = self.root.join(name).with_file_name(".");
+                    in_thread(move |_| fs::File::open(folder)?.sync_all()).await?;
+                    Ok(Creation::Exists)
+                }
+                Err(error) => Err(refusal(&error)),
+            }
         })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
-        Box::pin(async move {
-            self.check_regular(name)?;
-            self.objects.get(name).await
-        })
+        Box::pin(self.read(name, None))
     }
 
     fn read_range<'a>(
@@ -113,19 +142,93 @@ impl BackupStore for FolderStore {
         name: &'a str,
         range: Range<u64>,
     ) -> StoreFuture<'a, Option<Bytes>> {
+        Box::pin(self.read(name, Some(range)))
+    }
+
+    fn list_page<'a>(&'a self, folder: &'a str, start: PageStart) -> StoreFuture<'a, ListingPage> {
+        let (PageStart::After(after) | PageStart::Token(after)) = start;
+        let (root, folder) = (self.root.clone(), folder.to_owned());
         Box::pin(async move {
-            self.check_regular(name)?;
-            self.objects.read_range(name, range).await
+            let page = in_thread(move |progress| list_files(&root, &folder, &after, progress));
+            Ok(page.await?.unwrap_or_default())
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {
-        self.objects.list(folder)
-    }
-
     fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        self.objects.delete(name)
+        Box::pin(async move {
+            match self.writer.delete(&path_below(&self.prefix, name)).await {
+                Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(refusal(&error)),
+            }
+        })
     }
+}
+
+/// Runs `work` where it may block, as it does in a network folder. `None` if its file is missing.
+async fn in_thread<T: Send + 'static>(
+    work: impl FnOnce(&CallProgress) -> io::Result<T> + Send + 'static,
+) -> Result<Option<T>, StoreError> {
+    let progress = CallProgress::current();
+    let done = tokio::task::spawn_blocking(move || work(&progress)).await;
+    match done.map_err(|why| refusal(&why))? {
+        Ok(result) => Ok(Some(result)),
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(why) => Err(refusal(&why)),
+    }
+}
+
+/// `None` if the file ends before `range` does.
+fn read_file(path: &Path, range: Range<u64>, progress: &CallProgress) -> io::Result<Option<Bytes>> {
+    let mut file = fs::File::open(path)?;
+    file.seek(io::SeekFrom::Start(range.start))?;
+
+    let wanted = range.end - range.start;
+    let (mut rest, mut bytes) = (file.take(wanted), Vec::with_capacity(wanted as usize));
+    while (&mut rest).take(READ_STEP_BYTES).read_to_end(&mut bytes)? > 0 {
+        progress.note();
+    }
+    Ok((rest.limit() == 0).then(|| bytes.into()))
+}
+
+fn list_files(
+    root: &Path,
+    folder: &str,
+    after: &str,
+    progress: &CallProgress,
+) -> io::Result<ListingPage> {
+    let mut names = vec![];
+    for entry in fs::read_dir(root.join(folder))? {
+        let name = Path::new(folder).join(entry?.file_name());
+        let name = name.to_string_lossy().into_owned();
+        if name.as_str() > after && !is_partial(&name) {
+            names.push(name);
+        }
+        progress.note();
+    }
+    names.sort_unstable();
+
+    let mut page = ListingPage {
+        next: (names.len() > PAGE_NAMES).then(|| names[PAGE_NAMES - 1].clone()),
+        ..ListingPage::default()
+    };
+    for name in names.into_iter().take(PAGE_NAMES) {
+        match fs::metadata(root.join(&name)) {
+            Ok(found) => {
+                _ = (page.objects).insert(name, if found.is_file() { found.len() } else { 0 })
+            }
+            // A writer has deleted it meanwhile.
+            Err(why) if why.kind() == io::ErrorKind::NotFound => {}
+            Err(why) => return Err(why),
+        }
+        progress.note();
+    }
+    Ok(page)
+}
+
+/// True for `NAME#NUMBER`, the name of a file while it is written.
+fn is_partial(name: &str) -> bool {
+    let number = name.rsplit_once('#').map(|(_, number)| number);
+    number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// Resolves links and `..` in an absolute path whose last folders may not exist.
@@ -194,6 +297,27 @@ mod tests {
         assert_eq!(read("chunks/a", 1..5).await, None);
         assert_eq!(read("chunks/a", 4..5).await, None);
         assert_eq!(read("chunks/b", 0..1).await, None);
+    }
+
+    #[tokio::test]
+    async fn a_listing_begins_behind_a_name_and_leaves_out_partial_files() {
+        let home = tempfile::tempdir().unwrap();
+        let store = FolderStore::open(home.path()).unwrap();
+        for name in ["chunks/a", "chunks/b", "chunks/c"] {
+            store.create(name, "1".into()).await.unwrap();
+        }
+        fs::write(home.path().join("chunks/d#1"), "1").unwrap();
+
+        let page = store.list_page(CHUNKS, PageStart::After("chunks/b".to_owned()));
+
+        assert_eq!(
+            page.await.unwrap().objects,
+            [("chunks/c".to_owned(), 1)].into()
+        );
+        assert_eq!(
+            store.list("").await.unwrap(),
+            [(CHUNKS.to_owned(), 0)].into()
+        );
     }
 
     /// Regression: a writer that restarted at once never deleted the files of its predecessor.

@@ -1,21 +1,28 @@
-//! Places for backups: folders and buckets of S3, through the crate `object_store`.
+//! Places for backups: folders, and buckets of S3, Google and Azure, through `object_store`.
 //!
 //! It only moves bytes: `milonga_admin::backup` has the format and all decisions.
 
+mod bucket;
+mod clients;
+mod errors;
 mod folder;
-mod objects;
-mod s3;
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::time::Duration;
 use std::{env, fmt, fs};
 
-use milonga_admin::backup::{BackupKeys, SharedStore, StoreError};
+use milonga_admin::backup::{BackupKeys, SharedStore, StoreError, StoreRetries};
+use milonga_host::{Clock, Random};
+
+use self::clients::Variables;
 
 /// The variable that names the file with the keys of encrypted backups.
 const KEY_FILE: &str = "MILONGA_BACKUP_KEY_FILE";
 /// The part of that file that is read. It has room for a thousand keys.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
+/// The time for which a command waits for a store that has worked before.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
 
 /// The place of a backup, as a user names it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -29,32 +36,57 @@ pub enum BackupLocation {
         /// The folder in the bucket, without outer slashes; empty for all of it.
         prefix: String,
     },
+    /// A prefix in a bucket of Google Cloud Storage. The `GOOGLE_*` variables name the credentials.
+    Google {
+        /// The name of the bucket.
+        bucket: String,
+        /// As for S3.
+        prefix: String,
+    },
+    /// A prefix in a container of Azure Blob Storage. The `AZURE_*` variables name the account and
+    /// the credentials.
+    Azure {
+        /// The name of the container.
+        container: String,
+        /// As for S3.
+        prefix: String,
+    },
 }
 
-/// A URL is not of the form `s3://BUCKET/PREFIX`.
+/// A URL is not of the form `SCHEME://BUCKET/PREFIX`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "expected s3://BUCKET/PREFIX; the server belongs in AWS_ENDPOINT_URL, and the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; the server and the credentials belong in variables, such as AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 )]
 pub struct InvalidUrl;
 
 impl BackupLocation {
-    /// Parses `s3://BUCKET/PREFIX`.
+    /// The schemes of the URLs of buckets.
+    pub const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
+
+    /// Parses `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
     ///
     /// # Errors
     /// [`InvalidUrl`].
     pub fn from_url(url: &str) -> Result<Self, InvalidUrl> {
-        let path = url.strip_prefix("s3://").ok_or(InvalidUrl)?;
+        let (scheme, path) = url.split_once("://").ok_or(InvalidUrl)?;
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+        let is_allowed = |sign: char| sign.is_ascii_alphanumeric() || "-._".contains(sign);
         if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(is_allowed) {
             return Err(InvalidUrl);
         }
+
         let prefix = object_store::path::Path::parse(prefix).map_err(|_| InvalidUrl)?;
-        Ok(Self::S3 {
-            bucket: bucket.to_owned(),
-            prefix: prefix.into(),
-        })
+        let (bucket, prefix) = (bucket.to_owned(), prefix.into());
+        match scheme {
+            "s3" => Ok(Self::S3 { bucket, prefix }),
+            "gs" => Ok(Self::Google { bucket, prefix }),
+            "az" => Ok(Self::Azure {
+                container: bucket,
+                prefix,
+            }),
+            _ => Err(InvalidUrl),
+        }
     }
 
     /// The place of an archive, from its [`BackupLocation::absolute_url`].
@@ -85,16 +117,26 @@ impl BackupLocation {
     }
 
     /// Prepares access to the place, with the keys in the file that `MILONGA_BACKUP_KEY_FILE`
-    /// names, if that is set. It sends no request, and creates nothing.
+    /// names, if that is set. It sends no request, and creates nothing. Each call of the store
+    /// is repeated until it has made no progress for five minutes.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if the path, the keys or the `AWS_*` variables are invalid.
+    /// [`StoreError::Refused`] if the path, the keys or the variables of the store are invalid.
     pub fn open(&self) -> Result<SharedStore, StoreError> {
+        let variables: Vec<_> = env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+            .collect();
+        Ok(self.open_with(&variables)?.with_keys(read_keys()?))
+    }
+
+    fn open_with(&self, variables: &Variables) -> Result<SharedStore, StoreError> {
         let store = match self {
             Self::Folder(path) => SharedStore::new(folder::FolderStore::open(path)?),
-            Self::S3 { bucket, prefix } => SharedStore::new(s3::open(bucket, prefix)?),
+            Self::S3 { bucket, prefix } => clients::open_s3(bucket, prefix, variables)?,
+            Self::Google { bucket, prefix } => clients::open_google(bucket, prefix, variables)?,
+            Self::Azure { container, prefix } => clients::open_azure(container, prefix, variables)?,
         };
-        Ok(store.with_keys(read_keys()?))
+        Ok(store.with_retries(StoreRetries::new(Clock::real(), Random::real(), OUTAGE_MAX)))
     }
 }
 
@@ -121,28 +163,11 @@ impl fmt::Display for BackupLocation {
         match self {
             Self::Folder(path) => path.display().fmt(f),
             Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Self::Google { bucket, prefix } => write!(f, "gs://{bucket}/{prefix}"),
+            Self::Azure { container, prefix } => write!(f, "az://{container}/{prefix}"),
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_url_has_a_bucket_and_a_prefix_and_nothing_else() {
-        let parsed = |url| BackupLocation::from_url(url).map(|it| it.to_string());
-
-        assert_eq!(parsed("s3://logs/a/b/").unwrap(), "s3://logs/a/b");
-        assert_eq!(parsed("s3://logs").unwrap(), "s3://logs/");
-        for url in [
-            "s3://",
-            "s3://../a",
-            "s3://key:secret@logs",
-            "s3://host:9000/logs",
-            "s3://logs/../a",
-        ] {
-            assert_eq!(parsed(url), Err(InvalidUrl), "{url}");
-        }
-    }
-}
+mod tests;

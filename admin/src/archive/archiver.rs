@@ -28,11 +28,10 @@ use super::base::watch_base;
 use super::election::choose_active;
 use super::offloads::{OffloadError, ReadBackProgress, offload_due, replace_settings};
 use super::reads::{ArchiveReads, StoreOpener};
-use super::timeouts::with_timeouts;
 use crate::Observer;
 use crate::backup::{
     self, BackupError, BackupNotice, BackupOptions, BackupWriter, DamageReport, SharedStore,
-    StoreError,
+    StoreError, with_round_retries,
 };
 use crate::caretaker::restart_after_panic;
 
@@ -394,7 +393,9 @@ impl<'a> ArchiverDuty<'a> {
         match (self.settings.is_encrypted, store.keys()) {
             (true, None) => Err(ArchiverError::NoKey),
             (false, Some(_)) => Err(ArchiverError::UnusedKey),
-            (true, Some(_)) | (false, None) => Ok(with_timeouts(store, self.clock.clone())),
+            (true, Some(_)) | (false, None) => {
+                Ok(with_round_retries(store, self.archiver.log.host()))
+            }
         }
     }
 

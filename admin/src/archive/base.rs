@@ -20,8 +20,7 @@ use serde::Serialize;
 
 use super::reads::ArchiveReads;
 use super::report::{archiver_name, group_failures};
-use super::timeouts::with_timeouts;
-use crate::backup::release_hold;
+use crate::backup::{release_hold, with_round_retries};
 
 /// Interval between two looks at the layout, and between two tests after a failure.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
@@ -166,7 +165,7 @@ async fn release(log: &Log, reads: &ArchiveReads, base: &BaseArchive) {
     let clock = &log.host().clock;
     for _ in 0..RELEASE_ATTEMPTS {
         let released = async {
-            let store = with_timeouts(reads.open_base(base)?, clock.clone());
+            let store = with_round_retries(reads.open_base(base)?, log.host());
             release_hold(&store, base.hold).await
         };
         let Err(why) = released.await else {

@@ -18,11 +18,11 @@ use serde::Serialize;
 use super::report::ArchiveReport;
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// The time that archivers get to test a place. An S3 client tries for a part of it.
+/// The time that archivers get to test a place. It lasts longer than they wait for a silent one.
 const START_TIME_MAX: Duration = Duration::from_secs(90);
 /// The time for which a start waits for an archiver that does not answer, beside one that copies.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The time for which a command waits while no archiver makes progress.
+/// The time for which a command waits while all archivers fail.
 const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time between the starts of two copies, unless the admin has set another.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -195,7 +195,7 @@ pub async fn catch_up(
             Some(_) => ArchiverRequest::Status,
             None => ArchiverRequest::CopyNow,
         };
-        watch.pause(&report, report.copying).await?;
+        watch.pause(&report).await?;
     }
 }
 
@@ -243,7 +243,7 @@ pub async fn verify(
         // That of another admin comes first.
         running.inspect(|(done, all)| progress(*done, *all));
         request = running.map_or(ArchiverRequest::Verify(id), |_| ArchiverRequest::Status);
-        watch.pause(&report, (running, report.copying)).await?;
+        watch.pause(&report).await?;
     }
 }
 
@@ -319,30 +319,27 @@ fn explain(report: &ArchiveReport) -> String {
     }
 }
 
-/// Ends a wait once a mark of progress has stayed the same for too long.
-struct StallWatch<'a, T> {
+/// Ends a wait once no archiver has worked for a while. One that works may take any time, since it
+/// fails by itself if its store or the log makes no progress.
+struct StallWatch<'a> {
     log: &'a Log,
-    last: Option<(T, Moment)>,
+    last_work: Moment,
 }
 
-impl<'a, T: PartialEq> StallWatch<'a, T> {
+impl<'a> StallWatch<'a> {
     fn new(log: &'a Log) -> Self {
-        Self { log, last: None }
+        let last_work = log.host().clock.now();
+        Self { log, last_work }
     }
 
-    async fn pause(&mut self, report: &ArchiveReport, mark: T) -> Result<(), ArchiveError> {
+    async fn pause(&mut self, report: &ArchiveReport) -> Result<(), ArchiveError> {
         let clock = &self.log.host().clock;
         let limit = STALL_TIME_MAX.max(self.log.options().deadline);
-        // Attempts that fail again and again move the mark, too.
-        let mut answering = report.archivers.iter().filter(|it| it.state.is_some());
-        let is_failing = answering.all(|it| it.failure.is_some());
-        match &self.last {
-            Some((last, since)) if *last == mark || is_failing => {
-                if clock.now().since(*since) > limit {
-                    return Err(ArchiveError::Stalled(explain(report)));
-                }
-            }
-            Some(_) | None => self.last = Some((mark, clock.now())),
+        let mut answering = report.archivers.iter().filter(|row| row.state.is_some());
+        if answering.any(|row| row.failure.is_none()) {
+            self.last_work = clock.now();
+        } else if clock.now().since(self.last_work) > limit {
+            return Err(ArchiveError::Stalled(explain(report)));
         }
 
         clock.sleep(POLL_PAUSE).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use milonga_client::control::archive::ArchiveChangeError;
 use milonga_client::{EntryKind, Log, Options, Position, Role, Span, StreamId, StreamTrim};
+use milonga_host::Clock;
 use milonga_host::sync::Mutex;
 use milonga_wire::ArchiverState::{self, Active, Failed, Standby};
 use miniature::Cluster;
@@ -41,6 +42,8 @@ enum StoreHealth {
     EmptiedAt(u64),
     /// It refuses the call with this number.
     RefusingOnly(u64),
+    /// It takes this time for each call.
+    Slow(Duration),
 }
 
 /// A log with three layout servers, and an archiver beside each.
@@ -119,6 +122,10 @@ impl ArchivedCluster {
                     | StoreHealth::EmptiedAt(_)
                     | StoreHealth::RefusingOnly(_) => Box::pin(async { None }),
                     StoreHealth::Refusing => Box::pin(async { Some(StoreFault::LostRequest) }),
+                    StoreHealth::Slow(time) => Box::pin(async move {
+                        Clock::real().sleep(time).await;
+                        None
+                    }),
                     StoreHealth::Hanging => Box::pin(std::future::pending()),
                 }
             });
@@ -426,6 +433,7 @@ async fn a_trim_of_the_whole_log_during_an_outage_leaves_a_gap_and_no_more() {
     archived.set_health(&[0, 1, 2], StoreHealth::Refusing);
     archived.log.append_to("g", &[gone]).await.unwrap();
     archived.append("kkss").await;
+    archived.wait(MINUTE).await;
 
     archived.log.trim(Position(5)).await.unwrap();
     archived.set_health(&[0, 1, 2], StoreHealth::Well);
@@ -495,10 +503,13 @@ async fn a_verification_that_fails_leaves_the_copies_going() {
     let archived = ArchivedCluster::enabled("sk").await;
     archived.wait(MINUTE / 4).await;
     let active = archived.active().await;
-    archived.set_health(
-        &[active],
-        StoreHealth::RefusingOnly(archived.calls.load(Ordering::Relaxed)),
-    );
+    let oldest = archived
+        .store
+        .objects()
+        .keys()
+        .find(|name| name.starts_with(CHUNKS))
+        .cloned();
+    archived.store.set_cold(oldest.into_iter().collect());
 
     let failed = verify(&archived.log, &|_, _| ()).await;
 
@@ -508,6 +519,16 @@ async fn a_verification_that_fails_leaves_the_copies_going() {
     );
     assert_eq!(archived.active().await, active);
     assert!(archived.report().await.failures().is_empty());
+}
+
+/// The positions of a copy stand still for as long as its uploads take.
+#[tokio::test(start_paused = true)]
+async fn a_command_waits_for_a_slow_copy() {
+    let archived = ArchivedCluster::enabled("sk").await;
+    archived.set_health(&[0, 1, 2], StoreHealth::Slow(Duration::from_secs(9)));
+    archived.append("k").await;
+
+    assert_eq!(archived.catch_up().await.end, Some(3));
 }
 
 #[tokio::test(start_paused = true)]

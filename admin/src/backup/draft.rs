@@ -32,7 +32,7 @@ use super::object::{
 };
 use super::outcome::StoreError;
 use super::store::{SharedStore, create_own};
-use super::version::{BackupVersion, TRANSFERS, list_objects, newest_number, read_chunk};
+use super::version::{BackupVersion, TRANSFERS, newest_number, read_chunk};
 
 /// The changes in a manifest are this many times smaller than a chunk: usually 16 KiB at most.
 const MANIFESTS_PER_CHUNK: u64 = 256;
@@ -49,8 +49,6 @@ pub(super) struct BackupDraft {
     /// The chunk that is being filled.
     pub(super) chunk: ChunkBuilder,
     pub(super) chunk_bytes: u64,
-    /// Chunks that the listing of the store lacked, or had with another size.
-    pub(super) suspects: Vec<ChunkRef>,
     store: SharedStore,
     /// That of new objects.
     format: ObjectFormat,
@@ -66,8 +64,8 @@ pub(super) struct BackupDraft {
     /// All other chunks and layers that are known to exist.
     existing: BTreeSet<String>,
     pub(super) holds: HeldChunks,
-    /// The number of unused chunks that the last commit has left for holds.
-    pub(super) held_chunks: usize,
+    /// The unused chunks that it has left for holds.
+    pub(super) held: BTreeSet<String>,
 }
 
 impl BackupDraft {
@@ -80,8 +78,7 @@ impl BackupDraft {
         random: &Random,
         chunk_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let listed = list_objects(store).await?;
-        let base = BackupVersion::read(store, &listed).await?;
+        let base = BackupVersion::read_checked(store).await?;
         let index = match &base {
             Some(base) => base.index(store)?,
             None => BackupIndex::new(cluster, Identity(random.id())),
@@ -98,12 +95,8 @@ impl BackupDraft {
             ObjectFormat::Plain
         };
 
-        let suspects = index
-            .chunks
-            .iter()
-            .filter(|it| listed.get(&it.name()) != Some(&it.object.bytes));
+        let existing = base.as_ref().map(|base| used_names(&index, base));
         Ok(Self {
-            suspects: suspects.copied().collect(),
             index,
             chunk: ChunkBuilder::default(),
             chunk_bytes,
@@ -114,9 +107,9 @@ impl BackupDraft {
             queue: vec![],
             uncommitted: vec![],
             replacements: vec![],
-            existing: listed.into_keys().collect(),
+            existing: existing.unwrap_or_default(),
             holds: HeldChunks::default(),
-            held_chunks: 0,
+            held: BTreeSet::new(),
         })
     }
 
@@ -280,13 +273,26 @@ impl BackupDraft {
                 self.store.delete(name).await?;
             }
         }
-        let unused = self.take_unused(&next);
+        let used = used_names(&self.index, &next);
+        let before = std::mem::replace(&mut self.existing, used);
+        let held = std::mem::take(&mut self.held);
         self.base = Some(next);
-        self.delete_unless_held(unused).await
+        self.delete_unused(before.iter().chain(&held)).await
     }
 
-    /// TIER-6. The next commit tries again for those that are held.
-    async fn delete_unless_held(&mut self, unused: Vec<String>) -> Result<(), StoreError> {
+    /// Deletes those of `names` that neither the committed version nor any later one names
+    /// (BACKUP-6). The next commit tries again for those that are held (TIER-6).
+    pub(super) async fn delete_unused(
+        &mut self,
+        names: impl Iterator<Item = &String>,
+    ) -> Result<(), StoreError> {
+        let committed = self.base_number();
+        let is_unused = |name: &&String| {
+            !self.existing.contains(*name)
+                && number_in(name).is_some_and(|number| Some(number) <= committed)
+        };
+        let unused: Vec<String> = names.filter(is_unused).cloned().collect();
+
         let is_chunk = |name: &String| name.starts_with(CHUNKS);
         if unused.iter().any(is_chunk) || self.holds.failure.is_some() {
             self.holds.refresh(&self.store).await;
@@ -294,9 +300,8 @@ impl BackupDraft {
 
         let (held, free): (Vec<_>, Vec<_>) = unused
             .into_iter()
-            .partition(|it| is_chunk(it) && self.holds.has(it));
-        self.held_chunks = held.len();
-        self.existing.extend(held);
+            .partition(|name| is_chunk(name) && self.holds.has(name));
+        self.held.extend(held);
         self.delete_all(&free).await
     }
 
@@ -386,33 +391,22 @@ impl BackupDraft {
         }
     }
 
-    /// The objects that neither `committed` nor any later version names (BACKUP-6).
-    fn take_unused(&mut self, committed: &BackupVersion) -> Vec<String> {
-        let layers = committed
-            .manifest
-            .layers
-            .iter()
-            .flat_map(|it| both_copies(&it.name(INDEX)));
-        let used = self
-            .index
-            .chunks
-            .iter()
-            .map(ChunkRef::name)
-            .chain(layers)
-            .collect();
-
-        let existing = std::mem::replace(&mut self.existing, used);
-        let unused = existing.difference(&self.existing);
-        unused
-            .filter(|name| number_in(name).is_some_and(|it| it <= committed.number))
-            .cloned()
-            .collect()
-    }
-
     async fn delete_all(&self, names: &[String]) -> Result<(), StoreError> {
         for names in names.chunks(DELETIONS) {
             try_join_all(names.iter().map(|name| self.store.delete(name))).await?;
         }
         Ok(())
     }
+}
+
+/// The names of all chunks and layers of `version`, which has `index`.
+fn used_names(index: &BackupIndex, version: &BackupVersion) -> BTreeSet<String> {
+    let layers = version.manifest.layers.iter();
+    let layers = layers.flat_map(|layer| both_copies(&layer.name(INDEX)));
+    index
+        .chunks
+        .iter()
+        .map(ChunkRef::name)
+        .chain(layers)
+        .collect()
 }

@@ -20,6 +20,7 @@ pub async fn follow(
     observer: &Observer<'_, BackupNotice>,
 ) -> BackupError {
     describe_metrics();
+    writer.repeat_rounds();
     let clock = writer.log.host().clock.clone();
     // A restart must not hide the lag.
     let lag_ms = writer
@@ -67,7 +68,10 @@ fn is_final(error: &BackupError) -> bool {
     match error {
         // Credentials may be renewed, and a full disk may get space.
         BackupError::Store(
-            StoreError::Unavailable(_) | StoreError::Refused(_) | StoreError::Superseded,
+            StoreError::Unavailable(_)
+            | StoreError::Refused(_)
+            | StoreError::Cold(_)
+            | StoreError::Superseded,
         )
         | BackupError::Unavailable(_)
         | BackupError::Play(_)

@@ -1,6 +1,6 @@
 //! A store in memory whose calls fail as a test or a simulation decides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use milonga_host::BoxFuture;
 
 use super::outcome::StoreError;
-use super::store::{BackupStore, Creation, SharedStore, StoreFuture};
+use super::store::{BackupStore, Creation, ListingPage, PageStart, SharedStore, StoreFuture};
 
 /// A fault that is injected into one call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -36,10 +36,31 @@ type FaultRule = dyn Fn() -> BoxFuture<'static, Option<StoreFault>> + Send + Syn
 pub struct MemoryStore {
     objects: Arc<Mutex<StoredObjects>>,
     fetched_bytes: Arc<AtomicU64>,
+    /// The names of the objects that cannot be read, since they are in cold storage.
+    cold: Arc<Mutex<BTreeSet<String>>>,
+    page_size: Option<usize>,
     rule: Option<Arc<FaultRule>>,
 }
 
 impl MemoryStore {
+    /// The same store, whose listings have pages of so many names.
+    pub fn with_page_size(self, names: usize) -> Self {
+        let page_size = Some(names);
+        Self { page_size, ..self }
+    }
+
+    /// Moves the objects with these `names` to cold storage, and all others out of it.
+    pub fn set_cold(&self, names: BTreeSet<String>) {
+        *self.cold.lock().expect("no call panics") = names;
+    }
+
+    fn check_warm(&self, name: &str) -> Result<(), StoreError> {
+        if self.cold.lock().expect("no call panics").contains(name) {
+            return Err(StoreError::Cold(name.to_owned()));
+        }
+        Ok(())
+    }
+
     /// A client without faults.
     pub fn client(&self) -> SharedStore {
         SharedStore::new(self.clone())
@@ -110,7 +131,11 @@ impl BackupStore for MemoryStore {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
-        self.call(move |objects, _| Some(self.count(objects.get(name)?.clone())))
+        let call = self.call(move |objects, _| Some(self.count(objects.get(name)?.clone())));
+        Box::pin(async move {
+            call.await
+                .and_then(|found| self.check_warm(name).and(Ok(found)))
+        })
     }
 
     fn read_range<'a>(
@@ -118,24 +143,36 @@ impl BackupStore for MemoryStore {
         name: &'a str,
         range: Range<u64>,
     ) -> StoreFuture<'a, Option<Bytes>> {
-        self.call(move |objects, _| {
+        let call = self.call(move |objects, _| {
             let object = objects.get(name)?;
             let part = object.get(range.start as usize..range.end as usize)?;
             Some(self.count(object.slice_ref(part)))
+        });
+        Box::pin(async move {
+            call.await
+                .and_then(|found| self.check_warm(name).and(Ok(found)))
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {
+    fn list_page<'a>(&'a self, folder: &'a str, start: PageStart) -> StoreFuture<'a, ListingPage> {
+        let (PageStart::After(after) | PageStart::Token(after)) = start;
         self.call(move |objects, fault| {
-            let listed =
-                objects
-                    .iter()
-                    .filter_map(|(name, bytes)| match name.split('/').next()? {
-                        top if folder.is_empty() => Some((top.to_owned(), 0)),
-                        top => (top == folder).then(|| (name.clone(), bytes.len() as u64)),
-                    });
+            let mut listed: BTreeMap<_, _> = objects
+                .iter()
+                .filter_map(|(name, bytes)| match name.split('/').next()? {
+                    top if folder.is_empty() => Some((top.to_owned(), 0)),
+                    top => (top == folder).then(|| (name.clone(), bytes.len() as u64)),
+                })
+                .collect();
+            listed.retain(|name, _| *name > after);
+
             let is_short = fault == Some(StoreFault::ShortListing);
-            listed.take(if is_short { 2 } else { usize::MAX }).collect()
+            let size = if is_short { Some(2) } else { self.page_size };
+            let size = size.unwrap_or(usize::MAX);
+            let has_more = !is_short && listed.len() > size;
+            let objects: BTreeMap<_, _> = listed.into_iter().take(size).collect();
+            let next = objects.keys().next_back().filter(|_| has_more).cloned();
+            ListingPage { objects, next }
         })
     }
 

@@ -1,6 +1,7 @@
 //! The moments that a backup restores, in spite of wrong clocks, damage and many trims.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use milonga_client::{Backpointers, Position, Span, StreamId, StreamTrim};
 use milonga_objects::{Map, Objects, PlayError};
@@ -239,7 +240,8 @@ async fn the_check_of_a_restore_shows_progress_and_waits_through_a_short_outage(
             let is_hit = (5..5 + failures).contains(&calls.fetch_add(1, Ordering::Relaxed));
             Box::pin(async move { is_hit.then_some(StoreFault::LostRequest) })
         });
-        let store = with_read_retries(store, saved.log.host().clock.clone());
+        let store =
+            store.with_retries(StoreRetries::on(saved.log.host(), Duration::from_secs(300)));
         let progress = |count, _| done.store(count, Ordering::Relaxed);
 
         let opened = StoredBackup::open(&store, RestoreTarget::End, &progress).await;

@@ -87,6 +87,11 @@ pub(super) fn object_name(folder: &str, number: u64, nonce: u64) -> String {
     format!("{folder}/{number:020}-{nonce:016x}")
 }
 
+/// A text that sorts just below the names of the objects with this `number`.
+pub(super) fn names_from(folder: &str, number: u64) -> String {
+    format!("{folder}/{number:020}")
+}
+
 pub(super) fn manifest_name(number: u64) -> String {
     format!("{MANIFESTS}/{number:020}")
 }

@@ -26,6 +26,11 @@ pub enum StoreError {
     /// The store refuses the request, for example because of its credentials.
     #[error("{0}")]
     Refused(String),
+    /// The object of this name exists, but in a class of storage that must be restored first.
+    #[error(
+        "a lifecycle rule has moved `{0}` to cold storage, where it cannot be read; end that rule, and move the objects back to a class that is read at once"
+    )]
+    Cold(String),
     /// The store lacks a property on which backups depend.
     #[error(
         "this store is unfit for backups: {0}; use one with conditional writes and consistent listings, or a folder"

@@ -13,10 +13,11 @@ use futures_util::FutureExt;
 use futures_util::future::Shared;
 use milonga_host::cache::ByteCache;
 use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Clock, Host, Moment, WeakTasks};
+use milonga_host::{BoxFuture, Clock, Host, WeakTasks};
 use tokio::sync::Semaphore;
 
 use super::outcome::StoreError;
+use super::retry::StoreRetries;
 use super::store::SharedStore;
 
 /// The memory for fetched bytes.
@@ -26,10 +27,9 @@ const FETCHED_BYTES_MAX: u32 = 32 << 20;
 const REQUEST_BYTES_MIN: u32 = 256 << 10;
 /// The number of unfinished fetches from which none is begun ahead of its reader.
 const PENDING_MAX: usize = 2_048;
-/// Longer than the attempts of an S3 client together.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time without any answer after which the store counts as failing.
-const STALL_TIME: Duration = Duration::from_secs(10);
+/// The time for which a call is repeated after errors. It is short, since a reader can ask another
+/// archiver, and repeats its read itself.
+const OUTAGE_MAX: Duration = Duration::from_millis(300);
 
 /// The result of work in the background, for any number of waiters.
 pub(super) type Pending<T> = Shared<BoxFuture<'static, Result<T, StoreError>>>;
@@ -48,9 +48,6 @@ pub(super) struct RangeCache {
 struct CacheState {
     fetched: ByteCache<RangeKey>,
     pending: BTreeMap<RangeKey, Pending<Option<Bytes>>>,
-    calls: usize,
-    /// The time since which calls have waited without any answer.
-    silent_since: Option<Moment>,
     /// The error of the last call that has ended. Its readers may have stopped waiting by then.
     failure: Option<StoreError>,
 }
@@ -58,15 +55,13 @@ struct CacheState {
 impl RangeCache {
     pub(super) fn new(store: &SharedStore, host: &Host) -> Arc<Self> {
         Arc::new(Self {
-            store: store.clone(),
+            store: (store.clone()).with_retries(StoreRetries::on(host, OUTAGE_MAX)),
             clock: host.clock.clone(),
             tasks: host.tasks.downgrade(),
             bandwidth: Semaphore::new(FETCHED_BYTES_MAX as usize),
             state: Mutex::new(CacheState {
                 fetched: ByteCache::new(CACHED_BYTES),
                 pending: BTreeMap::new(),
-                calls: 0,
-                silent_since: None,
                 failure: None,
             }),
         })
@@ -113,30 +108,20 @@ impl RangeCache {
         Ok(fetched.filter(|it| it.len() as u64 == bytes))
     }
 
-    /// Runs calls of the store within a time limit, and notes whether it answers.
+    /// Runs calls of the store, and notes their error.
     pub(super) async fn call<T>(
         &self,
         calls: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let _call = OpenCall::begin(self);
-        let Ok(answer) = self.clock.within(CALL_TIMEOUT, calls).await else {
-            return Err(silence(CALL_TIMEOUT));
-        };
-
-        let mut state = self.state.lock();
-        state.silent_since = (state.calls > 1).then(|| self.clock.now());
-        state.failure = answer.as_ref().err().cloned();
+        let answer = calls.await;
+        self.state.lock().failure = answer.as_ref().err().cloned();
         answer
     }
 
-    /// Fails if the last call has failed, or calls wait for a store that has long been silent.
+    /// Fails if the last call has failed, or calls wait for a store that has fallen silent.
     pub(super) fn check_answers(&self) -> Result<(), StoreError> {
-        let state = self.state.lock();
-        let silent = state.silent_since.map(|it| self.clock.now().since(it));
-        if state.calls > 0 && silent >= Some(STALL_TIME) {
-            return Err(silence(STALL_TIME));
-        }
-        state.failure.clone().map_or(Ok(()), Err)
+        self.store.check_silence()?;
+        self.state.lock().failure.clone().map_or(Ok(()), Err)
     }
 
     /// Runs `work` to its end, whether or not anything waits for it.
@@ -166,29 +151,6 @@ fn in_own_buffer(bytes: Bytes) -> Bytes {
     Vec::from(bytes).into_boxed_slice().into()
 }
 
-fn silence(time: Duration) -> StoreError {
-    let seconds = time.as_secs();
-    StoreError::Unavailable(format!("the store has not answered for {seconds} s"))
-}
-
-/// Counts a call until it ends, or is cancelled.
-struct OpenCall<'a>(&'a RangeCache);
-
-impl<'a> OpenCall<'a> {
-    fn begin(cache: &'a RangeCache) -> Self {
-        let mut state = cache.state.lock();
-        state.calls += 1;
-        state.silent_since.get_or_insert(cache.clock.now());
-        Self(cache)
-    }
-}
-
-impl Drop for OpenCall<'_> {
-    fn drop(&mut self) {
-        self.0.state.lock().calls -= 1;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -199,13 +161,14 @@ mod tests {
     use crate::backup::tests::client;
     use crate::backup::{MemoryStore, StoreFault};
 
-    /// An S3 client gives up after seconds, when the read that has asked it no longer waits. A dead
-    /// store then seemed to be only slow.
+    /// A call is given up when the read that has asked for it no longer waits. A dead store then
+    /// seemed to be only slow.
     #[tokio::test(start_paused = true)]
     async fn a_failure_is_reported_to_later_reads_until_the_store_answers() {
-        let is_first = AtomicBool::new(true);
+        let is_down = Arc::new(AtomicBool::new(true));
+        let shared = Arc::clone(&is_down);
         let store = MemoryStore::default().faulty_client(move || {
-            let fails = is_first.swap(false, Ordering::Relaxed);
+            let fails = shared.load(Ordering::Relaxed);
             Box::pin(async move { fails.then_some(StoreFault::LostRequest) })
         });
         let log = client(&Cluster::with_writes(1, 1, 1, 3, true));
@@ -214,6 +177,7 @@ mod tests {
         cache.fetch("chunks/a", 0..1).await.unwrap_err();
         assert!(cache.check_answers().is_err());
 
+        is_down.store(false, Ordering::Relaxed);
         cache.fetch("chunks/a", 0..1).await.unwrap();
         assert!(cache.check_answers().is_ok());
     }

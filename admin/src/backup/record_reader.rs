@@ -524,10 +524,7 @@ impl RecordReader {
             return Ok(hold.and_then(|it| it.index()).map(Arc::new));
         }
 
-        let version = self
-            .cache
-            .call(BackupVersion::read(store, &[].into()))
-            .await?;
+        let version = self.cache.call(BackupVersion::read(store, None)).await?;
         let own = version.filter(|it| it.manifest.head.identity == self.identity);
         own.map(|it| it.index(store).map(Arc::new)).transpose()
     }

@@ -10,6 +10,7 @@ use milonga_host::{BoxFuture, Random, join_all};
 use super::keys::BackupKeys;
 use super::object::{CHUNKS, INDEX, MANIFESTS};
 use super::outcome::StoreError;
+use super::retry::{RetryingStore, StoreRetries};
 
 /// The folder of the objects with which a store is tested.
 const PROBES: &str = "probes";
@@ -23,15 +24,51 @@ pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 #[derive(Clone)]
 pub struct SharedStore {
     objects: Arc<dyn BackupStore>,
+    /// The same objects, if calls are repeated.
+    retrying: Option<Arc<RetryingStore>>,
     keys: Option<BackupKeys>,
 }
 
 impl SharedStore {
-    /// The place of a backup that is not encrypted.
+    /// The place of a backup that is not encrypted. No call is repeated, and none has a time limit.
     pub fn new(objects: impl BackupStore + 'static) -> Self {
         Self {
             objects: Arc::new(objects),
+            retrying: None,
             keys: None,
+        }
+    }
+
+    /// The same place, whose calls are repeated by these rules in place of any earlier ones.
+    pub fn with_retries(self, retries: StoreRetries) -> Self {
+        let retrying = RetryingStore::new(Arc::clone(&self.objects), retries);
+        Self {
+            retrying: Some(Arc::new(retrying)),
+            ..self
+        }
+    }
+
+    /// Fails while calls wait for a store that has fallen silent.
+    pub(super) fn check_silence(&self) -> Result<(), StoreError> {
+        self.retrying
+            .as_deref()
+            .map_or(Ok(()), RetryingStore::check_silence)
+    }
+
+    /// The first page of `folder` with names above `after`. It is empty only if there are none.
+    pub(super) async fn list_from(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<ListingPage, StoreError> {
+        let mut start = PageStart::After(after.to_owned());
+        loop {
+            let mut page = self.list_page(folder, start).await?;
+            page.objects.retain(|name, _| name.as_str() > after);
+            match page.next {
+                Some(token) if page.objects.is_empty() => start = PageStart::Token(token),
+                Some(_) | None => return Ok(page),
+            }
         }
     }
 
@@ -50,7 +87,10 @@ impl Deref for SharedStore {
     type Target = dyn BackupStore;
 
     fn deref(&self) -> &Self::Target {
-        &*self.objects
+        match &self.retrying {
+            Some(retrying) => &**retrying,
+            None => &*self.objects,
+        }
     }
 }
 
@@ -61,6 +101,24 @@ pub enum Creation {
     Created,
     /// The name is taken, perhaps by an earlier attempt of the same call.
     Exists,
+}
+
+/// The start of a page of a listing.
+#[derive(Clone, Debug)]
+pub enum PageStart {
+    /// Behind this full name, which need not exist; at the first name if it is empty.
+    After(String),
+    /// Where [`ListingPage::next`] says.
+    Token(String),
+}
+
+/// A part of a listing. Pages follow each other in the order of the names.
+#[derive(Clone, Debug, Default)]
+pub struct ListingPage {
+    /// Full names and sizes. A page may be empty, although others follow.
+    pub objects: BTreeMap<String, u64>,
+    /// The token of the next page, unless this is the last.
+    pub next: Option<String>,
 }
 
 /// Immutable objects with names like `folder/name`. Each call sees all that finished before it.
@@ -75,8 +133,22 @@ pub trait BackupStore: Send + Sync {
     fn read_range<'a>(&'a self, name: &'a str, range: Range<u64>)
     -> StoreFuture<'a, Option<Bytes>>;
 
-    /// The full names and the sizes of the objects and folders right in `folder`, or in `""`.
-    fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>>;
+    /// Some of the objects and folders right in `folder`, or in `""`.
+    fn list_page<'a>(&'a self, folder: &'a str, start: PageStart) -> StoreFuture<'a, ListingPage>;
+
+    /// The full names and the sizes of all of them.
+    fn list<'a>(&'a self, folder: &'a str) -> StoreFuture<'a, BTreeMap<String, u64>> {
+        Box::pin(async move {
+            let mut all = BTreeMap::new();
+            let mut next = Some(PageStart::After(String::new()));
+            while let Some(start) = next {
+                let page = self.list_page(folder, start).await?;
+                all.extend(page.objects);
+                next = page.next.map(PageStart::Token);
+            }
+            Ok(all)
+        })
+    }
 
     /// Deletes an object, if it exists.
     fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()>;
@@ -90,7 +162,7 @@ pub(super) async fn create_own(
 ) -> Result<bool, StoreError> {
     Ok(match store.create(name, bytes.clone()).await? {
         Creation::Created => true,
-        // The store's client repeats a request whose reply was lost.
+        // A request whose reply was lost is repeated.
         Creation::Exists => store.get(name).await? == Some(bytes),
     })
 }

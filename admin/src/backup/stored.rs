@@ -13,7 +13,7 @@ use super::index::BackupIndex;
 use super::local_records::LocalRecords;
 use super::outcome::{OpenBackupError, StoreError};
 use super::store::{SharedStore, StoreFuture};
-use super::version::{ATTEMPTS, BackupVersion, TRANSFERS, list_objects, read_chunk};
+use super::version::{ATTEMPTS, BackupVersion, TRANSFERS, read_chunk};
 
 /// The lead over the cluster's clocks from which the time of a record counts as wrong.
 const AHEAD_MS_MAX: u64 = 600_000;
@@ -50,8 +50,7 @@ pub(super) struct ChunkReader {
 impl ChunkReader {
     /// A reader of all chunks, if `store` has a backup.
     pub(super) async fn open(store: &SharedStore) -> Result<Option<Self>, StoreError> {
-        let listed = list_objects(store).await?;
-        let Some(version) = BackupVersion::read(store, &listed).await? else {
+        let Some(version) = BackupVersion::read_checked(store).await? else {
             return Ok(None);
         };
         let index = Arc::new(version.index(store)?);

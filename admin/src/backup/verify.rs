@@ -1,5 +1,6 @@
 //! Describes and verifies a backup, without a cluster and without writing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use milonga_client::Span;
@@ -8,10 +9,11 @@ use serde::Serialize;
 use super::chunk::ChunkRef;
 use super::holds::{HoldSummary, list_holds};
 use super::index::{BackupSummary, RestorableRange};
+use super::object::CHUNKS;
 use super::outcome::{OpenBackupError, StoreError};
 use super::store::SharedStore;
 use super::stored::ChunkReader;
-use super::version::{BackupVersion, list_objects};
+use super::version::BackupVersion;
 
 /// The extent to which chunks are verified.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -78,17 +80,19 @@ pub async fn verify(
     depth: VerifyDepth,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<BackupReport, OpenBackupError> {
-    let listed = list_objects(store).await?;
-    let version = BackupVersion::read(store, &listed)
+    let version = BackupVersion::read_checked(store)
         .await?
         .ok_or(OpenBackupError::Unfinished)?;
     let index = Arc::new(version.index(store)?);
     index.check_end(index.head.end, None)?;
 
+    let listed = match depth {
+        VerifyDepth::Sizes => store.list(CHUNKS).await?,
+        VerifyDepth::Contents => BTreeMap::new(),
+    };
     let mut spans = vec![];
     for chunk in &index.chunks {
-        if depth == VerifyDepth::Contents || listed.get(&chunk.name()) != Some(&chunk.object.bytes)
-        {
+        if listed.get(&chunk.name()) != Some(&chunk.object.bytes) {
             chunk.span.add_to(&mut spans);
         }
     }

@@ -3,8 +3,6 @@
 //! - BACKUP-7 Only the manifest with the highest number counts. An object that it names and that
 //!   cannot be read is damage, unless a later manifest exists: then the reader goes on with that.
 
-use std::collections::BTreeMap;
-
 use milonga_client::control::transfer::SavedEntries;
 use serde::de::DeserializeOwned;
 
@@ -13,7 +11,7 @@ use super::index::{BackupIndex, IndexHead};
 use super::keys::KeyId;
 use super::manifest::{Manifest, RowSet};
 use super::object::{
-    self, CHUNKS, INDEX, MANIFESTS, ObjectFormat, both_copies, manifest_name, number_in,
+    self, CHUNKS, INDEX, MANIFESTS, ObjectFormat, both_copies, manifest_name, names_from, number_in,
 };
 use super::outcome::StoreError;
 use super::store::SharedStore;
@@ -35,17 +33,27 @@ pub(super) struct BackupVersion {
 }
 
 impl BackupVersion {
-    /// Reads the newest version, if any was committed. `listed` is an earlier [`list_objects`].
+    /// Reads the newest version, if any was committed. It refuses a backup whose other objects show
+    /// that it has lost a later manifest.
+    pub(super) async fn read_checked(store: &SharedStore) -> Result<Option<Self>, StoreError> {
+        // An object is written only once the manifest before its own exists.
+        let newest = newest_number(store).await?;
+        let unexpected = newest.map_or(1, |newest| newest.saturating_add(2));
+        let mut proven = None;
+        for folder in [CHUNKS, INDEX] {
+            let after = names_from(folder, unexpected);
+            let listed = store.list_from(folder, &after).await?.objects.into_keys();
+            let numbers = listed.filter_map(|name| number_in(&name)?.checked_sub(1));
+            proven = proven.max(numbers.max());
+        }
+        Self::read(store, proven).await
+    }
+
+    /// Reads the newest version, if any was committed. One of the number `proven` has existed.
     pub(super) async fn read(
         store: &SharedStore,
-        listed: &BTreeMap<String, u64>,
+        proven: Option<u64>,
     ) -> Result<Option<Self>, StoreError> {
-        // An object is written only once the manifest before its own exists.
-        let proven = listed
-            .keys()
-            .filter_map(|it| number_in(it)?.checked_sub(1))
-            .max();
-
         let mut failed = None;
         for _ in 0..ATTEMPTS {
             let Some(number) = newest_number(store).await?.max(proven) else {
@@ -62,7 +70,7 @@ impl BackupVersion {
 
     /// Reads the newest index, without a listing of the chunks.
     pub(super) async fn read_index(store: &SharedStore) -> Result<Option<BackupIndex>, StoreError> {
-        let version = Self::read(store, &[].into()).await?;
+        let version = Self::read(store, None).await?;
         version.map(|it| it.index(store)).transpose()
     }
 
@@ -173,13 +181,6 @@ async fn skip_to_unlisted(store: &SharedStore, mut number: u64) -> Result<u64, S
         number = next;
     }
     Ok(number)
-}
-
-/// The names and sizes of all chunks and layers.
-pub(super) async fn list_objects(store: &SharedStore) -> Result<BTreeMap<String, u64>, StoreError> {
-    let mut listed = store.list(CHUNKS).await?;
-    listed.extend(store.list(INDEX).await?);
-    Ok(listed)
 }
 
 /// The entries of `chunk`; `None` if it is missing or damaged.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use milonga_client::Log;
 use milonga_client::control::transfer::SourceReader;
-use milonga_host::{BoxFuture, Moment};
+use milonga_host::{BoxFuture, Host, Moment};
 use milonga_wire::Identity;
 
 use super::checks::{check_mark, check_owner, mark_name};
@@ -14,18 +14,31 @@ use super::copy::{BackupOptions, RoundCopy};
 use super::draft::BackupDraft;
 use super::index::BackupSummary;
 use super::outcome::{BackupError, BackupNotice, StoreError};
+use super::retry::StoreRetries;
 use super::store::{SharedStore, probe};
 use super::stored::ChunkReader;
+use super::sweep::Sweep;
 use super::verify::DamageReport;
 use super::version::ATTEMPTS;
 use crate::Observer;
 
-/// The time after which a writer lists the store again, and commits even if the log is idle.
+/// The time after which a writer reads the index again, and commits even if the log is idle.
 const REOPEN_AFTER: Duration = Duration::from_secs(3_600);
 /// The time between two rounds in which the log may have deleted and forgotten a stream.
 const COMPARE_AFTER: Duration = Duration::from_secs(60);
 /// The pause after another writer has won.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(200);
+/// The time for which a call is repeated in a round that is itself repeated. Its failure is then
+/// reported, and another writer can take over.
+const ROUND_OUTAGE_MAX: Duration = Duration::from_secs(15);
+/// A round lists one page of the chunks for each such time since the last round, up to a limit.
+const TIME_PER_PAGE: Duration = Duration::from_secs(10);
+const PAGES_MAX: u64 = 32;
+
+/// The same place, for work that is repeated as a whole after a failure.
+pub(crate) fn with_round_retries(store: SharedStore, host: &Host) -> SharedStore {
+    store.with_retries(StoreRetries::on(host, ROUND_OUTAGE_MAX))
+}
 
 /// Backs up the log into `store`, which is empty or holds an earlier backup of this log.
 ///
@@ -56,6 +69,7 @@ pub struct BackupWriter {
     last: Option<LastRound>,
     /// Chunks that have to be copied again, unless they can be read by then.
     damaged: Vec<ChunkRef>,
+    sweep: Sweep,
     /// The cluster's time at the end of the backup as this writer found it.
     pub(super) found_ms: Option<u64>,
 }
@@ -97,11 +111,18 @@ impl BackupWriter {
             options,
             last: None,
             damaged: vec![],
+            sweep: Sweep::default(),
             found_ms: None,
         }
     }
 
-    /// Commits all that was acknowledged before the call, then compacts chunks for about
+    /// Prepares it for a caller that repeats a round which has failed.
+    pub(super) fn repeat_rounds(&mut self) {
+        self.store = with_round_retries(self.store.clone(), self.log.host());
+        self.last = None;
+    }
+
+    /// Commits all that was acknowledged before the call, then compacts and lists chunks for about
     /// `compaction_time` at most. It may be cancelled, and called again after any error.
     ///
     /// # Errors
@@ -154,7 +175,7 @@ impl BackupWriter {
 
     /// The number of chunks that only holds keep, as the last round has found it.
     pub(crate) fn held_chunks(&self) -> Option<usize> {
-        self.last.as_ref().map(|it| it.draft.held_chunks)
+        self.last.as_ref().map(|last| last.draft.held.len())
     }
 
     /// The reason why the last round could not read all holds, and so has deleted no chunk.
@@ -210,17 +231,29 @@ impl BackupWriter {
         let mut draft = BackupDraft::open(&self.store, cluster, level, random, chunk_bytes).await?;
         check_owner(&self.log, draft.base_head(), self.options.archive)?;
         draft.begin().await?;
+        self.sweep.renew();
 
         let chunks = &draft.index.chunks;
-        let irreparable = chunks.iter().filter(|it| it.is_irreparable);
-        for chunk in irreparable.chain(&draft.suspects).chain(chunks.last()) {
-            if !self.damaged.contains(chunk)
-                && (chunk.is_irreparable || draft.read(*chunk).await?.is_none())
+        let irreparable = chunks.iter().filter(|chunk| chunk.is_irreparable);
+        let suspects = irreparable.chain(chunks.last()).copied().collect();
+        self.note_damaged(&draft, suspects).await?;
+        Ok(draft)
+    }
+
+    /// Makes the next copy repair those of `suspects` that cannot be read.
+    async fn note_damaged(
+        &mut self,
+        draft: &BackupDraft,
+        suspects: Vec<ChunkRef>,
+    ) -> Result<(), StoreError> {
+        for chunk in suspects {
+            if !self.damaged.contains(&chunk)
+                && (chunk.is_irreparable || draft.read(chunk).await?.is_none())
             {
-                self.damaged.push(*chunk);
+                self.damaged.push(chunk);
             }
         }
-        Ok(draft)
+        Ok(())
     }
 
     /// `pause` is the time since the last round of `draft`, if it had one. Returns false if another
@@ -241,7 +274,7 @@ impl BackupWriter {
             }
             self.damaged.clear();
 
-            match self.compact(draft, compaction_time).await {
+            match self.tidy(draft, pause, compaction_time).await {
                 // A new attempt would in turn defeat the compaction of that writer, without end.
                 Err(StoreError::Superseded) => return Ok(false),
                 compacted => compacted?,
@@ -252,6 +285,32 @@ impl BackupWriter {
         }
         let why = "many chunks of the backup are damaged; repeat it with --verify";
         Err(StoreError::Unavailable(why.to_owned()).into())
+    }
+
+    /// The work that no copy waits for. It ends after about `time`, or at a damaged chunk.
+    async fn tidy(
+        &mut self,
+        draft: &mut BackupDraft,
+        pause: Option<Duration>,
+        time: Duration,
+    ) -> Result<(), StoreError> {
+        let Host { clock, random, .. } = self.log.host().clone();
+        let began = clock.now();
+        self.compact(draft, time).await?;
+
+        let pages = pause.map_or(PAGES_MAX, |pause| pause.as_secs() / TIME_PER_PAGE.as_secs());
+        for page in 0..pages.clamp(1, PAGES_MAX) {
+            // Compactions that never end must not keep it from all pages.
+            let is_late = time.is_zero() || page > 0 && clock.now().since(began) >= time;
+            if is_late || self.sweep.is_finished() || !self.damaged.is_empty() {
+                break;
+            }
+
+            let mut suspects = self.sweep.step(&self.store, draft, &random).await?;
+            suspects.retain(|chunk| !chunk.is_irreparable);
+            self.note_damaged(draft, suspects).await?;
+        }
+        Ok(())
     }
 
     /// Rewrites chunks until none is due, `time` has passed, or one is found damaged.

@@ -296,14 +296,13 @@ async fn ask(
             }
             log.shared.round_trips.avoid(server, log.host().clock.now());
         }
-        if let Some(why) = store_failure {
-            return Err(Unavailable::Archive(why));
-        }
 
         // The archive may have been disabled, or the layout servers replaced.
-        log.newest_layout().await?;
+        if store_failure.is_none() {
+            log.newest_layout().await?;
+        }
         if log.tier() == Some(archive) && backoff.pause(String::new).await.is_err() {
-            return Err(Unavailable::Archive(last));
+            return Err(Unavailable::Archive(store_failure.unwrap_or(last)));
         }
     }
 }

@@ -464,6 +464,21 @@ async fn a_failing_store_costs_only_reads_of_offloaded_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_waits_through_five_seconds_of_refusals() {
+    let mut archived = ArchivedCluster::tiered().await;
+    archived.set_health(&[0, 1, 2], StoreHealth::Refusing);
+    archived.restart_all();
+    let recovery = async {
+        archived.wait(Duration::from_secs(5)).await;
+        archived.set_health(&[0, 1, 2], StoreHealth::Well);
+    };
+
+    let (kept, ()) = tokio::join!(biased; archived.kept(), recovery);
+
+    assert_eq!(kept, "abcd");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_goes_to_another_archiver_and_never_calls_records_trimmed_without_one() {
     let mut archived = ArchivedCluster::tiered().await;
 

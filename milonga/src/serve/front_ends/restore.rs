@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use milonga_admin::Observer;
 use milonga_admin::archive::BaseArchiveReport;
-use milonga_admin::backup::{RestoreTarget, read_progress, with_read_retries};
+use milonga_admin::backup::{RestoreTarget, read_progress};
 use milonga_admin::history::format_millis;
 use milonga_admin::restore::{PendingRestore, RestoreBackupError, RestoreOptions, admit_machines};
 use milonga_buckets::BackupLocation;
@@ -110,7 +110,7 @@ impl BackupToRestore {
 impl RestoreFlags {
     /// Reads and checks the backup at `location`.
     pub(crate) async fn open(&self, location: &BackupLocation) -> Outcome<RestorePlan> {
-        let store = with_read_retries(location.open()?, Clock::real());
+        let store = location.open()?;
         let url = location.absolute_url().ok();
         let options = RestoreOptions {
             keeps_all: self.keep_all,

@@ -1,0 +1,115 @@
+//! Backups whose chunks fill many pages of a listing.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::fault_tests::{HOUR, small};
+use super::object::object_name;
+use super::tests::SavedCluster;
+use super::*;
+use crate::Observer;
+
+impl SavedCluster {
+    /// A backup of about so many chunks, whose listing has four names on a page.
+    async fn with_chunks(chunks: usize) -> Self {
+        let mut saved = Self::new(&"k".repeat(4 * chunks)).await;
+        saved.store = saved.store.with_page_size(4);
+        saved.take(small(false)).await.unwrap();
+        saved
+    }
+
+    fn counting_client(&self) -> (SharedStore, Arc<AtomicU64>) {
+        let calls = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&calls);
+        let store = self.store.faulty_client(move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            Box::pin(async { None })
+        });
+        (store, calls)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_requests_of_a_new_writer_do_not_grow_with_the_backup() {
+    // Without any time to tidy up, and with all the time that it wants.
+    for tidy_time in [Duration::ZERO, Duration::MAX] {
+        let mut all = vec![];
+        for chunks in [150, 600] {
+            let saved = SavedCluster::with_chunks(chunks).await;
+            saved.append("k").await;
+            let (store, calls) = saved.counting_client();
+
+            let writer = BackupWriter::open(&saved.log, &store, small(false)).await;
+            let (mut writer, observer) = (writer.unwrap(), Observer::silent());
+            let summary = writer.run_round(tidy_time, &observer).await.unwrap();
+
+            assert_eq!(summary.end, 4 * chunks as u64 + 1);
+            all.push(calls.load(Ordering::Relaxed));
+        }
+        // The index has a few more layers.
+        assert!(all[1] < all[0] + 20, "{all:?}");
+    }
+}
+
+/// BACKUP-6.
+#[tokio::test(start_paused = true)]
+async fn rounds_find_a_missing_chunk_and_garbage_on_any_page() {
+    let saved = SavedCluster::with_chunks(200).await;
+    let intact = saved.store.objects().clone();
+    let mut chunks = intact.keys().filter(|name| name.starts_with(CHUNKS));
+    let missing = chunks.nth(190).unwrap();
+    let garbage = [1, 7].map(|number| object_name(CHUNKS, number, u64::MAX));
+    saved.store.objects().remove(missing);
+    for name in &garbage {
+        saved.store.objects().insert(name.clone(), "x".into());
+    }
+
+    let store = saved.store.client();
+    let writer = BackupWriter::open(&saved.log, &store, small(false)).await;
+    let mut writer = writer.unwrap();
+    for _ in 0..25 {
+        writer.run_round(HOUR, &Observer::silent()).await.unwrap();
+    }
+
+    assert_eq!(saved.content().await, "k".repeat(800));
+    let objects = saved.store.objects();
+    assert!(garbage.iter().all(|name| !objects.contains_key(name)));
+}
+
+/// BACKUP-6: it may be the upload of another writer, which is about to commit.
+#[tokio::test(start_paused = true)]
+async fn a_sweep_spares_the_objects_for_the_next_manifest() {
+    let saved = SavedCluster::new("k").await;
+    saved.take(small(false)).await.unwrap();
+    let newest = version::newest_number(&saved.store.client()).await;
+    let upload = object_name(CHUNKS, newest.unwrap().unwrap() + 2, 0);
+    let mut writer = BackupWriter::new(&saved.log, &saved.store.client(), small(false));
+    let observer = Observer::silent();
+    writer.run_round(Duration::ZERO, &observer).await.unwrap();
+
+    saved.store.objects().insert(upload.clone(), "x".into());
+    writer.run_round(HOUR, &observer).await.unwrap();
+
+    assert!(saved.store.objects().contains_key(&upload));
+}
+
+/// BACKUP-7: the evidence lies on the last page.
+#[tokio::test(start_paused = true)]
+async fn an_older_manifest_does_not_pass_for_the_newest_in_a_large_backup() {
+    let saved = SavedCluster::with_chunks(50).await;
+    let older = saved.store.objects().clone();
+    for _ in 0..2 {
+        saved.append("kkkk").await;
+        saved.take(small(false)).await.unwrap();
+    }
+
+    (saved.store.objects()).retain(|name, _| !name.starts_with(MANIFESTS));
+    saved.store.objects().extend(older);
+
+    let opened = saved.open(RestoreTarget::End).await;
+    assert!(matches!(
+        opened,
+        Err(OpenBackupError::Store(StoreError::DamagedIndex(_)))
+    ));
+}
