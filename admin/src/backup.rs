@@ -22,6 +22,7 @@
 mod blocks;
 mod checks;
 mod chunk;
+mod cold;
 mod compaction;
 mod copy;
 mod draft;
@@ -65,7 +66,7 @@ pub use self::outcome::{
     OpenBackupError, StoreError,
 };
 pub use self::progress::{BackupProgress, read_progress};
-pub(crate) use self::record_reader::{ReadError, ReadStep, RecordReader, streams_of};
+pub(crate) use self::record_reader::{ReadError, ReadStep, RecordReader, Verification, streams_of};
 pub use self::retry::{CallProgress, StoreRetries};
 pub use self::store::{BackupStore, Creation, ListingPage, PageStart, SharedStore, StoreFuture};
 pub use self::stored::RestoreTarget;

@@ -98,7 +98,8 @@ pub struct ArchiverStatus {
     pub progress: ArchiveProgress,
     /// The reason why its last offload has failed, if it is active.
     pub offload_failure: Option<String>,
-    /// The reason why it cannot read all holds, and so deletes no chunk, if it is active.
+    /// The reason why it keeps deleted records, if it is active: it cannot read a hold, or chunks
+    /// are in cold storage.
     pub hold_failure: Option<String>,
     /// The last chunk with offloaded records that it has found missing or damaged, until a read of
     /// that chunk succeeds, or its records are deleted.

@@ -525,7 +525,7 @@ impl<'a> ArchiverDuty<'a> {
                     held_chunks: held_chunks.unwrap_or(news.progress.held_chunks),
                     keep_ms: Some(summary.keep_ms),
                 };
-                news.hold_failure = writer.hold_failure().map(|it| truncate(it.to_owned()));
+                news.hold_failure = writer.keep_failure().map(truncate);
                 news.measured = began;
                 news.verification = finished.or(news.verification.take());
             });

@@ -16,7 +16,7 @@ use milonga_objects::retention::{
 use milonga_wire::{ArchiveSettings, BaseArchive, Layout, Position, RestoreState, Span, StreamId};
 
 use super::reads::ArchiveReads;
-use crate::backup::{DamageReport, ReadError, RecordReader};
+use crate::backup::{DamageReport, ReadError, RecordReader, Verification};
 
 /// The reason why due records stay on the units for now.
 #[derive(Debug, thiserror::Error)]
@@ -92,16 +92,25 @@ pub(super) async fn offload_due(
         due.sort_by_key(|it| it.stream);
         let wanted: Vec<_> = due.iter().map(|it| (it.stream, it.span)).collect();
 
-        let verified = reader.verify(&wanted).await?;
+        let mut verified = reader.verify(&wanted).await?;
         let of_verified = |due: &DueOffload| Some(due.of(verified.streams.get(&due.stream)?));
         let offloads: Vec<_> = due.iter().filter_map(of_verified).collect();
         let count = policy.offload(archive, &offloads).await?;
 
         if !verified.is_partial || count == 0 {
-            let damaged = |name| Err(OffloadError::Damaged(name, verified.repairable));
-            return verified.damaged.map_or(Ok(()), damaged);
+            return check_verified(&mut verified);
         }
     }
+}
+
+/// Fails if a stream has stopped at a chunk that cannot be read.
+fn check_verified(verified: &mut Verification) -> Result<(), OffloadError> {
+    if let Some(name) = verified.damaged.take() {
+        let repairable = std::mem::take(&mut verified.repairable);
+        return Err(OffloadError::Damaged(name, repairable));
+    }
+    let cold = verified.cold.take();
+    cold.map_or(Ok(()), |cold| Err(ReadError::from(cold).into()))
 }
 
 /// Makes the cluster's own `archive`, which `reader` reads, take the place of `base` (TIER-9). It
@@ -174,10 +183,8 @@ impl ReadBackProgress {
 
     async fn read_rest(&mut self, reader: &RecordReader) -> Result<(), OffloadError> {
         loop {
-            let verified = reader.verify(&self.rest).await?;
-            if let Some(name) = verified.damaged {
-                return Err(OffloadError::Damaged(name, verified.repairable));
-            }
+            let mut verified = reader.verify(&self.rest).await?;
+            check_verified(&mut verified)?;
 
             for (stream, span) in &mut self.rest {
                 if let Some(found) = verified.streams.get(stream) {

@@ -34,7 +34,7 @@ pub struct ArchiveReport {
     pub keep_ms: Option<u64>,
     /// The reason why old records cannot leave the log units, if they cannot.
     pub offload_failure: Option<String>,
-    /// The reason why the holds of restored clusters cannot be read, so that no chunk is deleted.
+    /// The reason why it keeps deleted records: an unreadable hold, or chunks in cold storage.
     pub hold_failure: Option<String>,
     /// A chunk with the only copy of records, which a read has found missing or damaged.
     pub unreadable: Option<String>,

@@ -9,7 +9,7 @@ use milonga_wire::{Identity, PositionHolder};
 
 use super::draft::BackupDraft;
 use super::index::{BackupIndex, IndexHead};
-use super::outcome::{BackupError, BackupNotice};
+use super::outcome::{BackupError, BackupNotice, StoreError};
 use super::progress::BackupProgress;
 use super::store::{SharedStore, probe, probe_briefly};
 use super::version::read_head;
@@ -48,11 +48,13 @@ pub(super) async fn check_mark(
     store: &SharedStore,
     archive: Option<Identity>,
 ) -> Result<(), BackupError> {
-    match archive {
-        Some(archive) if store.get(&mark_name(archive)).await?.is_none() => {
-            Err(BackupError::NotTheArchive)
-        }
-        Some(_) | None => Ok(()),
+    let Some(archive) = archive else {
+        return Ok(());
+    };
+    match store.get(&mark_name(archive)).await {
+        Ok(None) => Err(BackupError::NotTheArchive),
+        Ok(Some(_)) | Err(StoreError::Cold(_)) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

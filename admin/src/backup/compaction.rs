@@ -1,6 +1,7 @@
 //! Rewrites chunks: merges small ones, and leaves out the records whose trims have expired.
 
 use super::chunk::ChunkRef;
+use super::cold::ColdChunks;
 use super::draft::BackupDraft;
 use super::outcome::StoreError;
 
@@ -10,16 +11,21 @@ const MERGED_MIN: usize = 8;
 const GROWTH_MIN: u64 = 4;
 
 /// The neighbouring chunks that are to be rewritten as one, if any.
-pub(super) fn next_rewrite(chunks: &[ChunkRef], chunk_bytes: u64) -> Option<&[ChunkRef]> {
+pub(super) fn next_rewrite<'a>(
+    chunks: &'a [ChunkRef],
+    chunk_bytes: u64,
+    cold: &ColdChunks,
+) -> Option<&'a [ChunkRef]> {
+    let is_unreadable = |chunk: &ChunkRef| chunk.is_irreparable || cold.has(chunk);
     if let Some(chunk) = chunks
         .iter()
-        .find(|it| it.needs_pruning && !it.is_irreparable)
+        .find(|chunk| chunk.needs_pruning && !is_unreadable(chunk))
     {
         return Some(std::slice::from_ref(chunk));
     }
 
     let enough = chunk_bytes / 2;
-    let mut groups = chunks.split(|it| it.weight >= enough || it.is_irreparable);
+    let mut groups = chunks.split(|chunk| chunk.weight >= enough || is_unreadable(chunk));
     let newest = groups.next_back()?;
     if let Some(small) = groups.find(|it| it.len() > 1) {
         return prefix_of_weight(small, enough).or(Some(small));

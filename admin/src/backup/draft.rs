@@ -157,6 +157,14 @@ impl BackupDraft {
         })
     }
 
+    /// Makes the next commit write the whole index again.
+    pub(super) fn discard_layers(&mut self) {
+        if let Some(base) = &mut self.base {
+            let names = base.manifest.layers.iter().map(|layer| layer.name(INDEX));
+            base.bad_copies.extend(names);
+        }
+    }
+
     /// The number of chunks to write between two commits.
     pub(super) fn checkpoint_chunks(&self) -> usize {
         CHECKPOINT_CHUNKS_MIN.max(self.index.chunks.len() / CHECKPOINT_SHARE)
@@ -188,7 +196,11 @@ impl BackupDraft {
         let Some(chunk) = self.index.chunks[self.index.overlapping(span)].first() else {
             return Ok(None);
         };
-        let mut entries = self.read(*chunk).await?.into_iter().flatten();
+        let entries = match self.read(*chunk).await {
+            Err(StoreError::Cold(_)) => None,
+            read => read?,
+        };
+        let mut entries = entries.into_iter().flatten();
         Ok(entries
             .find_map(|it| it.within(span))
             .map(|entry| match entry {

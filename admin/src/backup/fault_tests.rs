@@ -380,6 +380,24 @@ async fn a_repair_after_a_trim_gives_up_the_moments_that_needed_the_dead_records
     );
 }
 
+/// A rule that covers the whole prefix takes the old layers, too.
+#[tokio::test(start_paused = true)]
+async fn a_running_writer_replaces_an_index_that_has_gone_to_cold_storage() {
+    let saved = SavedCluster::new("kkkkkkkk").await;
+    let (store, observer) = (saved.store.client(), Observer::silent());
+    let mut writer = BackupWriter::new(&saved.log, &store, small(false));
+    writer.run_round(HOUR, &observer).await.unwrap();
+
+    saved
+        .store
+        .set_cold(saved.names(INDEX).into_iter().collect());
+    assert!(saved.open(RestoreTarget::End).await.is_err());
+    saved.log.host().clock.sleep(HOUR).await;
+    writer.run_round(HOUR, &observer).await.unwrap();
+
+    assert_eq!(saved.content().await, "kkkkkkkk");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_long_first_backup_is_continued_where_it_was_interrupted() {
     let saved = SavedCluster::new(&"k".repeat(200)).await;

@@ -52,6 +52,27 @@ async fn the_requests_of_a_new_writer_do_not_grow_with_the_backup() {
     }
 }
 
+/// An archiver reads the newest index before each offload.
+#[tokio::test(start_paused = true)]
+async fn a_reader_downloads_a_layer_of_the_index_once_and_notices_its_loss() {
+    let saved = SavedCluster::with_chunks(150).await;
+    let identity = saved.take(small(false)).await.unwrap().identity;
+    let reader = RecordReader::new(&saved.store.client(), identity, saved.log.host());
+    let mut fetched = vec![saved.store.fetched_bytes()];
+
+    for _ in 0..2 {
+        reader.verify(&[]).await.unwrap();
+        fetched.push(saved.store.fetched_bytes());
+    }
+
+    assert!(
+        5 * (fetched[2] - fetched[1]) < fetched[1] - fetched[0],
+        "{fetched:?}"
+    );
+    (saved.store.objects()).retain(|name, _| !name.starts_with(INDEX));
+    reader.verify(&[]).await.unwrap_err();
+}
+
 /// BACKUP-6.
 #[tokio::test(start_paused = true)]
 async fn rounds_find_a_missing_chunk_and_garbage_on_any_page() {

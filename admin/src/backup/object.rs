@@ -52,8 +52,8 @@ pub(super) enum ObjectFormat {
     Packed = 2,
 }
 
-/// A reference to a chunk, or to a layer of the index.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+/// A reference to a chunk, or to a layer of the index. Older ones sort first.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(super) struct ObjectRef {
     /// The number of the manifest for which it was written (BACKUP-6).
     number: u64,
@@ -79,7 +79,17 @@ impl ObjectRef {
 
     /// True if `object` has the size and claims the checksum of this one.
     pub(super) fn matches(&self, object: &[u8]) -> bool {
-        object.len() as u64 == self.bytes && object.ends_with(&self.checksum)
+        object.len() as u64 == self.bytes && self.has_checksum(object)
+    }
+
+    /// The place of the checksum in the object.
+    pub(super) fn checksum_range(&self) -> Range<u64> {
+        self.bytes.saturating_sub(self.checksum.len() as u64)..self.bytes
+    }
+
+    /// True if `bytes` end with its checksum.
+    pub(super) fn has_checksum(&self, bytes: &[u8]) -> bool {
+        bytes.ends_with(&self.checksum)
     }
 }
 

@@ -28,7 +28,7 @@ pub enum StoreError {
     Refused(String),
     /// The object of this name exists, but in a class of storage that must be restored first.
     #[error(
-        "a lifecycle rule has moved `{0}` to cold storage, where it cannot be read; end that rule, and move the objects back to a class that is read at once"
+        "a lifecycle rule has moved `{0}` to cold storage, where no restore or reader gets it; end that rule, and move the objects back to a class that is read at once"
     )]
     Cold(String),
     /// The store lacks a property on which backups depend.
@@ -127,6 +127,8 @@ pub enum BackupNotice {
     Irreparable(Span),
     /// The whole log was trimmed past these positions before the archive had them.
     Skipped(Span),
+    /// Old chunks are in cold storage, as this error of a read says.
+    Cold(String),
     /// A continuous backup has failed for this reason, and tries again.
     Interrupted(String),
     /// A continuous backup works again, and has all positions below this one.
@@ -150,6 +152,7 @@ impl fmt::Display for BackupNotice {
                 f,
                 "warning: positions {span} were trimmed before they were copied; the moments between them and that trim cannot be restored"
             ),
+            Self::Cold(why) => write!(f, "warning: {why}"),
             Self::Interrupted(why) => {
                 write!(f, "the backup is interrupted, and keeps trying: {why}")
             }

@@ -80,9 +80,14 @@ pub(crate) struct Verification {
     pub(crate) damaged: Option<String>,
     /// Those of these chunks that no writer has tried to repair yet.
     pub(crate) repairable: DamageReport,
+    /// The first chunk in cold storage at which a stream has stopped.
+    pub(crate) cold: Option<StoreError>,
     /// Set if it has left chunks to another call.
     pub(crate) is_partial: bool,
 }
+
+/// The entries that were read from a chunk; `None` if it is missing or damaged.
+type ChunkEntries = Result<Option<Vec<SavedEntries>>, StoreError>;
 
 /// A read of the index, with its number, from 1. It gives `None` if the place has another backup.
 type IndexRead = (u64, Pending<Option<Arc<BackupIndex>>>);
@@ -100,6 +105,8 @@ pub(crate) struct RecordReader {
     /// The hold whose index it reads in place of the manifests.
     hold: Option<Identity>,
     newest: Arc<Mutex<Option<IndexRead>>>,
+    /// The version that it has read last, whose layers the next one mostly shares.
+    version: Arc<Mutex<Option<Arc<BackupVersion>>>>,
     loss_checks: Arc<Mutex<LossChecks>>,
     scans: Arc<Mutex<ReadAhead>>,
     /// Limits the tasks that fetch ahead, which pile up while the store hangs.
@@ -114,6 +121,7 @@ impl RecordReader {
             identity,
             hold: None,
             newest: Arc::default(),
+            version: Arc::default(),
             loss_checks: Arc::default(),
             scans: Arc::default(),
             walks: Arc::new(Semaphore::new(WALKS_MAX)),
@@ -319,17 +327,21 @@ impl RecordReader {
                 self.verify_chunk(chunk, open.iter().filter_map(within).collect())
             });
             for read in join_all(reads).await {
-                let (chunk, own, entries) = read?;
+                let (chunk, own, entries) = read;
                 count += usize::from(!own.is_empty());
                 let is_open =
                     |stream: &StreamId| open.binary_search_by_key(stream, |it| it.0).is_ok();
                 let own: Vec<_> = own.into_iter().filter(|(it, _)| is_open(it)).collect();
-                if let Some(entries) = entries {
-                    verified.add(&own, &entries);
-                } else {
-                    open.retain(|it| own.binary_search_by_key(&it.0, |own| own.0).is_err());
-                    failed.push(chunk);
+                match entries {
+                    Ok(Some(entries)) => {
+                        verified.add(&own, &entries);
+                        continue;
+                    }
+                    Ok(None) => failed.push(chunk),
+                    Err(cold @ StoreError::Cold(_)) => _ = verified.cold.get_or_insert(cold),
+                    Err(error) => return Err(error.into()),
                 }
+                open.retain(|(stream, _)| own.binary_search_by_key(stream, |own| own.0).is_err());
             }
         }
 
@@ -355,12 +367,12 @@ impl RecordReader {
         &self,
         chunk: ChunkRef,
         wanted: Vec<(StreamId, Span)>,
-    ) -> Result<(ChunkRef, Vec<(StreamId, Span)>, Option<Vec<SavedEntries>>), StoreError> {
+    ) -> (ChunkRef, Vec<(StreamId, Span)>, ChunkEntries) {
         if wanted.is_empty() {
-            return Ok((chunk, wanted, Some(vec![])));
+            return (chunk, wanted, Ok(Some(vec![])));
         }
-        let entries = self.fresh_source(chunk).read(&wanted).await?;
-        Ok((chunk, wanted, entries))
+        let entries = self.fresh_source(chunk).read(&wanted).await;
+        (chunk, wanted, entries)
     }
 
     /// The records of `stream` within `span`, which lies in one chunk; `None` if that is damaged.
@@ -524,9 +536,17 @@ impl RecordReader {
             return Ok(hold.and_then(|it| it.index()).map(Arc::new));
         }
 
-        let version = self.cache.call(BackupVersion::read(store, None)).await?;
-        let own = version.filter(|it| it.manifest.head.identity == self.identity);
-        own.map(|it| it.index(store).map(Arc::new)).transpose()
+        let known = self.version.lock().clone();
+        let read = BackupVersion::read(store, None, known.as_deref());
+        let version = self.cache.call(read).await?;
+        let Some(own) = version.filter(|version| version.manifest.head.identity == self.identity)
+        else {
+            return Ok(None);
+        };
+
+        let index = own.index(store)?;
+        *self.version.lock() = Some(Arc::new(own));
+        Ok(Some(Arc::new(index)))
     }
 }
 

@@ -11,7 +11,8 @@ use super::index::{BackupIndex, IndexHead};
 use super::keys::KeyId;
 use super::manifest::{Manifest, RowSet};
 use super::object::{
-    self, CHUNKS, INDEX, MANIFESTS, ObjectFormat, both_copies, manifest_name, names_from, number_in,
+    self, CHUNKS, INDEX, MANIFESTS, ObjectFormat, ObjectRef, both_copies, manifest_name,
+    names_from, number_in,
 };
 use super::outcome::StoreError;
 use super::store::SharedStore;
@@ -46,13 +47,15 @@ impl BackupVersion {
             let numbers = listed.filter_map(|name| number_in(&name)?.checked_sub(1));
             proven = proven.max(numbers.max());
         }
-        Self::read(store, proven).await
+        Self::read(store, proven, None).await
     }
 
-    /// Reads the newest version, if any was committed. One of the number `proven` has existed.
+    /// Reads the newest version, if any was committed. One of the number `proven` has existed. The
+    /// layers that it shares with a `known` one are not downloaded again.
     pub(super) async fn read(
         store: &SharedStore,
         proven: Option<u64>,
+        known: Option<&Self>,
     ) -> Result<Option<Self>, StoreError> {
         let mut failed = None;
         for _ in 0..ATTEMPTS {
@@ -60,7 +63,7 @@ impl BackupVersion {
                 return Ok(None);
             };
             let number = skip_to_unlisted(store, number).await?;
-            match Self::read_number(store, number).await {
+            match Self::read_number(store, number, known).await {
                 Err(StoreError::DamagedIndex(_)) if failed != Some(number) => failed = Some(number),
                 read => return read.map(Some),
             }
@@ -70,18 +73,32 @@ impl BackupVersion {
 
     /// Reads the newest index, without a listing of the chunks.
     pub(super) async fn read_index(store: &SharedStore) -> Result<Option<BackupIndex>, StoreError> {
-        let version = Self::read(store, None).await?;
+        let version = Self::read(store, None, None).await?;
         version.map(|it| it.index(store)).transpose()
     }
 
-    async fn read_number(store: &SharedStore, number: u64) -> Result<Self, StoreError> {
+    async fn read_number(
+        store: &SharedStore,
+        number: u64,
+        known: Option<&Self>,
+    ) -> Result<Self, StoreError> {
         let mut bad_copies = vec![];
         let (manifest, format): (Manifest, _) =
             read_either(store, &manifest_name(number), |_| true, &mut bad_copies).await?;
 
         let mut layers = vec![];
         for layer in &manifest.layers {
-            let (name, is_expected) = (layer.name(INDEX), |it: &[u8]| layer.matches(it));
+            let name = layer.name(INDEX);
+            // It must still exist, or records would be offloaded to an archive without an index.
+            if let Some(rows) = known.and_then(|known| known.layer(layer))
+                && (store.read_range(&name, layer.checksum_range()).await?)
+                    .is_some_and(|found| layer.has_checksum(&found))
+            {
+                layers.push(rows.clone());
+                continue;
+            }
+
+            let is_expected = |object: &[u8]| layer.matches(object);
             let (rows, _) = read_either(store, &name, is_expected, &mut bad_copies).await?;
             layers.push(rows);
         }
@@ -92,6 +109,11 @@ impl BackupVersion {
             layers,
             bad_copies,
         })
+    }
+
+    fn layer(&self, wanted: &ObjectRef) -> Option<&RowSet> {
+        let mut layers = self.manifest.layers.iter().zip(&self.layers);
+        layers.find_map(|(layer, rows)| (layer == wanted).then_some(rows))
     }
 
     pub(super) fn rows(&self) -> RowSet {

@@ -9,6 +9,7 @@ use milonga_wire::Identity;
 
 use super::checks::{check_mark, check_owner, mark_name};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
+use super::cold::ColdChunks;
 use super::compaction::{next_rewrite, rewrite};
 use super::copy::{BackupOptions, RoundCopy};
 use super::draft::BackupDraft;
@@ -70,6 +71,7 @@ pub struct BackupWriter {
     /// Chunks that have to be copied again, unless they can be read by then.
     damaged: Vec<ChunkRef>,
     sweep: Sweep,
+    cold: ColdChunks,
     /// The cluster's time at the end of the backup as this writer found it.
     pub(super) found_ms: Option<u64>,
 }
@@ -112,6 +114,7 @@ impl BackupWriter {
             last: None,
             damaged: vec![],
             sweep: Sweep::default(),
+            cold: ColdChunks::default(),
             found_ms: None,
         }
     }
@@ -178,9 +181,10 @@ impl BackupWriter {
         self.last.as_ref().map(|last| last.draft.held.len())
     }
 
-    /// The reason why the last round could not read all holds, and so has deleted no chunk.
-    pub(crate) fn hold_failure(&self) -> Option<&str> {
-        self.last.as_ref()?.draft.holds.failure.as_deref()
+    /// The reason why the last round has kept chunks that it would delete or rewrite.
+    pub(crate) fn keep_failure(&self) -> Option<String> {
+        let of_holds = self.last.as_ref()?.draft.holds.failure.clone();
+        of_holds.or_else(|| Some(self.cold.failure()?.to_string()))
     }
 
     async fn pause_after_conflict(&self) {
@@ -202,13 +206,16 @@ impl BackupWriter {
             {
                 (last.draft, last.opened, Some(began.since(last.began)))
             }
-            Some(_) | None => (self.open_draft().await?, began, None),
+            last => (self.reopen_draft(last).await?, began, None),
         };
 
         let is_current = self
             .update(&mut draft, pause, compaction_time, observer)
             .await;
         let summary = draft.index.summary();
+        if let Some(why) = self.cold.failure().filter(|_| pause.is_none()) {
+            observer.notify(BackupNotice::Cold(why.to_string()));
+        }
 
         match is_current {
             Ok(true) => {
@@ -221,6 +228,20 @@ impl BackupWriter {
             Ok(false) | Err(_) => draft.discard().await,
         }
         is_current.and(Ok(summary))
+    }
+
+    /// Reads the backup again. If a lifecycle rule has taken its index, the `last` draft writes a new
+    /// one, without which nothing could be restored or continued.
+    async fn reopen_draft(&mut self, last: Option<LastRound>) -> Result<BackupDraft, BackupError> {
+        match (self.open_draft().await, last) {
+            (Err(BackupError::Store(StoreError::Cold(_))), Some(mut last))
+                if last.draft.is_current().await? =>
+            {
+                last.draft.discard_layers();
+                Ok(last.draft)
+            }
+            (opened, _) => opened,
+        }
     }
 
     async fn open_draft(&mut self) -> Result<BackupDraft, BackupError> {
@@ -236,6 +257,7 @@ impl BackupWriter {
         let chunks = &draft.index.chunks;
         let irreparable = chunks.iter().filter(|chunk| chunk.is_irreparable);
         let suspects = irreparable.chain(chunks.last()).copied().collect();
+        self.cold.check(&self.store, chunks).await?;
         self.note_damaged(&draft, suspects).await?;
         Ok(draft)
     }
@@ -247,8 +269,12 @@ impl BackupWriter {
         suspects: Vec<ChunkRef>,
     ) -> Result<(), StoreError> {
         for chunk in suspects {
-            if !self.damaged.contains(&chunk)
-                && (chunk.is_irreparable || draft.read(chunk).await?.is_none())
+            if self.damaged.contains(&chunk) {
+                continue;
+            }
+            // An irreparable one may have been put back, which its repair finds out.
+            if let Some(entries) = self.cold.note(&[chunk], draft.read(chunk).await)?
+                && (entries.is_none() || chunk.is_irreparable)
             {
                 self.damaged.push(chunk);
             }
@@ -321,14 +347,16 @@ impl BackupWriter {
         while self.damaged.is_empty()
             && clock.now().since(began) < time
             && let Some(chunks) =
-                next_rewrite(&draft.index.chunks, draft.chunk_bytes).map(<[_]>::to_vec)
+                next_rewrite(&draft.index.chunks, draft.chunk_bytes, &self.cold).map(<[_]>::to_vec)
         {
             if rewrites >= draft.checkpoint_chunks() {
                 draft.commit().await?;
                 rewrites = 0;
             }
-            self.damaged.extend(rewrite(draft, &chunks).await?);
-            rewrites += 1;
+            if let Some(damaged) = self.cold.note(&chunks, rewrite(draft, &chunks).await)? {
+                self.damaged.extend(damaged);
+                rewrites += 1;
+            }
         }
 
         if rewrites > 0 {

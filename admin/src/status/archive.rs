@@ -42,8 +42,8 @@ fn find_own_issues(report: &ArchiveReport) -> Vec<ClusterIssue> {
     }
 
     if let Some(why) = &report.hold_failure {
-        let text = format!("deletes no chunk, and so keeps deleted records: {why}");
-        let fix = "let the servers list and read `holds/`; if the cluster of that hold was discarded, run `milonga archive release`";
+        let text = format!("keeps deleted records: {why}");
+        let fix = "let the servers read those objects; if one is the hold of a discarded cluster, run `milonga archive release`";
         issues.push(issue("archive-failing", "the archive", text, fix));
     }
 

@@ -23,16 +23,16 @@ const SAVE_TIME_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum ArchiveCommand {
-    /// Makes the cluster copy its log to S3 or a shared folder, from now on.
+    /// Makes the cluster copy its log to a bucket or a shared folder, from now on.
     ///
-    /// The machines test the place first, each with the `AWS_*` variables of its own environment.
-    /// Repeat the command to change `--keep` or `--interval`.
+    /// The machines test the place first, each with the `AWS_*`, `GOOGLE_*` or `AZURE_*` variables
+    /// of its own environment. Repeat the command to change `--keep` or `--interval`.
     #[command(after_help = "Example:
   milonga archive enable s3://backups/milonga
   milonga archive enable /mnt/shared/milonga --encrypt --keep 7d")]
     Enable {
-        /// `s3://BUCKET/PREFIX`, or a folder that all machines have mounted at this path: empty, or
-        /// with an earlier backup of this cluster to continue.
+        /// `s3://BUCKET/PREFIX`, the same with `gs://` or `az://`, or a folder that all machines
+        /// have mounted at this path: empty, or with an earlier backup of this cluster to continue.
         #[arg(value_name = "URL", value_parser = path_or_bucket())]
         location: BackupLocation,
         /// Encrypts the archive with the key in the file that `MILONGA_BACKUP_KEY_FILE` names on
@@ -75,7 +75,7 @@ pub(super) enum ArchiveCommand {
   milonga inspect s3://backups/milonga --quick      # lists the holds
   milonga archive release s3://backups/milonga 0f3c5a1e9b7d4c2a8e6f1b3d5a7c9e0f --yes")]
     Release {
-        /// The archive of the original: a folder, or `s3://BUCKET/PREFIX`.
+        /// The archive of the original: a folder, or the URL of a bucket.
         #[arg(value_name = "URL", value_parser = path_or_bucket())]
         location: BackupLocation,
         /// The id of the hold.
@@ -192,6 +192,15 @@ async fn status(context: &CommandContext, log: &Log, wait: bool) -> Outcome {
         );
         for (names, why) in report.failures() {
             text += &format!("\n\nat {names}: {why}");
+        }
+        for (what, why) in [
+            ("offloads wait", &report.offload_failure),
+            ("deleted records stay", &report.hold_failure),
+            ("records are lost", &report.unreadable),
+        ] {
+            if let Some(why) = why {
+                text += &format!("\n\n{what}: {why}");
+            }
         }
         text
     })

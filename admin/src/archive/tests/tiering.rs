@@ -12,6 +12,7 @@ use miniature::Fault;
 
 use super::*;
 
+mod cold;
 mod restores;
 
 const NOTHING: Retention = Retention {
