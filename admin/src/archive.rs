@@ -19,6 +19,7 @@ mod archiver;
 mod base;
 mod commands;
 mod election;
+mod idle;
 mod offloads;
 mod reads;
 mod report;

@@ -14,3 +14,4 @@ pub use self::builtin::builtin_inspectors;
 pub use self::copy::{Inspector, ObjectCopy, oldest_state};
 pub use self::effect::{EFFECTS_MAX, Effect, Inspect, Observation, Subject, Verdict};
 pub use self::record::{RecordContent, RecordedWrite, read_updates, read_value};
+pub use crate::types::lease_renewal::leases_stream;

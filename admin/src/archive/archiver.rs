@@ -18,6 +18,7 @@ use milonga_host::clock::millis;
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{BoxFuture, Clock, Moment};
 use milonga_layout::{ArchiverLink, ReportList};
+use milonga_objects::inspect::{Inspector, builtin_inspectors};
 use milonga_wire::{
     ArchiveProgress, ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState,
     ArchiverStatus, Layout, Position, ServerName, Span, truncate,
@@ -26,12 +27,13 @@ use tokio::sync::mpsc;
 
 use super::base::watch_base;
 use super::election::choose_active;
+use super::idle::{IdleWatch, TrimPoints};
 use super::offloads::{OffloadError, ReadBackProgress, offload_due, replace_settings};
 use super::reads::{ArchiveReads, StoreOpener};
 use crate::Observer;
 use crate::backup::{
-    self, BackupError, BackupNotice, BackupOptions, BackupWriter, DamageReport, SharedStore,
-    StoreError, with_round_retries,
+    self, BackupError, BackupNotice, BackupOptions, BackupSummary, BackupWriter, DamageReport,
+    SharedStore, StoreError, with_round_retries,
 };
 use crate::caretaker::restart_after_panic;
 
@@ -39,8 +41,10 @@ use crate::caretaker::restart_after_panic;
 const PEERS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two renewals of the status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two tests of the store by an archiver that stands by.
+/// Interval between two tests of the store by an archiver that stands by: while the archive grows,
+/// and while it does not.
 const TEST_INTERVAL: Duration = Duration::from_secs(60);
+const IDLE_TEST_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Pause after a failure. Another archiver takes over within it.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -73,6 +77,7 @@ pub struct Archiver {
     reports: Arc<ReportList>,
     open: StoreOpener,
     options: BackupOptions,
+    inspectors: Vec<Inspector>,
 }
 
 impl Archiver {
@@ -85,6 +90,7 @@ impl Archiver {
             reports,
             open,
             options: BackupOptions::default(),
+            inspectors: builtin_inspectors(),
         }
     }
 
@@ -92,6 +98,13 @@ impl Archiver {
     #[must_use]
     pub fn with_options(self, options: BackupOptions) -> Self {
         Self { options, ..self }
+    }
+
+    /// Adds kinds of objects whose heartbeats cause no copy. It knows those of `milonga_objects`.
+    #[must_use]
+    pub fn with_inspectors(mut self, more: impl IntoIterator<Item = Inspector>) -> Self {
+        self.inspectors.extend(more);
+        self
     }
 
     /// Runs until the future is dropped.
@@ -362,6 +375,7 @@ impl<'a> ArchiverDuty<'a> {
         self.enter(ArchiverState::Standby);
 
         let mut state = self.state.subscribe();
+        let (mut tested, mut tested_end) = (self.clock.now(), None);
         loop {
             let chosen = async {
                 state
@@ -370,7 +384,11 @@ impl<'a> ArchiverDuty<'a> {
                     .is_ok()
             };
             if self.clock.within(TEST_INTERVAL, chosen).await.is_err() {
-                self.test(&store).await?;
+                let (now, end) = (self.clock.now(), self.status().progress.end);
+                if end != tested_end || now.since(tested) >= IDLE_TEST_INTERVAL {
+                    self.test(&store).await?;
+                    (tested, tested_end) = (now, end);
+                }
                 continue;
             }
 
@@ -499,47 +517,71 @@ impl<'a> ArchiverDuty<'a> {
             },
         };
 
-        let mut verified = None;
+        let log = &self.archiver.log;
+        let mut watch = IdleWatch::new(log, &self.archiver.inspectors);
+        let (mut verified, mut is_asked) = (None, false);
         loop {
             let began = self.clock.now();
-            let summary = writer.run_round(interval / 3, &observer).await?;
-            copied.send_replace(Position(summary.end));
-            let lost_chunks = std::mem::take(&mut *lost.lock()).len() as u64;
-            let held_chunks = writer.held_chunks().map(|it| it as u64);
-            let finished =
-                verified
-                    .take()
-                    .map(|(id, damaged_chunks)| ArchiveVerification::Finished {
-                        id,
-                        damaged_chunks,
-                        lost_chunks,
-                    });
-            self.update(|news| {
-                news.progress = ArchiveProgress {
-                    end: Some(Position(summary.end)),
-                    lag_ms: 0,
-                    copying: None,
-                    bytes: Some(summary.bytes),
-                    irreparable_chunks: summary.irreparable_chunks as u64,
-                    gaps: summary.gaps as u64,
-                    held_chunks: held_chunks.unwrap_or(news.progress.held_chunks),
-                    keep_ms: Some(summary.keep_ms),
-                };
-                news.hold_failure = writer.keep_failure().map(truncate);
-                news.measured = began;
-                news.verification = finished.or(news.verification.take());
-            });
+            let trims = TrimPoints::of(log).await.ok();
+            if !is_asked && writer.may_rest() && Box::pin(watch.is_idle(trims.as_ref())).await {
+                writer.rest().await?;
+                // Records may have become due for an offload.
+                copied.send_modify(|_| ());
+                self.update(|news| (news.progress.lag_ms, news.measured) = (0, began));
+            } else {
+                let summary = writer.run_round(interval / 3, &observer).await?;
+                watch.note_copy(trims, Position(summary.end));
+                copied.send_replace(Position(summary.end));
 
-            tokio::select! {
+                let lost_chunks = std::mem::take(&mut *lost.lock()).len() as u64;
+                let finished =
+                    verified
+                        .take()
+                        .map(|(id, damaged_chunks)| ArchiveVerification::Finished {
+                            id,
+                            damaged_chunks,
+                            lost_chunks,
+                        });
+                self.report_round(writer, &summary, began, finished);
+            }
+
+            is_asked = tokio::select! {
                 biased;
                 Some((id, report)) = reports.recv() => {
                     verified = id.map(|id| (id, report.chunks() as u64));
                     writer.repair(report);
+                    true
                 }
-                () = self.archiver.link().until_copy_asked() => {}
-                () = self.clock.sleep_until(began.plus(interval)) => {}
-            }
+                () = self.archiver.link().until_copy_asked() => true,
+                () = self.clock.sleep_until(began.plus(interval)) => false,
+            };
         }
+    }
+
+    /// Shows the result of the round that `began` then, and has `finished` a verification.
+    fn report_round(
+        &self,
+        writer: &BackupWriter,
+        summary: &BackupSummary,
+        began: Moment,
+        finished: Option<ArchiveVerification>,
+    ) {
+        let held_chunks = writer.held_chunks().map(|chunks| chunks as u64);
+        self.update(|news| {
+            news.progress = ArchiveProgress {
+                end: Some(Position(summary.end)),
+                lag_ms: 0,
+                copying: None,
+                bytes: Some(summary.bytes),
+                irreparable_chunks: summary.irreparable_chunks as u64,
+                gaps: summary.gaps as u64,
+                held_chunks: held_chunks.unwrap_or(news.progress.held_chunks),
+                keep_ms: Some(summary.keep_ms),
+            };
+            news.hold_failure = writer.keep_failure().map(truncate);
+            news.measured = began;
+            news.verification = finished.or(news.verification.take());
+        });
     }
 
     /// Reads the archive beside the rounds, which cannot wait for hours, and tells them the damage.

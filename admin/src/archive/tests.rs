@@ -21,6 +21,7 @@ use crate::backup::{
 };
 use crate::status::ClusterStatus;
 
+mod idle;
 mod tiering;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -239,7 +240,7 @@ async fn one_archiver_copies_by_itself_and_an_idle_log_stays_idle() {
     assert_eq!(archived.log.end().await.unwrap().counter, Position(4));
     assert_eq!(archived.cluster.layout().term, term);
     assert_eq!(*archived.store.objects(), objects);
-    assert!(archived.calls.load(Ordering::Relaxed) - calls < 10 * 30);
+    assert!(archived.calls.load(Ordering::Relaxed) - calls < 20);
     assert!(archived.report().await.lag_ms < Some(11_000));
 }
 
@@ -335,6 +336,11 @@ async fn a_place_that_is_emptied_at_any_step_gets_no_new_archive() {
         archived.append("k").await;
         archived.wait(MINUTE).await;
 
+        // A copy into the empty folder is noticed at once, and a later loss at the next change.
+        if archived.store.objects().is_empty() {
+            archived.append("k").await;
+            archived.wait(MINUTE).await;
+        }
         assert_eq!(archived.states().await, [Some(Failed); 3], "{step}");
         archived.store.objects().clear();
         disable(&archived.log).await.unwrap();

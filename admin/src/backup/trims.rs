@@ -18,7 +18,7 @@ use milonga_client::{Backpointers, Position, Span, StreamTrim, TrimTable};
 use serde::{Deserialize, Serialize};
 
 /// Dead records are deleted this many times within the time for which they are kept.
-const STEPS: u64 = 8;
+pub(super) const STEPS: u64 = 8;
 /// Limits of the history, beyond which neighbouring rounds are joined, and likewise gaps.
 const TRIMS_MAX: usize = 100_000;
 const ROUNDS_MAX: usize = 4_096;

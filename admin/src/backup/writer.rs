@@ -19,6 +19,7 @@ use super::retry::StoreRetries;
 use super::store::{SharedStore, probe};
 use super::stored::ChunkReader;
 use super::sweep::Sweep;
+use super::trims::STEPS;
 use super::verify::DamageReport;
 use super::version::ATTEMPTS;
 use crate::Observer;
@@ -60,6 +61,8 @@ struct LastRound {
     draft: BackupDraft,
     opened: Moment,
     began: Moment,
+    /// True once the place is known to have been the same after the round.
+    is_confirmed: bool,
 }
 
 /// Writes a backup in rounds. Several writers may share one backup.
@@ -187,6 +190,29 @@ impl BackupWriter {
         of_holds.or_else(|| Some(self.cold.failure()?.to_string()))
     }
 
+    /// True if a round would have nothing to do, unless the log has changed.
+    pub(crate) fn may_rest(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| {
+            let (draft, now) = (&last.draft, self.log.host().clock.now());
+            // One round counts for only a part of the time for which dead records stay (BACKUP-8).
+            let step = Duration::from_millis(draft.index.head.keep_ms / STEPS);
+            now.since(last.opened) < REOPEN_AFTER
+                && now.since(last.began) < step
+                && draft.holds.failure.is_none()
+                && next_rewrite(&draft.index.chunks, draft.chunk_bytes, &self.cold).is_none()
+        })
+    }
+
+    /// Leaves out a round. The first time, it checks that the last one has not gone into a folder
+    /// that was unmounted meanwhile (ARCHIVE-1).
+    pub(crate) async fn rest(&mut self) -> Result<(), BackupError> {
+        if let Some(last) = self.last.as_mut().filter(|last| !last.is_confirmed) {
+            check_mark(&self.store, self.options.archive).await?;
+            last.is_confirmed = true;
+        }
+        Ok(())
+    }
+
     async fn pause_after_conflict(&self) {
         let host = self.log.host();
         host.clock.sleep(host.random.jittered(CONFLICT_PAUSE)).await;
@@ -223,6 +249,7 @@ impl BackupWriter {
                     draft,
                     opened,
                     began,
+                    is_confirmed: false,
                 });
             }
             Ok(false) | Err(_) => draft.discard().await,
@@ -230,8 +257,8 @@ impl BackupWriter {
         is_current.and(Ok(summary))
     }
 
-    /// Reads the backup again. If a lifecycle rule has taken its index, the `last` draft writes a new
-    /// one, without which nothing could be restored or continued.
+    /// Reads the backup again. If a lifecycle rule has taken its index, the `last` draft writes a
+    /// new one, without which nothing could be restored or continued.
     async fn reopen_draft(&mut self, last: Option<LastRound>) -> Result<BackupDraft, BackupError> {
         match (self.open_draft().await, last) {
             (Err(BackupError::Store(StoreError::Cold(_))), Some(mut last))

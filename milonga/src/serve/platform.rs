@@ -136,7 +136,9 @@ impl Platform for ProcessPlatform {
 
         let thread = ClientThread::start("archiver", move || {
             let endpoint = open()?;
-            let archiver = factory(endpoint.host, endpoint.caller, open_store);
+            let archiver = factory(endpoint.host, endpoint.caller, open_store)
+                .with_inspectors([milonga_store::keys::keyspace::browse::inspector()])
+                .with_inspectors(milonga_store::topics::browse::inspectors());
             Ok((endpoint.transport, archiver.run()))
         })?;
         Ok(Box::new(thread))

@@ -46,7 +46,7 @@ impl Inspect for MapState {
             MapUpdate::Grant { ttl_ms } => {
                 Effect::whole("grant lease").with_detail(format!("{ttl_ms} ms"))
             }
-            MapUpdate::Renew(lease) => of_lease("renew lease", lease).housekeeping(),
+            MapUpdate::Renew(lease) => of_lease("renew lease", lease).heartbeat(),
             MapUpdate::Revoke(lease) => of_lease("revoke lease", lease),
             MapUpdate::Expire { lease, .. } => of_lease("expire lease", lease),
             MapUpdate::KeepInLog { .. } => Effect::whole("configure"),
@@ -97,7 +97,7 @@ impl Inspect for LockState {
         let of_fence = |action, fence| Effect::whole(action).with_detail(format!("fence {fence}"));
         vec![match update {
             LockUpdate::Acquire { owner, .. } => Effect::whole("acquire").with_value(owner),
-            LockUpdate::Renew(fence) => of_fence("renew", fence).housekeeping(),
+            LockUpdate::Renew(fence) => of_fence("renew", fence).heartbeat(),
             LockUpdate::Release(fence) => of_fence("release", fence),
             LockUpdate::Expire { fence, .. } => of_fence("expire", fence),
         }]
@@ -132,7 +132,7 @@ impl Inspect for QueueState {
             QueueUpdate::Push(value) => Effect::whole("push").with_value(value),
             QueueUpdate::Pop | QueueUpdate::PopIf(_) => Effect::whole("pop"),
             QueueUpdate::Claim { .. } => Effect::whole("claim"),
-            QueueUpdate::Renew(_) => Effect::whole("renew claim").housekeeping(),
+            QueueUpdate::Renew(_) => Effect::whole("renew claim").heartbeat(),
             QueueUpdate::Done(_) => Effect::whole("finish claim"),
             QueueUpdate::Release(_) => Effect::whole("release claim"),
             QueueUpdate::Expire { .. } => Effect::whole("expire claim"),

@@ -61,6 +61,8 @@ pub struct Effect {
     pub detail: Option<String>,
     /// True if it changes nothing that applications see.
     pub is_housekeeping: bool,
+    /// True if it only shows that a process is alive, or that time has passed.
+    pub is_heartbeat: bool,
 }
 
 impl Effect {
@@ -113,6 +115,12 @@ impl Effect {
     pub fn housekeeping(mut self) -> Self {
         self.is_housekeeping = true;
         self
+    }
+
+    /// Marks it as a heartbeat, which is housekeeping that no restore needs.
+    pub fn heartbeat(mut self) -> Self {
+        self.is_heartbeat = true;
+        self.housekeeping()
     }
 
     /// An estimate of its memory.

@@ -17,7 +17,8 @@ pub const LEASE_MIN: Duration = Duration::from_secs(1);
 /// Stream that lists leased objects, for [`crate::retention::LeaseWatch`].
 pub(crate) const LEASES_STREAM: &str = "milonga/leases";
 
-pub(crate) fn leases_stream() -> StreamId {
+/// The stream that has each grant and renewal of a lease, beside that of its object.
+pub fn leases_stream() -> StreamId {
     StreamId::of_name(LEASES_STREAM)
 }
 

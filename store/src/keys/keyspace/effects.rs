@@ -24,7 +24,7 @@ impl Inspect for Keyspace {
             KeyspaceUpdate::Grant { lease, ttl } => {
                 of_lease("grant lease", lease).with_detail(format!("{ttl} s"))
             }
-            KeyspaceUpdate::Renew { lease } => of_lease("renew lease", lease).housekeeping(),
+            KeyspaceUpdate::Renew { lease } => of_lease("renew lease", lease).heartbeat(),
             KeyspaceUpdate::Revoke { lease } => of_lease("revoke lease", lease),
             KeyspaceUpdate::Expire { lease, .. } => of_lease("expire lease", lease),
             KeyspaceUpdate::Compact { revision } => up_to("compact", revision),
@@ -38,7 +38,7 @@ impl Inspect for Keyspace {
             KeyspaceUpdate::Import { .. } => Effect::whole("import"),
             KeyspaceUpdate::Join { member, .. } => Effect::whole("heartbeat")
                 .with_detail(member.name)
-                .housekeeping(),
+                .heartbeat(),
             KeyspaceUpdate::Retain { .. } => Effect::whole("retain history").housekeeping(),
             KeyspaceUpdate::Release { .. } => Effect::whole("release history").housekeeping(),
         }]

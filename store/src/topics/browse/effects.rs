@@ -236,11 +236,11 @@ impl Inspect for Catalog {
             CatalogUpdate::ExpireGroups { .. } => Effect::whole("expire groups"),
             CatalogUpdate::ConfigureNamespace(update) => update.describe(),
             CatalogUpdate::Join { .. } | CatalogUpdate::JoinDescribed { .. } => {
-                Effect::whole("heartbeat").housekeeping()
+                Effect::whole("heartbeat").heartbeat()
             }
             CatalogUpdate::Leave { .. } => Effect::whole("report stopped front end").housekeeping(),
             CatalogUpdate::Adopt { .. } => Effect::whole("adopt namespace").housekeeping(),
-            CatalogUpdate::MarkTime(_) => Effect::whole("mark time").housekeeping(),
+            CatalogUpdate::MarkTime(_) => Effect::whole("mark time").heartbeat(),
         }]
     }
 
