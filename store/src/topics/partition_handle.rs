@@ -1,6 +1,7 @@
 //! A partition in use at a front end, its index, and the batches that wait to be written to it.
 
 pub mod batches;
+mod large_reads;
 pub mod offloaded;
 pub mod search;
 
@@ -17,6 +18,7 @@ use milonga_wire::limits::SLICE_BYTES_MAX;
 use milonga_wire::{Position, Span};
 use tokio::sync::oneshot;
 
+use self::large_reads::LargeReads;
 use self::offloaded::ARCHIVE_WAIT;
 use crate::topics::cache::{PartitionCache, SharedCache};
 use crate::topics::error::KafkaError;
@@ -53,6 +55,7 @@ pub struct PartitionHandle {
     /// Locked by the cleanup that changes its pages. A second one would make the first start over.
     pub cleanup: tokio::sync::Mutex<()>,
     waiting: Mutex<WaitingBatches>,
+    large_reads: LargeReads,
 }
 
 /// Batches that wait for the ones before them.
@@ -83,6 +86,7 @@ impl PartitionHandle {
             created,
             checked_losses: Mutex::default(),
             waiting: Mutex::default(),
+            large_reads: LargeReads::default(),
         }
     }
 

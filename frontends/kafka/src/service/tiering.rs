@@ -9,7 +9,7 @@ use milonga_objects::{PlayError, RetentionPolicy};
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, folder_of};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partition::Partition;
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::settings::TopicSettings;
 use milonga_store::topics::tiering::{deletes_offloaded, local_retention};
@@ -91,13 +91,7 @@ impl Tiering {
             return Ok(false);
         }
 
-        let below = partition.offset_from(point).await?;
-        if below > partition.view.read_stale(Partition::bounds).0 {
-            partition.update(&PartitionUpdate::Trim { below }).await?;
-        }
-        if let Some(narrow) = partition.due_narrowing().await? {
-            partition.update(&narrow).await?;
-        }
+        partition.delete_offloaded(point).await?;
         Ok(true)
     }
 

@@ -5,21 +5,20 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use milonga_client::{Entry, EntryKind, Unavailable};
+use milonga_host::BoxFuture;
 use milonga_objects::PlayError;
 use milonga_wire::Position;
 
 use super::PartitionHandle;
 use crate::topics::error::KafkaError;
 use crate::topics::index::MissingPage;
-use crate::topics::partition::PartitionUpdate;
+use crate::topics::partition::{Partition, PartitionUpdate};
 
 /// The time for which a read waits for the archive, unless its caller has another. What comes later
 /// is kept for the next attempt.
 pub const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
-/// The least wait for the records of a large update, which take several requests even if the
-/// archiver has them at hand.
-const PARTS_WAIT_MIN: Duration = Duration::from_millis(500);
 
 impl PartitionHandle {
     /// Puts this partition's offloaded records in the place of the tombstones with which `entries`
@@ -41,6 +40,12 @@ impl PartitionHandle {
             return Ok(());
         }
 
+        // Its first record would compete with the others for the link, once for each attempt.
+        if let Some((first, _)) = self.large_reads.find(positions[0]) {
+            *entries = vec![first];
+            return Ok(());
+        }
+
         let log = self.view.log().with_deadline(wait);
         let read = log.read_offloaded(self.view.stream(), &positions).await;
         *entries = read.map_err(|error| match error {
@@ -59,19 +64,51 @@ impl PartitionHandle {
     }
 
     /// The updates at the position of an `entry` from the archive. A large one has further records
-    /// there, for which it waits about as long as `wait`.
+    /// there, for which it waits as long as `wait`. Their read goes on for the next call.
     pub(super) async fn offloaded_updates(
         &self,
         entry: &Entry,
         wait: Duration,
     ) -> Result<Vec<PartitionUpdate>, KafkaError> {
-        let (clock, read) = (&self.view.log().host().clock, self.view.updates_at(entry));
-        match clock.within(wait.max(PARTS_WAIT_MIN), read).await {
-            Ok(Ok(updates)) => Ok(updates.unwrap_or_default()),
-            Ok(Err(PlayError::Lost(_))) => Err(KafkaError::CorruptBatch),
-            Ok(Err(error)) => Err(error.into()),
-            Err(_) => Err(KafkaError::ArchiveLate),
+        let (view, first) = (self.view.clone(), entry.clone());
+        let mut read: BoxFuture<'static, _> = Box::pin(async move {
+            match view.updates_at(&first).await {
+                Ok(updates) => Ok(updates.unwrap_or_default()),
+                Err(PlayError::Lost(_)) => Err(KafkaError::CorruptBatch),
+                Err(error) => Err(error.into()),
+            }
+        });
+        // An ordinary record takes no request.
+        if self.large_reads.find(entry.position).is_none()
+            && let Some(updates) = (&mut read).now_or_never()
+        {
+            return updates;
         }
+
+        let host = self.view.log().host();
+        let Some(pending) = self.large_reads.join(host, entry, read) else {
+            host.clock.sleep(wait).await;
+            return Err(KafkaError::ArchiveLate);
+        };
+        let updates = host.clock.within(wait, pending).await;
+        let updates = updates.or(Err(KafkaError::ArchiveLate))?;
+        self.large_reads.forget(entry.position);
+        updates
+    }
+
+    /// Deletes the batches below an offload `point`, which only the archive has.
+    ///
+    /// # Errors
+    /// As [`PartitionHandle::look_up`] and [`PartitionHandle::update`].
+    pub async fn delete_offloaded(&self, point: Position) -> Result<(), KafkaError> {
+        let below = self.offset_from(point).await?;
+        if below > self.view.read_stale(Partition::bounds).0 {
+            self.update(&PartitionUpdate::Trim { below }).await?;
+        }
+        if let Some(narrow) = self.due_narrowing().await? {
+            self.update(&narrow).await?;
+        }
+        Ok(())
     }
 
     /// The position below which only the archive has the partition's batches.

@@ -5,6 +5,8 @@ use milonga_objects::retention::RetentionTask;
 use milonga_store::namespace::OtherSettings;
 use milonga_store::topics::error::AdminError;
 use milonga_store::topics::settings::SettingChange;
+use milonga_wire::{ArchiveQuery, LayoutRequest, Request};
+use miniature::{Fault, Gate};
 use simulator::test_archive::TestArchive;
 use tokio::task::JoinHandle;
 
@@ -253,6 +255,43 @@ async fn a_new_front_end_reads_pages_and_large_batches_from_the_archive() {
     assert_eq!(all[301].1, large);
     let usage = tiered.front.log().stream_usage().await.unwrap();
     assert!(usage.iter().map(|it| it.bytes).sum::<u64>() < 50_000);
+}
+
+/// Each answer of the archiver takes longer than a whole fetch, as on a slow link.
+#[tokio::test(start_paused = true)]
+async fn a_large_batch_arrives_however_many_fetches_its_records_take() {
+    let mut tiered = TieredCluster::new(&format!("{TIERED} max.message.bytes=8000000"), 1).await;
+    let large = noise(6 << 20);
+    tiered.write_to(0, large.clone()).await;
+    tiered.offload().await;
+
+    let clock = tiered.front.namespace().clock().clone();
+    tiered.cluster.rule(move |_, request| {
+        let Request::Layout(LayoutRequest::ReadArchive { query, .. }) = request else {
+            return None;
+        };
+        let has_records = matches!(query, ArchiveQuery::Records(query) if query.bytes_max > 0);
+        let (gate, clock) = (has_records.then(Gate::new)?, clock.clone());
+        let opened = gate.clone();
+        tokio::spawn(async move {
+            clock.sleep(Duration::from_millis(700)).await;
+            opened.open();
+        });
+        Some(Fault::HoldReply(gate))
+    });
+
+    let mut fetches = 0;
+    let records = loop {
+        let fetched = tiered.fetch(&[0], 500).await.remove(0);
+        assert_eq!(fetched.error_code, 0);
+        let records = fetched.records.0.concat();
+        if !records.is_empty() {
+            break records;
+        }
+        fetches += 1;
+        assert!(fetches < 20);
+    };
+    assert!(records.ends_with(&large[100..]));
 }
 
 /// TIER-8: a front end replays what follows the newest snapshot, and only from the units.
@@ -511,6 +550,8 @@ async fn a_failing_store_is_a_storage_error_for_offloaded_records_alone() {
     assert_eq!((tiered.offset(2).await, tiered.offset(-2).await), (1, 0));
 
     tiered.archive.set_failing(false);
+    // The archiver pauses between its attempts.
+    tiered.pass(1).await;
     assert_eq!(tiered.fetched(&[0], 500).await, [(0, true)]);
 }
 
