@@ -393,7 +393,7 @@ convert! {
         Conflict: NoArchive,
     }
     ArchiveError wraps Change | Unavailable | Retention {
-        Conflict: HasOnlyCopy,
+        Conflict: HasOnlyCopy | HasTieredStreams,
         Failed: Unusable,
         Unavailable: Stalled | Unverified,
         NotFound: Disabled,

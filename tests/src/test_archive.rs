@@ -53,6 +53,15 @@ impl TestArchive {
         enabled.expect("an archiver runs");
     }
 
+    /// Disables the archive. `log` needs the admin role.
+    ///
+    /// # Errors
+    /// The message for the admin.
+    pub async fn disable(log: &Log) -> Result<(), String> {
+        let disabled = archive::disable(log).await;
+        disabled.map(drop).map_err(|why| why.to_string())
+    }
+
     /// Makes each request to the store fail, or ends that.
     pub fn set_failing(&self, is_failing: bool) {
         self.is_failing.store(is_failing, Ordering::Relaxed);

@@ -1,5 +1,6 @@
 //! The commands of an admin. They touch no store: the archivers do, with their own credentials.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_client::control::archive::{ArchiveChangeError, ask_archivers, change_archive};
@@ -12,6 +13,7 @@ use milonga_objects::retention::{
 };
 use milonga_wire::{
     ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState, ArchiverStatus, Layout,
+    StreamId,
 };
 use serde::Serialize;
 
@@ -26,6 +28,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time between the starts of two copies, unless the admin has set another.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The streams that an error names.
+const NAMES_SHOWN_MAX: usize = 16;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
@@ -47,14 +51,24 @@ pub enum ArchiveError {
     Unverified(String),
     /// So many streams have so many bytes of records that only the archive has. Nothing changed.
     #[error(
-        "only the archive has {bytes} bytes of {streams} streams, which `milonga stream list` shows; delete those records first, or leave it enabled"
+        "only the archive has {bytes} bytes of {}; delete those records first, or leave it enabled",
+        list_names(.names)
     )]
     HasOnlyCopy {
         /// The number of streams and partitions with offloaded records.
         streams: usize,
+        /// Their names.
+        names: Vec<String>,
         /// The bytes of those records.
         bytes: u64,
     },
+    /// The streams and topics with these names have a local retention, and would keep all their
+    /// records on the disks without the archive. Nothing changed.
+    #[error(
+        "the archive takes the old records of {}; first set `remote.log.copy.disable=true local.retention.ms=-2 local.retention.bytes=-2` for each topic, and `--local-forever` for each stream",
+        list_names(.0)
+    )]
+    HasTieredStreams(Vec<String>),
     /// It is not known whether the archive has offloaded records. Repeat the command.
     #[error(transparent)]
     Retention(#[from] RetentionError),
@@ -248,13 +262,16 @@ pub async fn verify(
 }
 
 /// Ends the archive, and deletes nothing in its place. Returns its last state, if it had one. It
-/// refuses while the archive has the only copy of any record (TIER-4).
+/// refuses while the archive has the only copy of any record (TIER-4), or is to take any.
 ///
 /// # Errors
 /// [`ArchiveError`].
 pub async fn disable(log: &Log) -> Result<Option<ArchiveReport>, ArchiveError> {
     let newest = log.newest_layout().await?;
     let last = ArchiveReport::of(log, &newest.layout).await;
+    if let Some(settings) = &newest.layout.archive {
+        Box::pin(check_no_tiering(log, settings)).await?;
+    }
 
     let mut closed = None;
     loop {
@@ -271,24 +288,78 @@ pub async fn disable(log: &Log) -> Result<Option<ArchiveReport>, ArchiveError> {
     }
 }
 
+/// Refuses while the local retention of any stream counts on the archive.
+async fn check_no_tiering(log: &Log, settings: &ArchiveSettings) -> Result<(), ArchiveError> {
+    let policy = RetentionPolicy::of(&Objects::new(log));
+    let tiered = policy.read(|state| {
+        // `close` finishes an earlier call, and gives the graver reason if there is one.
+        let is_left_to_close = ArchiveUse::of(settings).is_some_and(|archive| {
+            state.is_closed(archive) || !state.offloaded(archive.identity()).is_empty()
+        });
+        let streams = state.local_retention().keys();
+        streams.filter(|_| !is_left_to_close).copied().collect()
+    });
+    let tiered = tiered.await.map_err(RetentionError::from)?;
+
+    let names = find_names(&policy, tiered).await?;
+    if names.is_empty() {
+        Ok(())
+    } else {
+        Err(ArchiveError::HasTieredStreams(names))
+    }
+}
+
+/// The names of `streams`, or else their ids, without those of removed objects.
+async fn find_names(
+    policy: &RetentionPolicy,
+    streams: BTreeSet<StreamId>,
+) -> Result<Vec<String>, RetentionError> {
+    if streams.is_empty() {
+        return Ok(vec![]);
+    }
+    let all = policy.streams().await?.into_iter();
+    let mut names: Vec<_> = all
+        .filter(|summary| streams.contains(&summary.stream) && !summary.removed)
+        .map(|summary| summary.name.unwrap_or_else(|| summary.stream.to_string()))
+        .collect();
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn list_names(names: &[String]) -> String {
+    let shown = names[..names.len().min(NAMES_SHOWN_MAX)].join(", ");
+    match names.len().saturating_sub(NAMES_SHOWN_MAX) {
+        0 if names.is_empty() => "topics that are being deleted".to_owned(),
+        0 => shown,
+        more => format!("{shown} and {more} more, which `milonga stream list` shows"),
+    }
+}
+
 async fn close(log: &Log, archive: ArchiveUse) -> Result<(), ArchiveError> {
     let policy = RetentionPolicy::of(&Objects::new(log));
     loop {
         let state = policy.read(|state| {
             let offloaded = state.offloaded(archive.identity());
             let bytes = offloaded.values().map(OffloadedRecords::bytes).sum();
-            (state.is_closed(archive), offloaded.len(), bytes)
+            let streams: BTreeSet<_> = offloaded.keys().copied().collect();
+            (state.is_closed(archive), streams, bytes)
         });
         match state.await.map_err(RetentionError::from)? {
             (true, ..) => return Ok(()),
-            (false, 0, _) => {
+            (false, streams, _) if streams.is_empty() => {
                 let closing = RetentionUpdate::CloseArchive(archive);
                 policy
                     .update(&closing)
                     .await
                     .map_err(RetentionError::from)?;
             }
-            (false, streams, bytes) => return Err(ArchiveError::HasOnlyCopy { streams, bytes }),
+            (false, streams, bytes) => {
+                return Err(ArchiveError::HasOnlyCopy {
+                    streams: streams.len(),
+                    names: find_names(&policy, streams).await?,
+                    bytes,
+                });
+            }
         }
     }
 }

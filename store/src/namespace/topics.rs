@@ -49,6 +49,11 @@ impl Namespace {
             settings: settings.clone(),
         };
         let (created, _) = self.change_at(&create).await?;
+        if local_retention(&settings).is_some() {
+            let policy = RetentionPolicy::of(self.objects());
+            // The topic exists now. After a failure, front ends do this at its first use.
+            let _ = Box::pin(self.apply_local_retention(&policy, name)).await;
+        }
 
         Ok(TopicEntry {
             created,
@@ -154,7 +159,8 @@ impl Namespace {
         others: OtherSettings,
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        let before = self.current_topic(topic).await?.settings;
+        let entry = self.current_topic(topic).await?;
+        let before = entry.settings.clone();
         if others == OtherSettings::Reset {
             for name in before.keys().filter(|name| *name != CHANGES) {
                 changes.entry(name.clone()).or_insert(SettingChange::Reset);
@@ -177,6 +183,7 @@ impl Namespace {
             .map(|name| (name.clone(), after.get(name).cloned()))
             .collect();
         if !validate_only && !settings.is_empty() {
+            Box::pin(self.finish_deletion(topic, &entry, &after)).await?;
             let name = topic.to_owned();
             self.change(&CatalogUpdate::Configure { name, settings })
                 .await?;

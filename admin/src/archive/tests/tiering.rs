@@ -607,9 +607,12 @@ async fn the_archive_is_disabled_only_once_no_record_needs_it() {
         refused,
         ArchiveError::HasOnlyCopy {
             streams: 1,
-            bytes: 4
+            bytes: 4,
+            ..
         }
     ));
+    assert!(refused.to_string().contains(&KEPT.to_string()), "{refused}");
+    archived.retain_locally(None).await;
     assert_eq!(archived.kept().await, "abcd");
 
     archived
@@ -627,11 +630,25 @@ async fn the_archive_is_disabled_only_once_no_record_needs_it() {
     assert!(matches!(refused, Err(LocalRetentionError::NoArchive)));
 
     enable(&archived.log, &options("/a")).await.unwrap();
+    archived.retain_locally(Some(NOTHING)).await;
     archived.wait(MINUTE).await;
     assert_eq!(
         (archived.on_units().await, archived.kept().await),
         ("x".into(), "xe".into())
     );
+}
+
+/// Without the archive, the stream would silently keep all its records on the disks.
+#[tokio::test(start_paused = true)]
+async fn the_archive_is_not_disabled_under_a_stream_that_has_offloaded_nothing_yet() {
+    let archived = ArchivedCluster::enabled("").await;
+    archived.retain_locally(Some(NOTHING)).await;
+
+    let refused = disable(&archived.log).await.unwrap_err().to_string();
+
+    assert!(refused.contains(&KEPT.to_string()), "{refused}");
+    archived.retain_locally(None).await;
+    disable(&archived.log).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -389,6 +389,39 @@ async fn tiering_that_is_turned_off_and_on_again_loses_only_what_it_was_told_to_
     assert_eq!(tiered.batches().await, [2]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_accepted_deletion_is_carried_out_whatever_changes_next() {
+    for next in [
+        "remote.log.delete.on.disable=false",
+        "remote.storage.enable=true",
+    ] {
+        let tiered = TieredCluster::offloaded(&[&[1, 2]]).await;
+        tiered.write(&[3]).await;
+
+        let off = "remote.storage.enable=false remote.log.delete.on.disable=true";
+        tiered.configure(off).await.unwrap();
+        tiered.configure(next).await.unwrap();
+
+        tiered.pass(120).await;
+        assert_eq!(tiered.batches().await, [2], "{next}");
+        let offloaded = tiered.front.log().offloaded_streams().await.unwrap();
+        assert!(offloaded.is_empty(), "{next}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_archive_is_not_disabled_under_a_tiered_topic_that_was_never_used() {
+    let tiered = TieredCluster::new(TIERED, 1).await;
+    let admin = connect_as(&tiered.cluster, Role::Admin);
+
+    let refused = TestArchive::disable(&admin).await.unwrap_err();
+
+    assert!(refused.contains("kafka/t@"), "{refused}");
+    let advice = refused.split('`').nth(1).unwrap();
+    tiered.configure(advice).await.unwrap();
+    TestArchive::disable(&admin).await.unwrap();
+}
+
 /// Fault 2 of Kafka: its remote tier applied `retention.ms` all the same.
 #[tokio::test(start_paused = true)]
 async fn an_empty_cleanup_policy_keeps_offloaded_records() {
