@@ -214,7 +214,8 @@ fn list_files(
     for name in names.into_iter().take(PAGE_NAMES) {
         match fs::metadata(root.join(&name)) {
             Ok(found) => {
-                _ = (page.objects).insert(name, if found.is_file() { found.len() } else { 0 })
+                let bytes = if found.is_file() { found.len() } else { 0 };
+                page.objects.insert(name, bytes);
             }
             // A writer has deleted it meanwhile.
             Err(why) if why.kind() == io::ErrorKind::NotFound => {}

@@ -20,7 +20,7 @@ use serde::Serialize;
 use super::report::ArchiveReport;
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// The time that archivers get to test a place. It lasts longer than they wait for a silent one.
+/// The time for which a start waits while no archiver answers.
 const START_TIME_MAX: Duration = Duration::from_secs(90);
 /// The time for which a start waits for an archiver that does not answer, beside one that copies.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -155,7 +155,7 @@ pub async fn enable(log: &Log, options: &ArchiveOptions) -> Result<ArchiveReport
     Err(ArchiveError::Unusable(explain(&report)))
 }
 
-/// Also returns false if an archiver has failed, or none has begun in time.
+/// Also returns false if an archiver has failed, or none answers in time.
 async fn await_start(log: &Log) -> Result<(ArchiveReport, bool), ArchiveError> {
     let clock = &log.host().clock;
     let began = clock.now();
@@ -164,7 +164,9 @@ async fn await_start(log: &Log) -> Result<(ArchiveReport, bool), ArchiveError> {
         let (report, all) = ask(log, ArchiverRequest::Status).await?;
         let has = |state| report.in_state(state).next().is_some();
         let waited = clock.now().since(began);
-        if has(ArchiverState::Failed) || waited > START_TIME_MAX {
+        // One that answers fails by itself if its store makes no progress.
+        let is_silent = all.iter().all(Option::is_none);
+        if has(ArchiverState::Failed) || is_silent && waited > START_TIME_MAX {
             return Ok((report, false));
         }
 

@@ -527,6 +527,16 @@ async fn a_verification_that_fails_leaves_the_copies_going() {
     assert!(archived.report().await.failures().is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_can_be_enabled() {
+    let archived = ArchivedCluster::new();
+    archived.set_health(&[0, 1, 2], StoreHealth::Slow(Duration::from_secs(9)));
+
+    enable(&archived.log, &options("/a")).await.unwrap();
+
+    assert!(archived.has_archive().await);
+}
+
 /// The positions of a copy stand still for as long as its uploads take.
 #[tokio::test(start_paused = true)]
 async fn a_command_waits_for_a_slow_copy() {
