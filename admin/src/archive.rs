@@ -19,10 +19,10 @@ mod archiver;
 mod base;
 mod commands;
 mod election;
+mod idle;
 mod offloads;
 mod reads;
 mod report;
-mod timeouts;
 
 pub use self::archiver::Archiver;
 pub use self::base::BaseArchiveReport;

@@ -393,7 +393,7 @@ convert! {
         Conflict: NoArchive,
     }
     ArchiveError wraps Change | Unavailable | Retention {
-        Conflict: HasOnlyCopy,
+        Conflict: HasOnlyCopy | HasTieredStreams,
         Failed: Unusable,
         Unavailable: Stalled | Unverified,
         NotFound: Disabled,
@@ -419,7 +419,7 @@ convert! {
         Conflict: NotMirror,
     }
     StoreError {
-        Failed: Refused | Unfit | OtherFormat | MissingKey | NotEncrypted,
+        Failed: Refused | Cold | Unfit | OtherFormat | MissingKey | NotEncrypted,
         Conflict: ForeignObject | Superseded,
         Unavailable: Unavailable,
         Damage: DamagedIndex,

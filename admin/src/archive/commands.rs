@@ -1,5 +1,6 @@
 //! The commands of an admin. They touch no store: the archivers do, with their own credentials.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_client::control::archive::{ArchiveChangeError, ask_archivers, change_archive};
@@ -12,20 +13,23 @@ use milonga_objects::retention::{
 };
 use milonga_wire::{
     ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState, ArchiverStatus, Layout,
+    StreamId,
 };
 use serde::Serialize;
 
 use super::report::ArchiveReport;
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// The time that archivers get to test a place. An S3 client tries for a part of it.
+/// The time for which a start waits while no archiver answers.
 const START_TIME_MAX: Duration = Duration::from_secs(90);
 /// The time for which a start waits for an archiver that does not answer, beside one that copies.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The time for which a command waits while no archiver makes progress.
+/// The time for which a command waits while all archivers fail.
 const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time between the starts of two copies, unless the admin has set another.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The streams that an error names.
+const NAMES_SHOWN_MAX: usize = 16;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
@@ -47,14 +51,24 @@ pub enum ArchiveError {
     Unverified(String),
     /// So many streams have so many bytes of records that only the archive has. Nothing changed.
     #[error(
-        "only the archive has {bytes} bytes of {streams} streams, which `milonga stream list` shows; delete those records first, or leave it enabled"
+        "only the archive has {bytes} bytes of {}; delete those records first, or leave it enabled",
+        list_names(.names)
     )]
     HasOnlyCopy {
         /// The number of streams and partitions with offloaded records.
         streams: usize,
+        /// Their names.
+        names: Vec<String>,
         /// The bytes of those records.
         bytes: u64,
     },
+    /// The streams and topics with these names have a local retention, and would keep all their
+    /// records on the disks without the archive. Nothing changed.
+    #[error(
+        "the archive takes the old records of {}; first set `remote.log.copy.disable=true local.retention.ms=-2 local.retention.bytes=-2` for each topic, and `--local-forever` for each stream",
+        list_names(.0)
+    )]
+    HasTieredStreams(Vec<String>),
     /// It is not known whether the archive has offloaded records. Repeat the command.
     #[error(transparent)]
     Retention(#[from] RetentionError),
@@ -141,7 +155,7 @@ pub async fn enable(log: &Log, options: &ArchiveOptions) -> Result<ArchiveReport
     Err(ArchiveError::Unusable(explain(&report)))
 }
 
-/// Also returns false if an archiver has failed, or none has begun in time.
+/// Also returns false if an archiver has failed, or none answers in time.
 async fn await_start(log: &Log) -> Result<(ArchiveReport, bool), ArchiveError> {
     let clock = &log.host().clock;
     let began = clock.now();
@@ -150,7 +164,9 @@ async fn await_start(log: &Log) -> Result<(ArchiveReport, bool), ArchiveError> {
         let (report, all) = ask(log, ArchiverRequest::Status).await?;
         let has = |state| report.in_state(state).next().is_some();
         let waited = clock.now().since(began);
-        if has(ArchiverState::Failed) || waited > START_TIME_MAX {
+        // One that answers fails by itself if its store makes no progress.
+        let is_silent = all.iter().all(Option::is_none);
+        if has(ArchiverState::Failed) || is_silent && waited > START_TIME_MAX {
             return Ok((report, false));
         }
 
@@ -195,7 +211,7 @@ pub async fn catch_up(
             Some(_) => ArchiverRequest::Status,
             None => ArchiverRequest::CopyNow,
         };
-        watch.pause(&report, report.copying).await?;
+        watch.pause(&report).await?;
     }
 }
 
@@ -243,18 +259,21 @@ pub async fn verify(
         // That of another admin comes first.
         running.inspect(|(done, all)| progress(*done, *all));
         request = running.map_or(ArchiverRequest::Verify(id), |_| ArchiverRequest::Status);
-        watch.pause(&report, (running, report.copying)).await?;
+        watch.pause(&report).await?;
     }
 }
 
 /// Ends the archive, and deletes nothing in its place. Returns its last state, if it had one. It
-/// refuses while the archive has the only copy of any record (TIER-4).
+/// refuses while the archive has the only copy of any record (TIER-4), or is to take any.
 ///
 /// # Errors
 /// [`ArchiveError`].
 pub async fn disable(log: &Log) -> Result<Option<ArchiveReport>, ArchiveError> {
     let newest = log.newest_layout().await?;
     let last = ArchiveReport::of(log, &newest.layout).await;
+    if let Some(settings) = &newest.layout.archive {
+        Box::pin(check_no_tiering(log, settings)).await?;
+    }
 
     let mut closed = None;
     loop {
@@ -271,24 +290,78 @@ pub async fn disable(log: &Log) -> Result<Option<ArchiveReport>, ArchiveError> {
     }
 }
 
+/// Refuses while the local retention of any stream counts on the archive.
+async fn check_no_tiering(log: &Log, settings: &ArchiveSettings) -> Result<(), ArchiveError> {
+    let policy = RetentionPolicy::of(&Objects::new(log));
+    let tiered = policy.read(|state| {
+        // `close` finishes an earlier call, and gives the graver reason if there is one.
+        let is_left_to_close = ArchiveUse::of(settings).is_some_and(|archive| {
+            state.is_closed(archive) || !state.offloaded(archive.identity()).is_empty()
+        });
+        let streams = state.local_retention().keys();
+        streams.filter(|_| !is_left_to_close).copied().collect()
+    });
+    let tiered = tiered.await.map_err(RetentionError::from)?;
+
+    let names = find_names(&policy, tiered).await?;
+    if names.is_empty() {
+        Ok(())
+    } else {
+        Err(ArchiveError::HasTieredStreams(names))
+    }
+}
+
+/// The names of `streams`, or else their ids, without those of removed objects.
+async fn find_names(
+    policy: &RetentionPolicy,
+    streams: BTreeSet<StreamId>,
+) -> Result<Vec<String>, RetentionError> {
+    if streams.is_empty() {
+        return Ok(vec![]);
+    }
+    let all = policy.streams().await?.into_iter();
+    let mut names: Vec<_> = all
+        .filter(|summary| streams.contains(&summary.stream) && !summary.removed)
+        .map(|summary| summary.name.unwrap_or_else(|| summary.stream.to_string()))
+        .collect();
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn list_names(names: &[String]) -> String {
+    let shown = names[..names.len().min(NAMES_SHOWN_MAX)].join(", ");
+    match names.len().saturating_sub(NAMES_SHOWN_MAX) {
+        0 if names.is_empty() => "topics that are being deleted".to_owned(),
+        0 => shown,
+        more => format!("{shown} and {more} more, which `milonga stream list` shows"),
+    }
+}
+
 async fn close(log: &Log, archive: ArchiveUse) -> Result<(), ArchiveError> {
     let policy = RetentionPolicy::of(&Objects::new(log));
     loop {
         let state = policy.read(|state| {
             let offloaded = state.offloaded(archive.identity());
             let bytes = offloaded.values().map(OffloadedRecords::bytes).sum();
-            (state.is_closed(archive), offloaded.len(), bytes)
+            let streams: BTreeSet<_> = offloaded.keys().copied().collect();
+            (state.is_closed(archive), streams, bytes)
         });
         match state.await.map_err(RetentionError::from)? {
             (true, ..) => return Ok(()),
-            (false, 0, _) => {
+            (false, streams, _) if streams.is_empty() => {
                 let closing = RetentionUpdate::CloseArchive(archive);
                 policy
                     .update(&closing)
                     .await
                     .map_err(RetentionError::from)?;
             }
-            (false, streams, bytes) => return Err(ArchiveError::HasOnlyCopy { streams, bytes }),
+            (false, streams, bytes) => {
+                return Err(ArchiveError::HasOnlyCopy {
+                    streams: streams.len(),
+                    names: find_names(&policy, streams).await?,
+                    bytes,
+                });
+            }
         }
     }
 }
@@ -319,30 +392,27 @@ fn explain(report: &ArchiveReport) -> String {
     }
 }
 
-/// Ends a wait once a mark of progress has stayed the same for too long.
-struct StallWatch<'a, T> {
+/// Ends a wait once no archiver has worked for a while. One that works may take any time, since it
+/// fails by itself if its store or the log makes no progress.
+struct StallWatch<'a> {
     log: &'a Log,
-    last: Option<(T, Moment)>,
+    last_work: Moment,
 }
 
-impl<'a, T: PartialEq> StallWatch<'a, T> {
+impl<'a> StallWatch<'a> {
     fn new(log: &'a Log) -> Self {
-        Self { log, last: None }
+        let last_work = log.host().clock.now();
+        Self { log, last_work }
     }
 
-    async fn pause(&mut self, report: &ArchiveReport, mark: T) -> Result<(), ArchiveError> {
+    async fn pause(&mut self, report: &ArchiveReport) -> Result<(), ArchiveError> {
         let clock = &self.log.host().clock;
         let limit = STALL_TIME_MAX.max(self.log.options().deadline);
-        // Attempts that fail again and again move the mark, too.
-        let mut answering = report.archivers.iter().filter(|it| it.state.is_some());
-        let is_failing = answering.all(|it| it.failure.is_some());
-        match &self.last {
-            Some((last, since)) if *last == mark || is_failing => {
-                if clock.now().since(*since) > limit {
-                    return Err(ArchiveError::Stalled(explain(report)));
-                }
-            }
-            Some(_) | None => self.last = Some((mark, clock.now())),
+        let mut answering = report.archivers.iter().filter(|row| row.state.is_some());
+        if answering.any(|row| row.failure.is_none()) {
+            self.last_work = clock.now();
+        } else if clock.now().since(self.last_work) > limit {
+            return Err(ArchiveError::Stalled(explain(report)));
         }
 
         clock.sleep(POLL_PAUSE).await;

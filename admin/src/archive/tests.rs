@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use milonga_client::control::archive::ArchiveChangeError;
 use milonga_client::{EntryKind, Log, Options, Position, Role, Span, StreamId, StreamTrim};
+use milonga_host::Clock;
 use milonga_host::sync::Mutex;
 use milonga_wire::ArchiverState::{self, Active, Failed, Standby};
 use miniature::Cluster;
@@ -20,6 +21,7 @@ use crate::backup::{
 };
 use crate::status::ClusterStatus;
 
+mod idle;
 mod tiering;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -41,6 +43,8 @@ enum StoreHealth {
     EmptiedAt(u64),
     /// It refuses the call with this number.
     RefusingOnly(u64),
+    /// It takes this time for each call.
+    Slow(Duration),
 }
 
 /// A log with three layout servers, and an archiver beside each.
@@ -119,6 +123,10 @@ impl ArchivedCluster {
                     | StoreHealth::EmptiedAt(_)
                     | StoreHealth::RefusingOnly(_) => Box::pin(async { None }),
                     StoreHealth::Refusing => Box::pin(async { Some(StoreFault::LostRequest) }),
+                    StoreHealth::Slow(time) => Box::pin(async move {
+                        Clock::real().sleep(time).await;
+                        None
+                    }),
                     StoreHealth::Hanging => Box::pin(std::future::pending()),
                 }
             });
@@ -232,7 +240,7 @@ async fn one_archiver_copies_by_itself_and_an_idle_log_stays_idle() {
     assert_eq!(archived.log.end().await.unwrap().counter, Position(4));
     assert_eq!(archived.cluster.layout().term, term);
     assert_eq!(*archived.store.objects(), objects);
-    assert!(archived.calls.load(Ordering::Relaxed) - calls < 10 * 30);
+    assert!(archived.calls.load(Ordering::Relaxed) - calls < 20);
     assert!(archived.report().await.lag_ms < Some(11_000));
 }
 
@@ -328,6 +336,11 @@ async fn a_place_that_is_emptied_at_any_step_gets_no_new_archive() {
         archived.append("k").await;
         archived.wait(MINUTE).await;
 
+        // A copy into the empty folder is noticed at once, and a later loss at the next change.
+        if archived.store.objects().is_empty() {
+            archived.append("k").await;
+            archived.wait(MINUTE).await;
+        }
         assert_eq!(archived.states().await, [Some(Failed); 3], "{step}");
         archived.store.objects().clear();
         disable(&archived.log).await.unwrap();
@@ -426,6 +439,7 @@ async fn a_trim_of_the_whole_log_during_an_outage_leaves_a_gap_and_no_more() {
     archived.set_health(&[0, 1, 2], StoreHealth::Refusing);
     archived.log.append_to("g", &[gone]).await.unwrap();
     archived.append("kkss").await;
+    archived.wait(MINUTE).await;
 
     archived.log.trim(Position(5)).await.unwrap();
     archived.set_health(&[0, 1, 2], StoreHealth::Well);
@@ -495,10 +509,13 @@ async fn a_verification_that_fails_leaves_the_copies_going() {
     let archived = ArchivedCluster::enabled("sk").await;
     archived.wait(MINUTE / 4).await;
     let active = archived.active().await;
-    archived.set_health(
-        &[active],
-        StoreHealth::RefusingOnly(archived.calls.load(Ordering::Relaxed)),
-    );
+    let oldest = archived
+        .store
+        .objects()
+        .keys()
+        .find(|name| name.starts_with(CHUNKS))
+        .cloned();
+    archived.store.set_cold(oldest.into_iter().collect());
 
     let failed = verify(&archived.log, &|_, _| ()).await;
 
@@ -508,6 +525,26 @@ async fn a_verification_that_fails_leaves_the_copies_going() {
     );
     assert_eq!(archived.active().await, active);
     assert!(archived.report().await.failures().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_can_be_enabled() {
+    let archived = ArchivedCluster::new();
+    archived.set_health(&[0, 1, 2], StoreHealth::Slow(Duration::from_secs(9)));
+
+    enable(&archived.log, &options("/a")).await.unwrap();
+
+    assert!(archived.has_archive().await);
+}
+
+/// The positions of a copy stand still for as long as its uploads take.
+#[tokio::test(start_paused = true)]
+async fn a_command_waits_for_a_slow_copy() {
+    let archived = ArchivedCluster::enabled("sk").await;
+    archived.set_health(&[0, 1, 2], StoreHealth::Slow(Duration::from_secs(9)));
+    archived.append("k").await;
+
+    assert_eq!(archived.catch_up().await.end, Some(3));
 }
 
 #[tokio::test(start_paused = true)]

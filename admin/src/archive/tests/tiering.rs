@@ -12,6 +12,7 @@ use miniature::Fault;
 
 use super::*;
 
+mod cold;
 mod restores;
 
 const NOTHING: Retention = Retention {
@@ -464,6 +465,21 @@ async fn a_failing_store_costs_only_reads_of_offloaded_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_waits_through_five_seconds_of_refusals() {
+    let mut archived = ArchivedCluster::tiered().await;
+    archived.set_health(&[0, 1, 2], StoreHealth::Refusing);
+    archived.restart_all();
+    let recovery = async {
+        archived.wait(Duration::from_secs(5)).await;
+        archived.set_health(&[0, 1, 2], StoreHealth::Well);
+    };
+
+    let (kept, ()) = tokio::join!(biased; archived.kept(), recovery);
+
+    assert_eq!(kept, "abcd");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_goes_to_another_archiver_and_never_calls_records_trimmed_without_one() {
     let mut archived = ArchivedCluster::tiered().await;
 
@@ -591,9 +607,12 @@ async fn the_archive_is_disabled_only_once_no_record_needs_it() {
         refused,
         ArchiveError::HasOnlyCopy {
             streams: 1,
-            bytes: 4
+            bytes: 4,
+            ..
         }
     ));
+    assert!(refused.to_string().contains(&KEPT.to_string()), "{refused}");
+    archived.retain_locally(None).await;
     assert_eq!(archived.kept().await, "abcd");
 
     archived
@@ -611,11 +630,25 @@ async fn the_archive_is_disabled_only_once_no_record_needs_it() {
     assert!(matches!(refused, Err(LocalRetentionError::NoArchive)));
 
     enable(&archived.log, &options("/a")).await.unwrap();
+    archived.retain_locally(Some(NOTHING)).await;
     archived.wait(MINUTE).await;
     assert_eq!(
         (archived.on_units().await, archived.kept().await),
         ("x".into(), "xe".into())
     );
+}
+
+/// Without the archive, the stream would silently keep all its records on the disks.
+#[tokio::test(start_paused = true)]
+async fn the_archive_is_not_disabled_under_a_stream_that_has_offloaded_nothing_yet() {
+    let archived = ArchivedCluster::enabled("").await;
+    archived.retain_locally(Some(NOTHING)).await;
+
+    let refused = disable(&archived.log).await.unwrap_err().to_string();
+
+    assert!(refused.contains(&KEPT.to_string()), "{refused}");
+    archived.retain_locally(None).await;
+    disable(&archived.log).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -238,12 +238,12 @@ impl Inspect for Catalog {
             }
             CatalogUpdate::ConfigureNamespace(update) => update.describe(),
             CatalogUpdate::Join { .. } | CatalogUpdate::JoinDescribed { .. } => {
-                Effect::whole("heartbeat").housekeeping()
+                Effect::whole("heartbeat").heartbeat()
             }
             CatalogUpdate::Leave { .. } => Effect::whole("report stopped front end").housekeeping(),
             CatalogUpdate::Adopt { .. } => Effect::whole("adopt namespace").housekeeping(),
             CatalogUpdate::MarkTime(_) | CatalogUpdate::MarkTimeAfterPause(_) => {
-                Effect::whole("mark time").housekeeping()
+                Effect::whole("mark time").heartbeat()
             }
         }]
     }
