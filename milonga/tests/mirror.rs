@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use crate::etcd::{Frontend, send};
 use crate::support::load::Wait;
+use crate::support::load::Wait;
 use crate::support::{Cluster, milonga};
 
 const SHAPE: [&str; 8] = [
@@ -102,6 +103,25 @@ fn a_mirror_takes_over_and_its_source_follows_it() {
     catches_up(&source, &mirror);
     assert_eq!(source.run(&read).done().out, all + "new\n");
     source.run(&["cluster", "verify"]).done();
+}
+
+/// After a promotion, a leaked certificate would work again.
+#[tokio::test]
+async fn a_mirror_gets_the_revocations_of_its_source() {
+    let (source, mirror) = (Cluster::separate(&SMALL), Cluster::separate(&SMALL));
+    let certs = source.file("certs");
+    let issue = ["certs", "issue", "--dir", &certs, "--role", "writer"];
+    source
+        .run(&[&issue[..], &["--name", "app"]].concat())
+        .done();
+    source
+        .run(&["certs", "revoke", &format!("{certs}/app.pem")])
+        .done();
+
+    let _copier = Copier::start(&source, &mirror);
+
+    let is_revoked = || mirror.run(&["certs", "list"]).out.contains("writer app");
+    Wait::until("the mirror has the revocation", is_revoked).await;
 }
 
 /// A live cluster does not become a mirror by mistake, and records that were never copied stay

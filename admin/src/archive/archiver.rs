@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 
 use super::base::watch_base;
 use super::election::choose_active;
-use super::idle::{IdleWatch, TrimPoints};
+use super::idle::{IdleWatch, UnloggedState};
 use super::offloads::{OffloadError, ReadBackProgress, offload_due, replace_settings};
 use super::reads::{ArchiveReads, StoreOpener};
 use crate::Observer;
@@ -522,15 +522,15 @@ impl<'a> ArchiverDuty<'a> {
         let (mut verified, mut is_asked) = (None, false);
         loop {
             let began = self.clock.now();
-            let trims = TrimPoints::of(log).await.ok();
-            if !is_asked && writer.may_rest() && Box::pin(watch.is_idle(trims.as_ref())).await {
+            let state = UnloggedState::of(log).await.ok();
+            if !is_asked && writer.may_rest() && Box::pin(watch.is_idle(state.as_ref())).await {
                 writer.rest().await?;
                 // Records may have become due for an offload.
                 copied.send_modify(|_| ());
                 self.update(|news| (news.progress.lag_ms, news.measured) = (0, began));
             } else {
                 let summary = writer.run_round(interval / 3, &observer).await?;
-                watch.note_copy(trims, Position(summary.end));
+                watch.note_copy(state, Position(summary.end));
                 copied.send_replace(Position(summary.end));
 
                 let lost_chunks = std::mem::take(&mut *lost.lock()).len() as u64;

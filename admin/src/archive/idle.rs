@@ -3,26 +3,35 @@
 //! Front ends and the holders of leases append heartbeats all the time, which no restore needs.
 //! Those wait for the next copy that has another reason.
 //!
-//! - ARCHIVE-3 A copy is left out only if each new record is known to be a heartbeat, and no trim
-//!   point has moved. Any doubt, and any error, makes it due.
+//! - ARCHIVE-3 A copy is left out only if each new record is known to be a heartbeat, and the trim
+//!   points and the protections are the same. Any doubt, and any error, makes it due.
 
 use std::collections::BTreeMap;
 
 use milonga_client::{Entry, EntryKind, Log, Position, Span, StreamId, Unavailable};
 use milonga_objects::inspect::{Inspector, RecordContent, RecordedWrite, leases_stream};
 use milonga_objects::{Objects, PlayError};
+use milonga_wire::Protections;
 
 /// The records that one read asks for, and their bytes. The first one of a user ends the search.
 const READ_RECORDS: usize = 256;
 const READ_BYTES: usize = 16 << 10;
 
-/// The trim points of the whole log, and of its streams.
+/// The part of a copy that can change without a record.
 #[derive(Eq, PartialEq)]
-pub(super) struct TrimPoints(Position, BTreeMap<StreamId, Position>);
+pub(super) struct UnloggedState {
+    trimmed: Position,
+    stream_trims: BTreeMap<StreamId, Position>,
+    protections: Option<Protections>,
+}
 
-impl TrimPoints {
+impl UnloggedState {
     pub(super) async fn of(log: &Log) -> Result<Self, Unavailable> {
-        Ok(Self(log.trimmed().await?, log.stream_trims().await?))
+        Ok(Self {
+            trimmed: log.trimmed().await?,
+            stream_trims: log.stream_trims().await?,
+            protections: Protections::of(&log.layout().await?.layout),
+        })
     }
 }
 
@@ -30,8 +39,8 @@ impl TrimPoints {
 pub(super) struct IdleWatch<'a> {
     objects: Objects,
     inspectors: &'a [Inspector],
-    /// The trim points from before the last copy, and the end of the heartbeats that follow that.
-    copied: Option<(TrimPoints, Position)>,
+    /// The state from before the last copy, and the end of the heartbeats that follow that.
+    copied: Option<(UnloggedState, Position)>,
 }
 
 impl<'a> IdleWatch<'a> {
@@ -44,18 +53,18 @@ impl<'a> IdleWatch<'a> {
         }
     }
 
-    /// Notes a copy up to `end`, before which the log had these `trims`.
-    pub(super) fn note_copy(&mut self, trims: Option<TrimPoints>, end: Position) {
-        self.copied = trims.map(|trims| (trims, end));
+    /// Notes a copy up to `end`, before which the log had this `state`.
+    pub(super) fn note_copy(&mut self, state: Option<UnloggedState>, end: Position) {
+        self.copied = state.map(|state| (state, end));
     }
 
     /// True if the last copy has all that users had changed before this call (ARCHIVE-3). The log
-    /// has these `trims` now.
-    pub(super) async fn is_idle(&mut self, trims: Option<&TrimPoints>) -> bool {
+    /// has this `state` now.
+    pub(super) async fn is_idle(&mut self, state: Option<&UnloggedState>) -> bool {
         let Some((before, start)) = self
             .copied
             .take()
-            .filter(|(before, _)| Some(before) == trims)
+            .filter(|(before, _)| Some(before) == state)
         else {
             return false;
         };
@@ -120,5 +129,5 @@ fn writes_of(entry: &Entry) -> Option<Vec<RecordedWrite>> {
 fn is_heartbeat(write: &RecordedWrite, kinds: &BTreeMap<StreamId, Inspector>) -> bool {
     let known = kinds.get(&write.stream).zip(write.update.as_ref());
     let effects = known.and_then(|(inspector, update)| inspector.describe(update));
-    matches!(effects.as_deref(), Some([effect]) if effect.is_heartbeat)
+    write.is_time_mark() || matches!(effects.as_deref(), Some([effect]) if effect.is_heartbeat)
 }

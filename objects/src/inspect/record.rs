@@ -7,13 +7,15 @@ use milonga_client::{Entry, Log};
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
+use crate::Object;
 use crate::codec::{
     AbortReason, CommitRecord, EncodedChange, ObjectRecord, PartHead, TransactionOutcome, WideId,
-    WideOutcome, WideRecord, is_same_set, kind_of_record,
+    WideOutcome, WideRecord, decode, is_same_set, kind_of_record,
 };
 use crate::error::PlayError;
 use crate::map::StoredValue;
 use crate::map::in_log::read_values;
+use crate::retention::{RetentionState, RetentionUpdate};
 use crate::wide::lookahead::{Lookahead, StreamRecord, find_decision};
 use crate::wide::read_back::whole_record;
 use crate::wide::{groups, parts};
@@ -25,6 +27,15 @@ pub struct RecordedWrite {
     pub stream: StreamId,
     /// The encoded update; `None` for a roll-back.
     pub update: Option<Bytes>,
+}
+
+impl RecordedWrite {
+    /// True for a mark of retention, which only shows that time has passed.
+    pub fn is_time_mark(&self) -> bool {
+        let is_mark = |update: &Bytes| matches!(decode(update), Ok(RetentionUpdate::Mark(_)));
+        self.stream == StreamId::of_name(RetentionState::KIND)
+            && self.update.as_ref().is_some_and(is_mark)
+    }
 }
 
 /// The request in a record of objects.

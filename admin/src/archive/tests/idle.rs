@@ -1,6 +1,9 @@
 //! Logs that grow only by heartbeats (ARCHIVE-3).
 
-use milonga_objects::{Map, Objects};
+use milonga_client::control::trust::change_trust;
+use milonga_objects::retention::{RetentionUpdate, TimedEnd};
+use milonga_objects::{Map, Objects, RetentionPolicy};
+use milonga_wire::{KeyDigest, Revocation};
 
 use super::*;
 
@@ -24,6 +27,15 @@ async fn heartbeats_cost_no_request_until_the_hourly_check() {
     let _lease = map.grant(MINUTE / 2).await.unwrap();
     archived.wait(3 * MINUTE).await;
     let end = archived.end().await;
+    let mark = RetentionUpdate::Mark(TimedEnd {
+        wall_ms: 1,
+        end: Position(end),
+        bytes: 0,
+    });
+    RetentionPolicy::of(map.objects())
+        .update(&mark)
+        .await
+        .unwrap();
 
     assert_eq!(archived.count_calls(30 * MINUTE).await, 0);
 
@@ -63,6 +75,26 @@ async fn any_change_among_heartbeats_is_copied_within_the_interval() {
 
         assert!(archived.report().await.end >= Some(end), "{change}");
     }
+}
+
+/// BACKUP-12. A revocation writes no record.
+#[tokio::test(start_paused = true)]
+async fn a_revocation_is_copied_within_the_interval() {
+    let archived = ArchivedCluster::enabled("sk").await;
+    archived.wait(3 * MINUTE).await;
+    let before = archived.store.objects().clone();
+
+    let revoked = change_trust(&archived.log, "a leak", &|record, _| {
+        record.revoke(Revocation {
+            key: KeyDigest([1; 32]),
+            holder: "writer app".to_owned(),
+            not_after: i64::MAX,
+        })
+    });
+    revoked.await.unwrap();
+    archived.wait(Duration::from_secs(11)).await;
+
+    assert_ne!(*archived.store.objects(), before);
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,8 +23,7 @@ use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 use crate::serve::size::{parse_size, parse_size_with_unit};
-use crate::serve::time::TimeArgument;
-use crate::serve::time::spell_duration;
+use crate::serve::time::{TimeArgument, spell_duration};
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;

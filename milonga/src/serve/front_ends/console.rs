@@ -77,12 +77,12 @@ impl FrontendRole for ConsoleOptions {
         address
     }
 
-    /// Unlike the other front ends it starts during an outage, in order to show the cause.
     /// It shows the way out of a full disk.
     fn required_space(&self) -> SpaceClass {
         SpaceClass::Essential
     }
 
+    /// Unlike the other front ends it starts during an outage, in order to show the cause.
     fn open<'a>(
         &'a self,
         log: &'a Log,
