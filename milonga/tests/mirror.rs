@@ -7,7 +7,6 @@ use rustix::process::Signal;
 
 use crate::etcd::{Frontend, send};
 use crate::support::load::Wait;
-use crate::support::load::Wait;
 use crate::support::{Cluster, milonga};
 
 const SHAPE: [&str; 8] = [
