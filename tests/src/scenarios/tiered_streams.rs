@@ -189,9 +189,11 @@ impl Clients {
 
     /// Reads the streams again and again. Returns the first violation.
     async fn read_on(&self) -> String {
+        // A read waits through an outage of the store, unless that outlasts its deadline.
+        let log = self.log.with_deadline(2 * SECOND);
         loop {
             self.pause(SECOND).await;
-            match self.check(&self.log, *pick(&self.random, &STREAMS)).await {
+            match self.check(&log, *pick(&self.random, &STREAMS)).await {
                 Ok(Err(why)) => return why,
                 Err(Unavailable::Archive(_)) => self.world.count("archive not readable"),
                 Ok(Ok(())) | Err(_) => {}
