@@ -109,7 +109,8 @@ fn a_record_is_divided_among_the_streams_that_keep_it() {
             } else {
                 &[1, 2, 3]
             };
-            store.commit(&[record(position, streams, 300)]).unwrap();
+            // With its position, the payload has 300 bytes.
+            store.commit(&[record(position, streams, 292)]).unwrap();
         }
         let check = |store: &UnitStore, expected: [u64; 3]| {
             for (stream, per_record) in (1..).zip(expected) {

@@ -110,7 +110,7 @@ fn found_in_json(answer: &Value) -> Found {
     (answer["succeeded"] == false).then(|| values.collect())
 }
 
-/// Regression: only etcd's clients saw the key of an offset, so the fences of the others never held.
+/// Regression: only etcd's clients saw the key of an offset, so no other's fence held.
 #[tokio::test]
 async fn a_step_means_the_same_through_every_interface() {
     use Step::{Commit, Delete, Put, Send};

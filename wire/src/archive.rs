@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Identity, Position, Term};
+use crate::{Identity, Position, Spread, Term};
 
 /// The place of the cluster's archive, and its options. Any client can read them, so they hold no
 /// secret: each archiver takes credentials and keys from its own environment.
@@ -48,7 +48,18 @@ pub struct RestoreState {
     /// The protections of the original that this cluster lacks (BACKUP-12). Empty below
     /// [`FeatureLevel::PROTECTIONS`](crate::FeatureLevel::PROTECTIONS).
     #[serde(skip)] // Encoded by `versioned.rs`.
-    pub unrestored: Vec<crate::UnrestoredProtection>,
+    pub unrestored: Vec<UnrestoredProtection>,
+}
+
+/// A protection that a restore cannot set, since it depends on the places of the new cluster.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum UnrestoredProtection {
+    /// The original kept an archive at this URL, which belongs to that cluster alone.
+    Archive(String),
+    /// The chains of the original had to cover these places.
+    Spread(Spread),
+    /// The original made this number of copies.
+    Replicas(u16),
 }
 
 /// The archive from which a log was restored without its offloaded records. The archivers of the

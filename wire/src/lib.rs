@@ -29,6 +29,7 @@ mod protections;
 mod refusal;
 mod role;
 pub mod space;
+mod spread;
 mod stream;
 mod stream_access;
 mod testing;
@@ -39,7 +40,7 @@ mod voucher;
 pub use access::{Caller, RequiredRole, admit};
 pub use archive::{
     ArchiveProgress, ArchiveSettings, ArchiveVerification, ArchiverRequest, ArchiverState,
-    ArchiverStatus, BaseArchive, BaseArchiveStatus, RestoreState,
+    ArchiverStatus, BaseArchive, BaseArchiveStatus, RestoreState, UnrestoredProtection,
 };
 pub use codec::{
     DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame, peek_id,
@@ -85,11 +86,12 @@ pub use message::unit::{
 pub use message::{
     Reply, ReplyHead, Request, RequestHead, RequestTarget, TraceableRequest, TracedRequest,
 };
-pub use place::{Place, Spread};
+pub use place::Place;
 pub use position::{Position, Span, Stripes, Term};
-pub use protections::{Protections, UnrestoredProtection};
+pub use protections::Protections;
 pub use refusal::{Refusal, truncate};
 pub use role::Role;
+pub use spread::Spread;
 pub use stream::{
     Backpointers, StreamAccess, StreamFamily, StreamId, StreamLink, StreamTrim, StreamUsage,
 };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FeatureLevel, Layout, Revocation, Spread, TrustRecord};
+use crate::{FeatureLevel, Layout, Revocation, Spread, TrustRecord, UnrestoredProtection};
 
 /// The copies that a cluster of machines makes by itself, once it has so many machines.
 const USUAL_REPLICAS: u16 = 3;
@@ -21,17 +21,6 @@ pub struct Protections {
     rebuild_after_seconds: u32,
     revoked: Vec<Revocation>,
     others: Vec<UnrestoredProtection>,
-}
-
-/// A protection that a restore cannot set, since it depends on the places of the new cluster.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub enum UnrestoredProtection {
-    /// The original kept an archive at this URL, which belongs to that cluster alone.
-    Archive(String),
-    /// The chains of the original had to cover these places.
-    Spread(Spread),
-    /// The original made this number of copies.
-    Replicas(u16),
 }
 
 impl UnrestoredProtection {

@@ -30,6 +30,7 @@ const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct BackupArguments {
     /// A directory or `s3://BUCKET/PREFIX`: empty, or with an earlier backup to continue. S3 takes
     /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and `AWS_ENDPOINT_URL`.
+    /// `gs://` and `az://` take the `GOOGLE_*` and `AZURE_*` variables.
     #[arg(value_name = "BACKUP", value_parser = path_or_bucket())]
     location: BackupLocation,
     /// Keeps copying new records until stopped, and waits through outages of the cluster and the
@@ -69,7 +70,7 @@ pub(super) struct BackupArguments {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreArguments {
-    /// The backup: a directory, or `s3://BUCKET/PREFIX`.
+    /// The backup: a directory, or the URL of a bucket.
     #[arg(value_name = "BACKUP", value_parser = path_or_bucket())]
     location: BackupLocation,
     #[command(flatten)]

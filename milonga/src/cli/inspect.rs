@@ -26,7 +26,7 @@ use crate::serve::local_path::path_or_bucket;
   milonga inspect --records -o json /var/lib/milonga/unit-1
   milonga inspect s3://backups/milonga")]
 pub(super) struct InspectArguments {
-    /// Directory of the server or the backup, or `s3://BUCKET/PREFIX`.
+    /// Directory of the server or the backup, or the URL of a bucket.
     #[arg(value_parser = path_or_bucket())]
     dir: BackupLocation,
     /// Checks only the index of a backup and the sizes of its chunks, and reads no records.

@@ -65,8 +65,8 @@ pub(super) enum NodeCommand {
     },
     /// Drains a machine, or rebuilds the share of a dead one, and removes it permanently.
     ///
-    /// The other machines then replace the authority, so that its directory gives no access. All join
-    /// tokens end. The certificates that it has issued for clients stay valid.
+    /// The other machines then replace the authority, so that its directory gives no access. All
+    /// join tokens end. The certificates that it has issued for clients stay valid.
     #[command(after_help = "Example:
   milonga node remove node-4 --plan
   milonga node remove node-4")]

@@ -1,4 +1,4 @@
-//! Keeps the hashes of passwords out of buckets that nobody has chosen for them.
+//! Keeps the hashes of passwords out of buckets that no admin has chosen for them.
 //!
 //! A folder is private like the directory of a machine. The readers of a bucket are set elsewhere.
 

@@ -1,4 +1,4 @@
-//! The periods in which no client could use the data: outages, and the time spent in a backup. Pure.
+//! The periods in which no client could use the data: outages, and the time in a backup. Pure.
 //!
 //! A task that deletes data by its age writes a mark of time to the log every minute. So a long gap
 //! between two marks is a pause, whatever has caused it, and so is a jump of all clocks.

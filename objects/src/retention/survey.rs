@@ -353,8 +353,11 @@ impl StreamSurvey {
         let mut native = self.native_streams().filter(|id| *id != leases_stream());
         native.any(|stream| is_ageing(stream, stream, self.policy.retention()))
             || objects.any(|object| {
-                let mut streams = object.streams.into_iter();
-                streams.any(|stream| is_ageing(stream, object.id.stream, Retention::default()))
+                // The log's limit leaves out snapshots, since each of its trims needs new ones.
+                let [updates, snapshots @ ..] = object.streams;
+                let has_own_limit = |stream| is_ageing(stream, updates, Retention::default());
+                is_ageing(updates, updates, self.policy.retention())
+                    || snapshots.into_iter().any(has_own_limit)
             })
     }
 }

@@ -6,6 +6,7 @@ mod condition;
 mod consumers;
 mod division;
 mod expiry;
+mod group_expiry;
 mod group_settings;
 mod groups;
 mod image;
@@ -32,7 +33,7 @@ pub use self::brokers::{
 pub(crate) use self::condition::CatalogCondition;
 pub use self::condition::GroupPartition;
 pub use self::division::{TopicLeaders, WorkDivision};
-pub use self::expiry::GroupExpiry;
+pub use self::group_expiry::GroupExpiry;
 pub use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
 pub use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
 use self::shares::ShareGroupTable;

@@ -46,7 +46,7 @@ impl TrustRecord {
             && !self.is_revoked(certificate.key)
     }
 
-    /// Those of `certificates` that are accepted at `now`, and that the list lacks and has room for.
+    /// The `certificates` that are accepted at `now`, and that the list lacks and has room for.
     pub fn unlisted(&self, certificates: &[IssuedCertificate], now: i64) -> Vec<IssuedCertificate> {
         let listed: BTreeSet<_> = self
             .issued

@@ -219,7 +219,7 @@ async fn a_client_of_a_history_that_was_set_aside_does_not_change_over() {
     assert!(matches!(error, LayoutsError::OtherHistory), "{error}");
 }
 
-/// Regression: a front end called the first machine for ever, which had died just after two others
+/// Regression: a front end called the first machine forever, which had died just after two others
 /// had joined.
 #[tokio::test(start_paused = true)]
 async fn a_client_whose_only_layout_server_is_dead_finds_its_successors() {

@@ -76,12 +76,12 @@ impl Index {
 
         let mut divided = DividedBytes::default();
         for (position, slot) in own.filter_map(|at| Some((at, file.slots.find(at)?))) {
-            let keepers = slot
+            let streams = slot
                 .links()
                 .saturating_sub(self.trims.count_passed(position));
             let payload = u64::from(slot.payload());
             divided.all += payload;
-            divided.of_others += payload - payload.div_ceil(keepers.max(1) as u64);
+            divided.of_others += payload - payload.div_ceil(streams.max(1) as u64);
         }
         divided
     }

@@ -42,7 +42,7 @@ struct ConsoleOptions {
     /// The viewers who may send records, and change topics, keys and offsets, within their grants.
     #[arg(long, value_name = "VIEWERS", default_value = "users")]
     changes: ChangingViewers,
-    /// Shows the age of the backup in this directory, or in `s3://BUCKET/PREFIX`. It is only read.
+    /// Shows the age of the backup in this directory, or at the URL of a bucket. It is only read.
     #[arg(long, value_name = "BACKUP", value_parser = path_or_bucket())]
     backup: Option<BackupLocation>,
     #[command(flatten)]

@@ -30,7 +30,7 @@ const HEADING: &str = "Starting from a backup";
 #[derive(Clone, Debug, clap::Args)]
 #[command(mut_args(with_restore))]
 pub(crate) struct BackupToRestore {
-    /// Starts a new cluster with the log of this backup: a directory, or `s3://BUCKET/PREFIX`.
+    /// Starts a new cluster with the log of this backup: a directory, or the URL of a bucket.
     #[arg(long, value_name = "BACKUP", value_parser = path_or_bucket())]
     #[arg(help_heading = HEADING)]
     restore: Option<BackupLocation>,
