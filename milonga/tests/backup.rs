@@ -4,6 +4,10 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 
+use serde_json::json;
+
+use crate::etcd::ask;
+use crate::support::fleet::Fleet;
 use crate::support::{Cluster, Ran, SMALL, milonga, run};
 
 const SHAPE: [&str; 10] = [
@@ -488,4 +492,28 @@ fn the_hashes_of_passwords_go_to_a_bucket_only_with_a_key_or_on_request() {
     cluster
         .run(&["cluster", "backup", &cluster.file("folder")])
         .done();
+}
+
+/// ETCD-17
+#[test]
+fn the_keys_of_a_restored_log_are_refused_until_its_losses_are_accepted() {
+    let mut fleet = Fleet::new();
+    let (backup, etcd) = (fleet.path("backup"), fleet.port(2, 2379));
+    fleet.start(1, &["--new-cluster"]);
+    for command in [
+        &["log", "append", "first"][..],
+        &["log", "append", "second"],
+        &["cluster", "declare-lost", "1..2", "--yes-lose-data"],
+        &["cluster", "backup", &backup],
+    ] {
+        fleet.run(1, command).done();
+    }
+    let read = || ask(&etcd, "/v3/kv/range", &json!({"key": "YQ=="})).to_string();
+
+    fleet.start(2, &["--restore", &backup, "--etcd", &etcd]);
+
+    assert!(read().contains("corrupt cluster"), "{}", read());
+    let disarm = json!({"action": "DEACTIVATE", "alarm": "CORRUPT"});
+    ask(&etcd, "/v3/maintenance/alarm", &disarm);
+    assert!(read().contains("header"), "{}", read());
 }

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Identity, Position, Spread, Term};
+use crate::{Identity, Position, Span, Spread, Term};
 
 /// The place of the cluster's archive, and its options. Any client can read them, so they hold no
 /// secret: each archiver takes credentials and keys from its own environment.
@@ -49,6 +49,9 @@ pub struct RestoreState {
     /// [`FeatureLevel::PROTECTIONS`](crate::FeatureLevel::PROTECTIONS).
     #[serde(skip)] // Encoded by `versioned.rs`.
     pub unrestored: Vec<UnrestoredProtection>,
+    /// The restored positions that the original had lost, in order. Empty below the same level.
+    #[serde(skip)] // Likewise.
+    pub lost: Vec<Span>,
 }
 
 /// A protection that a restore cannot set, since it depends on the places of the new cluster.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FeatureLevel, Layout, Revocation, Spread, TrustRecord, UnrestoredProtection};
+use crate::{FeatureLevel, Layout, Revocation, Span, Spread, TrustRecord, UnrestoredProtection};
 
 /// The copies that a cluster of machines makes by itself, once it has so many machines.
 const USUAL_REPLICAS: u16 = 3;
@@ -21,6 +21,8 @@ pub struct Protections {
     rebuild_after_seconds: u32,
     revoked: Vec<Revocation>,
     others: Vec<UnrestoredProtection>,
+    /// They keep the alarms of keyspaces raised.
+    lost: Vec<Span>,
 }
 
 impl UnrestoredProtection {
@@ -35,6 +37,23 @@ impl UnrestoredProtection {
             }
             Self::Replicas(replicas) => settings.replicas >= replicas,
         }
+    }
+}
+
+impl Layout {
+    /// The positions that this cluster has lost, or one from which it was restored. In order, and
+    /// merged.
+    pub fn losses(&self) -> Vec<Span> {
+        let mut spans = [&self.lost[..], &self.restore.lost].concat();
+        spans.sort_unstable_by_key(|span| span.start);
+        spans.dedup_by(|later, earlier| {
+            let is_joined = later.start <= earlier.end;
+            if is_joined {
+                earlier.end = earlier.end.max(later.end);
+            }
+            is_joined
+        });
+        spans
     }
 }
 
@@ -59,6 +78,7 @@ impl Protections {
             rebuild_after_seconds: settings.rebuild_after_seconds,
             revoked: layout.trust.revoked.clone(),
             others,
+            lost: layout.losses(),
         })
     }
 
@@ -79,5 +99,6 @@ impl Protections {
 
         let unmet = self.others.iter().filter(|other| !other.is_met_by(layout));
         layout.restore.unrestored = unmet.cloned().collect();
+        layout.restore.lost.clone_from(&self.lost);
     }
 }

@@ -113,6 +113,7 @@ struct LayoutV2 {
 struct LayoutAdditions {
     issued: Vec<IssuedCertificate>,
     unrestored: Vec<UnrestoredProtection>,
+    lost_by_original: Vec<Span>,
 }
 
 /// Refuses the first level. Its layouts are encoded as `V1`, so the digest and the copy on disk
@@ -167,6 +168,7 @@ impl From<Layout> for VersionedLayout {
         let additions = LayoutAdditions {
             issued: layout.trust.issued.clone(),
             unrestored: layout.restore.unrestored.clone(),
+            lost_by_original: layout.restore.lost.clone(),
         };
         let second = LayoutV2 {
             level: layout.level,
@@ -194,6 +196,7 @@ impl From<VersionedLayout> for Layout {
             VersionedLayout::V3(mut second, additions) => {
                 Arc::make_mut(&mut second.trust).issued = additions.issued;
                 second.restore.unrestored = additions.unrestored;
+                second.restore.lost = additions.lost_by_original;
                 second
             }
         };

@@ -4,7 +4,8 @@
 //! that looks new may have lost all of them.
 //!
 //! - ETCD-17 No key is read or changed while the log has lost positions that an admin has not
-//!   accepted for that keyspace. Leases go on, so that none expires meanwhile.
+//!   accepted for that keyspace, also in a restored log. Leases go on, so that none expires
+//!   meanwhile.
 
 use milonga_objects::{PlayError, View};
 use milonga_wire::{FeatureLevel, Span};
@@ -19,13 +20,13 @@ use super::keyspace::Keyspace;
 /// [`PlayError`].
 pub async fn has_loss_alarm(view: &View<Keyspace>) -> Result<bool, PlayError> {
     let decided = view.log().layout().await?;
-    let layout = &decided.layout;
+    let lost = decided.layout.losses();
     // Below this level, nothing could end the alarm.
-    if layout.lost.is_empty() || layout.level < FeatureLevel::LOSS_ALARM {
+    if lost.is_empty() || decided.layout.level < FeatureLevel::LOSS_ALARM {
         return Ok(false);
     }
 
-    let is_accepted = |keyspace: &Keyspace| covers(&keyspace.accepted_losses, &layout.lost);
+    let is_accepted = |keyspace: &Keyspace| covers(&keyspace.accepted_losses, &lost);
     Ok(!view.read_stale(is_accepted) && !Box::pin(view.read(is_accepted)).await?)
 }
 

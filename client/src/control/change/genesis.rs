@@ -102,7 +102,12 @@ async fn init_once(
 ) -> Result<DecidedLayout, InitError> {
     match resume_init(log, genesis).await? {
         Some(decided) => Ok(decided),
-        None => decide_first_layout(log, plan_first_layout(log, genesis, protections).await?).await,
+        None => {
+            let mut layout = plan_first_layout(log, genesis, protections).await?;
+            // An empty log lacks nothing.
+            layout.restore.lost.clear();
+            decide_first_layout(log, layout).await
+        }
     }
 }
 

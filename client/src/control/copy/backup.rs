@@ -140,6 +140,10 @@ impl BackupSegment {
             ..open
         };
         layout.segments = vec![restored, open];
+        layout.restore.lost.retain_mut(|span| {
+            span.end = span.end.min(self.end);
+            !span.is_empty()
+        });
         layout.placeholders = placeholders.iter().map(|unit| unit.identity).collect();
         layout.units.extend(placeholders);
     }

@@ -262,7 +262,7 @@ impl Replica {
     pub(super) async fn accept_losses(&self) -> Answer<()> {
         let decided = self.view.log().layout().await;
         let decided = decided.map_err(|error| unavailable(&error.into()))?;
-        let update = KeyspaceUpdate::AcceptLosses(decided.layout.lost.clone());
+        let update = KeyspaceUpdate::AcceptLosses(decided.layout.losses());
         self.update(&update).await.map(drop)
     }
 
