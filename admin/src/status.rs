@@ -302,7 +302,7 @@ impl ClusterStatus {
         }
 
         // Any other issue may be the cause, and a mirror runs only some front ends.
-        if issues.is_empty() && !layout.settings.is_mirror() {
+        if !has_fault(&issues) && !layout.settings.is_mirror() {
             issues.extend(front_ends.failures());
         }
         issues.extend(front_ends.mismatches("kafka"));
@@ -535,11 +535,16 @@ impl RemovedUnit {
     }
 }
 
+/// A restored cluster that lacks an archive is as healthy as any other without one.
+fn has_fault(issues: &[ClusterIssue]) -> bool {
+    issues.iter().any(|issue| issue.code != "unrestored")
+}
+
 fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> ClusterHealth {
     let open = &layout.open_segment().chains;
     let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
     let is_full = |unit| probe.unit(unit).and_then(listed_state) == Some(ServerState::Full);
-    if issues.is_empty() {
+    if !has_fault(issues) {
         ClusterHealth::Ok
     } else if issues.iter().any(|issue| OUTAGES.contains(&issue.code))
         || open.iter().any(is_too_short)

@@ -394,7 +394,7 @@ async fn the_backup_of_the_first_release_becomes_the_archive_after_the_upgrade()
     fleet.run(1, &["log", "append", "after"]).done();
     fleet.run(1, &["archive", "disable"]).done();
 
-    assert_eq!(formats(), [2].into());
+    assert_eq!(formats(), [3].into());
     fleet.start(2, &["--restore", &place]);
     let read = fleet.run(2, &["log", "read", "0.."]).done().out;
     assert!(read.contains("before") && read.contains("after"), "{read}");

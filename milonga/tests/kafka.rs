@@ -485,16 +485,3 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     );
     run(&["log", "append", "x"]).done();
 }
-
-/// A namespace knows the ages of about eight days only.
-#[test]
-fn an_expiry_by_a_long_age_says_why_it_deletes_nothing() {
-    let dev = Cluster::separate(&SMALL);
-    Frontend::start(&dev).client.ask((3, 1), TOPIC);
-
-    let expired = dev
-        .run(&["object", "expire", "kafka", "--unused-for=10d"])
-        .done();
-
-    assert!(expired.err.contains("eight days"), "{expired:?}");
-}

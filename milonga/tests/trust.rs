@@ -360,6 +360,7 @@ async fn a_restored_cluster_has_the_protections_of_its_original_or_names_them() 
 
     let issues = || lines(&["cluster", "status"])[0]["issues"].to_string();
     assert!(issues().contains("keeps no archive"), "{}", issues());
+    fleet.run(2, &["cluster", "status", "--wait"]).done();
     fleet.run(2, &["cluster", "accept-restore"]).done();
     assert!(!issues().contains("unrestored"), "{}", issues());
 }
