@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use milonga_host::{BoxFuture, join_all};
+use milonga_wire::limits::YIELDING_STREAMS_MAX;
 use milonga_wire::{
     FeatureLevel, Layout, Position, Segment, ServerEntry, Span, StreamId, StreamUsage, Stripes,
     UnitReply, UnitRequest,
@@ -26,9 +27,10 @@ const WHOLE_LOG: Span = Span {
 
 /// The way in which the bytes of a record of several streams count.
 #[derive(Clone, Copy)]
-enum Counting {
+enum Counting<'a> {
     ForEachStream,
-    Divided,
+    /// With the streams that yield their shares.
+    Divided(&'a [StreamId]),
 }
 
 impl Log {
@@ -50,12 +52,17 @@ impl Log {
     /// keep it, so their sum is the size of the log. For a long stream with such records, the
     /// result is an estimate. Below [`FeatureLevel::STREAM_SHARES`] nothing is divided.
     ///
+    /// The first 32 of the `yielding` streams get no share of a record that any other one keeps.
+    ///
     /// # Errors
     /// As [`Log::stream_usage`].
-    pub fn stream_shares(&self) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
+    pub fn stream_shares<'a>(
+        &'a self,
+        yielding: &'a [StreamId],
+    ) -> BoxFuture<'a, Result<Vec<StreamUsage>, Unavailable>> {
         Box::pin(self.retry(move |newest| async move {
             let counting = if newest.layout.level >= FeatureLevel::STREAM_SHARES {
-                Counting::Divided
+                Counting::Divided(&yielding[..yielding.len().min(YIELDING_STREAMS_MAX)])
             } else {
                 Counting::ForEachStream
             };
@@ -139,7 +146,7 @@ async fn count_in_log(
     log: &Log,
     layout: &Layout,
     span: Span,
-    counting: Counting,
+    counting: Counting<'_>,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let mut totals = BTreeMap::new();
     for segment in &layout.segments {
@@ -167,7 +174,7 @@ async fn count_in_log(
 async fn count_in_chain(
     chain: ChainClient<'_>,
     span: Span,
-    counting: Counting,
+    counting: Counting<'_>,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let mut counted = Ok(vec![]);
     for unit in chain.units().rev() {
@@ -183,7 +190,7 @@ async fn count_in_unit(
     chain: ChainClient<'_>,
     unit: &ServerEntry,
     span: Span,
-    counting: Counting,
+    counting: Counting<'_>,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let count_max = PAGE_STREAMS;
     let mut from = StreamId([0; 16]);
@@ -195,7 +202,8 @@ async fn count_in_unit(
                 count_max,
                 span,
             },
-            Counting::Divided => UnitRequest::StreamShares {
+            Counting::Divided(yielding) => UnitRequest::StreamShares {
+                yielding: yielding.to_vec(),
                 from,
                 count_max,
                 span,

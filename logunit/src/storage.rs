@@ -371,8 +371,9 @@ pub trait Storage: Send + 'static {
     fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage>;
 
     /// The payload bytes of `stream` within `span`, with each record divided among the streams that
-    /// keep it. An estimate if it has many records, of which some are shared.
-    fn stream_share(&self, stream: StreamId, span: Span) -> u64;
+    /// keep it. An estimate if it has many records, of which some are shared. The `yielding`
+    /// streams get no share of a record that any other one keeps.
+    fn stream_share(&self, stream: StreamId, span: Span, yielding: &[StreamId]) -> u64;
 
     /// The payload bytes that `stream` keeps in `stripes`. May be too low if the store also holds
     /// records between them.

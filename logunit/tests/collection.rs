@@ -112,22 +112,23 @@ fn a_record_is_divided_among_the_streams_that_keep_it() {
             // With its position, the payload has 300 bytes.
             store.commit(&[record(position, streams, 292)]).unwrap();
         }
-        let check = |store: &UnitStore, expected: [u64; 3]| {
+        let check = |store: &UnitStore, yielding: &[StreamId], expected: [u64; 3]| {
             for (stream, per_record) in (1..).zip(expected) {
                 let all = Span::new(Position::FIRST, Position(count));
-                let share = store.stream_share(stream_id(stream), all);
+                let share = store.stream_share(stream_id(stream), all, yielding);
                 let error = share.abs_diff(per_record * count);
                 assert!(error <= share / 20, "{count}, {stream}: {share}");
                 assert!(error == 0 || count > 40, "{stream}: {share}");
             }
         };
-        check(&store, [150, 75, 75]);
+        check(&store, &[], [150, 75, 75]);
+        check(&store, &[stream_id(2), stream_id(3)], [300, 0, 0]);
 
         store
             .commit(&[trim_stream(2, count), trim_stream(3, count)])
             .unwrap();
 
-        check(&store, [300, 0, 0]);
+        check(&store, &[], [300, 0, 0]);
     }
 }
 

@@ -68,6 +68,7 @@ mod reappend;
 mod replay;
 pub mod retention;
 mod roll_back;
+mod shares;
 mod snapshot;
 mod state_machine;
 #[cfg(test)]

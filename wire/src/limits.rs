@@ -61,6 +61,8 @@ pub const TOKEN_SECONDS_MAX: u32 = 7 * 86_400;
 pub const REVOKED_MAX: usize = 1_024;
 /// Certificates that may outlive their authorities.
 pub const KEPT_MAX: usize = 2_048;
+/// Streams that yield their shares of records in one count.
+pub const YIELDING_STREAMS_MAX: usize = 32;
 /// Certificates of clients that the trust record lists.
 pub const ISSUED_MAX: usize = 1_024;
 /// Authorities whose keys the machines hold: the current one, and former ones.

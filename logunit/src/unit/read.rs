@@ -1,6 +1,8 @@
 //! Queries: answered from the durable state, in order, and cut at the limits.
 
-use milonga_wire::limits::{READ_ANSWERS_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX};
+use milonga_wire::limits::{
+    READ_ANSWERS_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX, YIELDING_STREAMS_MAX,
+};
 use milonga_wire::{
     HeldKind, Position, ReadAnswer, Refusal, Span, StreamId, StreamUsage, Stripes, Term, UnitReply,
     UnitRequest,
@@ -74,17 +76,14 @@ impl Unit {
                 )
             }
             UnitRequest::StreamShares {
+                ref yielding,
                 from,
                 count_max,
                 span,
             } => {
                 self.state.check_term(term)?;
-                usage_page(
-                    |from| shared_usage(storage, from, span),
-                    from,
-                    count_max,
-                    is_late,
-                )
+                let first_usage_from = |from| shared_usage(storage, from, span, yielding);
+                usage_page(first_usage_from, from, count_max, is_late)
             }
             UnitRequest::StreamBytes { stream, stripes } => {
                 self.state.check_term(term)?;
@@ -320,9 +319,15 @@ fn outline_page(storage: &dyn Storage, mut rest: Span, count_max: u32) -> UnitRe
 }
 
 /// Like [`Storage::stream_usage`], with only the stream's share of the bytes.
-fn shared_usage(storage: &dyn Storage, from: StreamId, span: Span) -> Option<StreamUsage> {
+fn shared_usage(
+    storage: &dyn Storage,
+    from: StreamId,
+    span: Span,
+    yielding: &[StreamId],
+) -> Option<StreamUsage> {
     let usage = storage.stream_usage(from, span)?;
-    let bytes = storage.stream_share(usage.stream, span);
+    let yielding = &yielding[..yielding.len().min(YIELDING_STREAMS_MAX)];
+    let bytes = storage.stream_share(usage.stream, span, yielding);
     Some(StreamUsage { bytes, ..usage })
 }
 

@@ -15,8 +15,9 @@ use super::kinds::{Limit, Room};
 use super::metered::{Meter, MeteredPool};
 use crate::cursors::CursorsState;
 use crate::directory::DirectoryState;
+use crate::shares::stream_shares;
 use crate::users::{Operation, Resource, ResourceKind, StreamOwners};
-use crate::{Cursors, Objects, OpenError, PlayError, TABLE_ENTRY_BYTES};
+use crate::{Cursors, Objects, OpenError, TABLE_ENTRY_BYTES};
 
 /// The bytes that count for a record besides its payload: its head, and its place in the index.
 pub const RECORD_OVERHEAD_BYTES: u64 = 64;
@@ -79,7 +80,7 @@ impl Meter for StoredBytesMeter {
                 None if owners.lacks_name(stream) => has_all_streams,
                 None => owners.allows(policy, user, StreamAccess::Write, stream),
             };
-            let usage = log.stream_shares().await.map_err(PlayError::from)?;
+            let usage = stream_shares(&self.0).await?;
             let own = usage.iter().filter(|it| is_own(it.stream));
             Ok(own
                 .map(|it| it.bytes + it.records * RECORD_OVERHEAD_BYTES)

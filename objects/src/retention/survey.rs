@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::{Log, StreamUsage, Unavailable, agreed_time};
+use milonga_client::{Log, StreamUsage, agreed_time};
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span, StreamId};
 
@@ -16,6 +16,7 @@ use super::shared_sync::SharedSync;
 use super::{OffloadedRecords, Retention, RetentionPolicy, RetentionState};
 use crate::codec::ObjectId;
 use crate::directory::{DirectoryEntry, DirectoryState};
+use crate::shares::stream_shares;
 use crate::types::lease_renewal::leases_stream;
 use crate::{Cursors, PlayError, snapshot};
 
@@ -82,19 +83,21 @@ impl RetentionPolicy {
     /// Like [`RetentionPolicy::survey`], but each byte counts for only one stream. Those sizes are
     /// estimates, so the result must not decide on trims.
     pub(super) async fn survey_shares(&self) -> Result<StreamSurvey, PlayError> {
-        self.survey_with(&[], self.log().stream_shares()).await
+        self.survey_with(&[], Box::pin(stream_shares(self.objects())))
+            .await
     }
 
     /// Like [`RetentionPolicy::survey`], but leaves out the objects of other kinds, if any are
     /// given. Their streams then seem to have no owner, so the result must not decide on trims.
     pub(super) async fn survey_kinds(&self, kinds: &[&str]) -> Result<StreamSurvey, PlayError> {
-        self.survey_with(kinds, self.log().stream_usage()).await
+        let usage = async { Ok(self.log().stream_usage().await?) };
+        self.survey_with(kinds, Box::pin(usage)).await
     }
 
     async fn survey_with(
         &self,
         kinds: &[&str],
-        usage: BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>>,
+        usage: BoxFuture<'_, Result<Vec<StreamUsage>, PlayError>>,
     ) -> Result<StreamSurvey, PlayError> {
         let log = self.log();
         let watermark = log.watermark().await?;

@@ -356,8 +356,8 @@ impl Storage for SharedDirectory {
         self.lock().store.stream_usage(from, span)
     }
 
-    fn stream_share(&self, stream: StreamId, span: Span) -> u64 {
-        self.lock().store.stream_share(stream, span)
+    fn stream_share(&self, stream: StreamId, span: Span, yielding: &[StreamId]) -> u64 {
+        self.lock().store.stream_share(stream, span, yielding)
     }
 
     fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {

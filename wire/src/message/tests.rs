@@ -196,6 +196,7 @@ fn about_streams() -> [UnitRequest; 8] {
             span: SPAN,
         },
         UnitRequest::StreamShares {
+            yielding: vec![stream],
             from: stream,
             count_max: 2,
             span: SPAN,

@@ -280,6 +280,8 @@ pub enum UnitRequest {
     /// Like [`UnitRequest::StreamUsage`], but divides the bytes of each record among the streams
     /// that keep it. It needs [`FeatureLevel::STREAM_SHARES`](crate::FeatureLevel::STREAM_SHARES).
     StreamShares {
+        /// Streams that get no share of a record that any other one keeps.
+        yielding: Vec<StreamId>,
         /// The lowest stream.
         from: StreamId,
         /// Maximum number of streams.

@@ -100,15 +100,13 @@ async fn init_once(
     genesis: &Genesis,
     protections: Option<&Protections>,
 ) -> Result<DecidedLayout, InitError> {
-    match resume_init(log, genesis).await? {
-        Some(decided) => Ok(decided),
-        None => {
-            let mut layout = plan_first_layout(log, genesis, protections).await?;
-            // An empty log lacks nothing.
-            layout.restore.lost.clear();
-            decide_first_layout(log, layout).await
-        }
+    if let Some(decided) = resume_init(log, genesis).await? {
+        return Ok(decided);
     }
+    let mut layout = plan_first_layout(log, genesis, protections).await?;
+    // An empty log lacks nothing.
+    layout.restore.lost.clear();
+    decide_first_layout(log, layout).await
 }
 
 /// Brings the first layout of an interrupted attempt into effect, if there is one.

@@ -22,7 +22,7 @@ struct DividedBytes {
 
 impl Index {
     /// The bytes that count for `stream` within `span`.
-    pub(crate) fn stream_share(&self, stream: StreamId, span: Span) -> u64 {
+    pub(crate) fn stream_share(&self, stream: StreamId, span: Span, yielding: &[StreamId]) -> u64 {
         let files: Vec<_> = self.usage_by_file(stream, span).collect();
         let bytes: u64 = files.iter().map(|(_, usage)| usage.bytes).sum();
         let records: u64 = files.iter().map(|(_, usage)| usage.records).sum();
@@ -30,12 +30,12 @@ impl Index {
         let of_others: u64 = if records <= EXACT_RECORDS_MAX {
             let divided = files
                 .iter()
-                .map(|(file, usage)| self.divide(file, usage, 0, usize::MAX));
+                .map(|(file, usage)| self.divide(file, usage, 0, usize::MAX, yielding));
             divided.map(|part| part.of_others).sum()
         } else {
             let part_bytes = bytes / SAMPLED_PARTS;
             let middles = (0..SAMPLED_PARTS).map(|part| part * part_bytes + part_bytes / 2);
-            let samples = middles.filter_map(|middle| self.divide_at(&files, middle));
+            let samples = middles.filter_map(|middle| self.divide_at(&files, middle, yielding));
             samples
                 .map(|sample| scale(part_bytes, sample.of_others, sample.all))
                 .sum()
@@ -48,11 +48,12 @@ impl Index {
         &self,
         files: &[(&FileIndex, StreamUsage)],
         mut offset: u64,
+        yielding: &[StreamId],
     ) -> Option<DividedBytes> {
         for (file, usage) in files {
             if offset < usage.bytes {
                 let skipped = scale(usage.last?.since(usage.first?), offset, usage.bytes);
-                return Some(self.divide(file, usage, skipped, RECORDS_PER_PART));
+                return Some(self.divide(file, usage, skipped, RECORDS_PER_PART, yielding));
             }
             offset -= usage.bytes;
         }
@@ -66,6 +67,7 @@ impl Index {
         usage: &StreamUsage,
         skipped: u64,
         count_max: usize,
+        yielding: &[StreamId],
     ) -> DividedBytes {
         let from = usage.first.unwrap_or(Position::FIRST).plus(skipped);
         let positions = file.streams.positions(usage.stream, from);
@@ -79,9 +81,21 @@ impl Index {
             let streams = slot
                 .links()
                 .saturating_sub(self.trims.count_passed(position));
+            let keeps = |stream: &&StreamId| {
+                streams > 1
+                    && position >= self.trims.of(**stream).swept
+                    && file.streams.positions(**stream, position).next() == Some(position)
+            };
+            let taking = streams.saturating_sub(yielding.iter().filter(keeps).count());
+
             let payload = u64::from(slot.payload());
+            let own = match taking {
+                0 => payload.div_ceil(streams.max(1) as u64),
+                _ if streams > 1 && yielding.contains(&usage.stream) => 0,
+                _ => payload.div_ceil(taking as u64),
+            };
             divided.all += payload;
-            divided.of_others += payload - payload.div_ceil(streams.max(1) as u64);
+            divided.of_others += payload - own;
         }
         divided
     }
