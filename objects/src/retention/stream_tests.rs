@@ -887,6 +887,7 @@ async fn a_resume_stream_is_trimmed_with_the_streams_of_its_input() {
     site.policy.trim_stream(AUDIT, middle).await.unwrap();
     site.rounds(2, GRACE).await;
 
-    assert_eq!(site.bytes(shared).await, 200);
+    // Half of the two records that the other stream still keeps.
+    assert_eq!(site.bytes(shared).await, 100);
     assert_eq!(site.bytes(alone).await, 100);
 }
