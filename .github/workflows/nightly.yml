@@ -15,7 +15,7 @@ env:
 
 defaults:
   run:
-    # A login shell has the programs of `.ci/tools.yml`.
+    # A login shell has the programs that micromamba has installed.
     shell: bash -el {0}
 
 jobs:
@@ -30,7 +30,8 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:
-          environment-file: .ci/tools.yml
+          environment-name: languages
+          create-args: python=3.15 nodejs=26 go=1.27 openjdk=25 maven=3.10
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/nightly
         env:
