@@ -101,6 +101,9 @@ impl LineReader {
         self.read += 1;
         if line.pop_if(|last| *last == b'\n').is_some() {
             line.pop_if(|last| *last == b'\r');
+        } else if self.read == 1 && line.contains(&b'\r') {
+            let why = "its lines end with a carriage return alone; save it with LF or CRLF";
+            return Err(Failure::file(&self.file, why));
         }
         if line.len() > ENTRY_BYTES_MAX {
             return Err(Failure::failed(format!(
@@ -207,6 +210,12 @@ mod tests {
 
             assert_eq!(lines, ["ann:schön", "bob:"]);
         }
+    }
+
+    #[test]
+    fn lines_that_end_with_a_carriage_return_alone_do_not_become_one_record() {
+        let error = of(b"one\rtwo\r".to_vec(), 0).batch().unwrap_err();
+        assert!(error.to_string().contains("carriage return"), "{error}");
     }
 
     /// Lines before it are appended, the error names its number, and its length costs no memory.
