@@ -12,6 +12,7 @@ use milonga_wire::FeatureLevel;
 use super::ChangeStream;
 use crate::keys::DEFAULT_KEYSPACE;
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate, LATER_FEEDS};
+use crate::keys::loss::has_loss_alarm;
 use crate::keys::messages::EventType;
 use crate::topics::batch::TopicRecord;
 
@@ -45,6 +46,11 @@ pub enum KeyChangesError {
         "the keyspace was removed, and a new one would repeat its revisions; delete the topic and create it again"
     )]
     Removed,
+    /// The keyspace may lack changes (ETCD-17). Try again once an admin has accepted that.
+    #[error(
+        "the log has lost records, so the keys may lack changes; the feed goes on after `etcdctl alarm disarm`"
+    )]
+    Corrupt,
 }
 
 /// Follows the changes of all keys with a prefix, in order.
@@ -142,6 +148,10 @@ impl KeyChanges {
                     events.extend(keyspace.events(from.max(keyspace.dropped), READ_BYTES));
                     (events, keyspace.revision())
                 });
+                if has_loss_alarm(&self.view).await? {
+                    return Err(KeyChangesError::Corrupt);
+                }
+
                 let last = events
                     .last()
                     .and_then(|event| event.kv.as_ref())

@@ -4,8 +4,8 @@
 //! that looks new may have lost all of them.
 //!
 //! - ETCD-17 No key is read or changed while the log has lost positions that an admin has not
-//!   accepted for that keyspace, also in a restored log. Leases go on, so that none expires
-//!   meanwhile.
+//!   accepted for that keyspace, also in a restored log or a mirror. Leases go on, so that none
+//!   expires meanwhile. The keyspace then jumps over the revisions that clients may have seen.
 
 use milonga_objects::{PlayError, View};
 use milonga_wire::{FeatureLevel, Span};

@@ -14,6 +14,7 @@ use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
 use milonga_store::keys::limits::RequestLimits;
 use milonga_store::keys::loss::has_loss_alarm;
+use milonga_store::keys::revision_jump::revision_after_restore;
 use milonga_store::settings::{Configurable, SettingFlags, StoreSetting};
 use milonga_store::topics::namespace_admin;
 use milonga_wire::Refusal;
@@ -258,10 +259,21 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends that alarm.
+    /// Ends that alarm. Without its lost changes the keyspace has fallen back to revisions that
+    /// watchers and feeds have seen, so it jumps first.
     pub(super) async fn accept_losses(&self) -> Answer<()> {
         let decided = self.view.log().layout().await;
         let decided = decided.map_err(|error| unavailable(&error.into()))?;
+
+        let now_ms = self.view.log().host().clock.wall_ms();
+        let revision = revision_after_restore(self.read(Keyspace::revision).await?, now_ms);
+        let jump = KeyspaceUpdate::RaiseRevision { revision };
+        match self.update(&jump).await {
+            // An import sets the revision by itself.
+            Ok(_) | Err(EtcdError::Importing) => {}
+            Err(error) => return Err(error),
+        }
+
         let update = KeyspaceUpdate::AcceptLosses(decided.layout.losses());
         self.update(&update).await.map(drop)
     }

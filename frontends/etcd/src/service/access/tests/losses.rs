@@ -2,6 +2,7 @@
 
 use milonga_client::control::ChangeRequest;
 use milonga_client::{Log, Options};
+use milonga_store::feeds::keys::{KeyChanges, KeyChangesError};
 use milonga_store::{EtcdError, Store, StoreError, StoreTransaction};
 use milonga_wire::Span;
 
@@ -67,4 +68,33 @@ async fn keys_are_refused_after_each_loss_until_an_admin_disarms_the_alarm() {
         let found = it.succeed("writer", "kv/range", key.clone()).await;
         assert_eq!(found["kvs"][0]["version"], "1");
     }
+}
+
+/// ETCD-17. The feed has the lost change, whose revision the next one would otherwise get again.
+#[tokio::test(start_paused = true)]
+async fn a_feed_stops_for_the_alarm_and_misses_no_change_after_it() {
+    let guarded = GuardedCluster::new().await;
+    let (admin, objects) = (guarded.admin(), guarded.front.replica.view().objects());
+    milonga_objects::Map::open(objects, "topic").await.unwrap();
+    let opened = KeyChanges::open(objects, "etcd", "topic".to_owned(), "a/new".into(), None);
+    let mut feed = opened.await.unwrap();
+    let put = |value| json!({"key": base64("a/new"), "value": base64(value)});
+    let start = admin.end().await.unwrap().counter;
+    guarded.succeed("writer", "kv/put", put("lost")).await;
+    let lost = Span::new(start, admin.end().await.unwrap().counter);
+    feed.wait().await.unwrap();
+    (lost.start.0..lost.end.0).for_each(|position| guarded.cluster.damage("u-00", position));
+    let request = ChangeRequest::DeclareLost(lost);
+    admin.control().apply(&request, "a test").await.unwrap();
+
+    let clock = &admin.host().clock;
+    let minute = std::time::Duration::from_mins(1);
+    let stopped = clock.within(minute, feed.wait()).await;
+    assert!(matches!(stopped, Ok(Err(KeyChangesError::Corrupt))));
+
+    let disarm = json!({"action": "DEACTIVATE", "alarm": "CORRUPT"});
+    guarded.succeed("root", "maintenance/alarm", disarm).await;
+    guarded.succeed("writer", "kv/put", put("next")).await;
+    let changes = clock.within(minute, feed.wait()).await.unwrap().unwrap();
+    assert_eq!(changes.last().unwrap().value.as_ref().unwrap(), "next");
 }
