@@ -37,7 +37,7 @@ impl ArchiveSettings {
     }
 }
 
-/// The part of a layout that a restore sets in term 0. Later terms only clear its fields.
+/// What a layout knows of the cluster from which its log was restored or mirrored.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct RestoreState {
     /// Set in a cluster of machines until the last step of the restore. No machine enters the
@@ -49,7 +49,7 @@ pub struct RestoreState {
     /// [`FeatureLevel::PROTECTIONS`](crate::FeatureLevel::PROTECTIONS).
     #[serde(skip)] // Encoded by `versioned.rs`.
     pub unrestored: Vec<UnrestoredProtection>,
-    /// The restored positions that the original had lost, in order. Empty below the same level.
+    /// The positions that the original had lost, in order. Empty below the same level.
     #[serde(skip)] // Likewise.
     pub lost: Vec<Span>,
 }

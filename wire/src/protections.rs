@@ -41,8 +41,8 @@ impl UnrestoredProtection {
 }
 
 impl Layout {
-    /// The positions that this cluster has lost, or one from which it was restored. In order, and
-    /// merged.
+    /// The positions that this cluster has lost, or one from which it was restored or mirrored. In
+    /// order, and merged.
     pub fn losses(&self) -> Vec<Span> {
         let mut spans = [&self.lost[..], &self.restore.lost].concat();
         spans.sort_unstable_by_key(|span| span.start);

@@ -24,6 +24,8 @@
 //!   whose layout calls it inconsistent below an end that was fetched after them (GC-13). Below
 //!   that end MIRROR-1 is suspended. Only a term that opens at or above it makes the mirror
 //!   consistent, and no inconsistent one is promoted, copied, or read as current.
+//! - MIRROR-7 A mirror's layout names the losses of its source before it has any record that was
+//!   read after them. So it serves no keyspace with a hole as whole, either (ETCD-17).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +33,9 @@ use std::sync::Arc;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{
-    Backpointers, ClusterMode, ConfirmedEnd, DecidedLayout, Layout, Position, Refusal,
-    SequencerReply, SequencerRequest, SpaceClass, Span, StreamId, StreamTail, StreamTrim, Term,
-    WriteKind,
+    Backpointers, ClusterMode, ConfirmedEnd, DecidedLayout, FeatureLevel, Layout, Position,
+    Refusal, SequencerReply, SequencerRequest, SpaceClass, Span, StreamId, StreamTail, StreamTrim,
+    Term, WriteKind,
 };
 
 use crate::append::room::full_unit_of;
@@ -306,9 +308,10 @@ impl MirrorCopier {
                 return Ok(vec![]);
             }
 
-            let written = match &batch.trims {
-                None => self.write(entries).await,
-                Some(trims) => self.write_overtaken(&batch, trims).await,
+            let written = match (self.copy_losses().await, &batch.trims) {
+                (Err(error), _) => Err(error),
+                (Ok(()), None) => self.write(entries).await,
+                (Ok(()), Some(trims)) => self.write_overtaken(&batch, trims).await,
             };
             let end = match written {
                 Ok(end) => end,
@@ -329,6 +332,32 @@ impl MirrorCopier {
             self.end_backlog().await?;
             Ok(batch.entries)
         })
+    }
+
+    /// Begins a term of the mirror that names the losses of the source, if it lacks any (MIRROR-7).
+    async fn copy_losses(&self) -> Result<(), MirrorError> {
+        let source = self.source.layout().await.map_err(MirrorError::Source)?;
+        let theirs = source.layout.losses();
+        for _ in 0..TERMS {
+            let decided = self.mirror.layout().await.map_err(MirrorError::Mirror)?;
+            let layout = &decided.layout;
+            let mut restore = layout.restore.clone();
+            restore.lost = spans::union([&restore.lost, &theirs]);
+            if restore == layout.restore || layout.level < FeatureLevel::PROTECTIONS {
+                return Ok(());
+            }
+            if !layout.settings.is_mirror() {
+                return Err(MirrorError::Promoted);
+            }
+
+            let change = LayoutEdit {
+                restore: Some(restore),
+                ..LayoutEdit::default()
+            };
+            let why = "its source has lost records";
+            make_layout(&self.mirror, layout.term, &change, why).await?;
+        }
+        Err(ChangeError::Outranked.into())
     }
 
     /// Makes a former source or an inconsistent mirror an ordinary one, if it has caught up

@@ -9,9 +9,11 @@ use milonga_wire::{ClusterMode, Position, Refusal, Role, ServerKind, Span, Strea
 
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
+use crate::control::ChangeRequest;
 use crate::control::copy::mirror::{
     MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, change_mode, promote, take_over,
 };
+use crate::control::request::tests::done;
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::trim::TrimError;
@@ -614,4 +616,27 @@ async fn a_promotion_outlasts_the_unfinished_first_change_of_a_copier() {
     promote(&pair.mirror, None).await.unwrap();
 
     pair.mirror.append("after").await.unwrap();
+}
+
+/// MIRROR-7, also if the copier dies at any of its steps.
+#[tokio::test(start_paused = true)]
+async fn a_mirror_names_the_losses_of_its_source_before_it_has_their_junk() {
+    let lost = Span::one(Position(5));
+    for polls in (0..).step_by(3) {
+        let pair = Pair::new().await;
+        let admin = pair.original.client(Role::Admin);
+        done(&admin, ChangeRequest::DeclareLost(lost)).await;
+
+        let has_ended = poll_times(polls, pair.copy_all()).await.is_some();
+
+        if pair.mirror.end().await.unwrap().counter > lost.start {
+            assert_eq!(pair.mirrored.layout().losses(), [lost]);
+        }
+        pair.copy_all().await.unwrap();
+        assert_eq!(pair.mirrored.layout().losses(), [lost]);
+        pair.is_equal().await;
+        if has_ended {
+            break;
+        }
+    }
 }
