@@ -87,11 +87,15 @@ pub(crate) async fn add_partial_copies(
 ) -> Result<(), PlanError> {
     // Other units may hold entries that were decided otherwise since (H7).
     let serving = old.units.iter().filter(|unit| !is_closed_only(old, unit));
-    let targets = serving.chain(&old.spares).filter_map(|unit| {
-        let sealed = seals.units.get(&unit.identity)?;
-        let stored = Span::new(sealed.trimmed, sealed.end.max(sealed.trimmed));
-        (!change.leaves(&unit.identity)).then_some((unit, stored))
-    });
+    let joining = change.chains.iter().flatten();
+    let targets = serving
+        .chain(&old.spares)
+        .chain(joining)
+        .filter_map(|unit| {
+            let sealed = seals.units.get(&unit.identity)?;
+            let stored = Span::new(sealed.trimmed, sealed.end.max(sealed.trimmed));
+            (!change.leaves(&unit.identity)).then_some((unit, stored))
+        });
 
     let mut questions = vec![];
     for (name, stripes) in stripes_given_up(old, change, seals) {

@@ -1,25 +1,25 @@
 //! The search for copies before positions are given up (6.7).
 //!
 //! A unit that was removed, or is about to be, may hold records that no listed unit has any more.
-//! They are copied to a unit that stays. The term that gives the positions up lists that unit for
-//! its unfinished copy (P6), so only positions that no unit held become junk. If no unit stays, the
-//! records remain on the removed one, which is then set aside (I17).
+//! They are copied to a unit that stays or joins. The term that gives the positions up lists that
+//! unit for its unfinished copy (P6), so only positions that no unit held become junk.
 //!
 //! - SALVAGE-1 An entry is taken only from a unit of this history, at a position that was not
 //!   issued again, and only if no unit that stays knows that position. A record is left out if its
 //!   writer is found to have appended it again.
+//! - SALVAGE-2 No request gives up a record that a unit which answers has, before it is copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Chain, Layout, Position, ServerEntry, ServerKind, ServerState, Span, Stamp, Stripes, Term,
-    WriteKind,
+    Chain, Identity, Layout, Position, ServerEntry, ServerKind, ServerState, Span, Stamp, Stripes,
+    Term, WriteKind,
 };
 
 use crate::chain::{UnitContent, closed_end, spans};
 use crate::control::change::error::ChangeError;
-use crate::control::change::plan::{LayoutEdit, is_closed_only, lists};
+use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, lists};
 use crate::control::copy::heal::{admit_spare, successor_of};
 use crate::control::copy::sole_copies::{REAPPENDED_WITHIN, read_front};
 use crate::control::health::describe::is_empty;
@@ -29,19 +29,19 @@ use crate::log::Log;
 /// Payload bytes of each unit that are searched for records which their writers appended again.
 const RETRY_SEARCH_BYTES_MAX: usize = 64 << 20;
 
-/// Copies the entries in `lost` that only units outside the next layout hold. After an error,
-/// nothing may be given up, since a copy may be left.
+/// Copies the entries in `lost` that only units outside the next layout hold. Returns the new units
+/// of `change` that have taken some. After an error, nothing may be given up (SALVAGE-2).
 pub(crate) fn salvage<'a>(
     log: &'a Log,
     layout: &'a Layout,
     change: &'a LayoutEdit,
     lost: &'a [Span],
-) -> BoxFuture<'a, Result<(), ChangeError>> {
+) -> BoxFuture<'a, Result<BTreeSet<Identity>, ChangeError>> {
     Box::pin(async move {
         let closed = Span::new(Position::FIRST, layout.open_segment().start);
         let lost = spans::intersect(lost, &[closed]);
         if lost.is_empty() {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
 
         let listed = layout.units.iter().chain(&layout.spares);
@@ -54,10 +54,12 @@ pub(crate) fn salvage<'a>(
             .filter(|unit| is_closed_only(layout, unit) && !layout.spares.contains(unit));
         let sources = layout.removed.iter().chain(leaving).chain(retired);
 
+        let arrivals: Vec<&ServerEntry> = change.chains.iter().flatten().collect();
         let mut salvage = Salvage {
             log,
             layout,
-            staying: describe_all(log, staying.iter().copied()).await,
+            staying: describe_all(log, staying.iter().chain(&arrivals).copied()).await,
+            arrivals: arrivals.iter().map(|unit| unit.identity).collect(),
             term_ends: BTreeMap::new(),
             targets: BTreeMap::new(),
         };
@@ -72,8 +74,40 @@ pub(crate) fn salvage<'a>(
                 tracing::warn!(unit = %source.entry.name, records, "a unit had the last copy of records, which are kept");
             }
         }
-        Ok(())
+
+        let targets = salvage.targets.into_values().map(|unit| unit.identity);
+        Ok(targets
+            .filter(|unit| salvage.arrivals.contains(unit))
+            .collect())
     })
+}
+
+/// Refuses a change that gives up records of the open segment with a unit that answers. No unit
+/// takes copies there (SALVAGE-2).
+pub(crate) async fn check_open_records(
+    log: &Log,
+    layout: &Layout,
+    change: &LayoutEdit,
+    lost: &[Span],
+) -> Result<(), ChangeError> {
+    let open = layout.open_segment();
+    let lost = spans::intersect(lost, &[Span::new(open.start, Position(u64::MAX))]);
+    let is_given_up = |unit: &&ServerEntry| {
+        !lost.is_empty() && change.leaves(&unit.identity) && lists(open, &unit.identity)
+    };
+
+    for unit in describe_all(log, layout.units.iter().filter(is_given_up)).await {
+        let last = unit.last_record(log).await?;
+        if last.is_some_and(|last| lost.iter().any(|span| span.contains(last.position))) {
+            let name = &unit.entry.name;
+            return Err(PlanError::Refused(format!(
+                "{name} answers, and has records that would be lost; run `milonga cluster heal --wait` first, \
+                 which copies them to its chain; or stop {name}, to give them up"
+            ))
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Those of `units` that answer at their addresses, and whose disks work.
@@ -100,13 +134,15 @@ async fn describe_all<'a>(
 struct Salvage<'a> {
     log: &'a Log,
     layout: &'a Layout,
-    /// The units and spares that answer, and stay in the layout.
+    /// The units and spares that answer, and are in the next layout.
     staying: Vec<ReadableUnit>,
+    /// Those of these that form new chains there.
+    arrivals: BTreeSet<Identity>,
     /// For each term, the position from which on the next one has issued positions.
     term_ends: BTreeMap<Term, Position>,
     /// The unit that takes the entries of each closed chain, by the start of its segment and its
     /// number.
-    targets: BTreeMap<(Position, usize), Option<ServerEntry>>,
+    targets: BTreeMap<(Position, usize), ServerEntry>,
 }
 
 impl Salvage<'_> {
@@ -240,9 +276,7 @@ impl Salvage<'_> {
             return Ok(0);
         }
 
-        let Some(target) = self.choose_target(stripes).await? else {
-            return Ok(0);
-        };
+        let target = self.choose_target(stripes).await?;
         // Tombstones need the log's trim points, which the source may have missed.
         let serving = self
             .staying
@@ -273,17 +307,13 @@ impl Salvage<'_> {
             .spares
             .iter()
             .any(|spare| spare.identity == *identity);
-        (is_spare || lists(layout.open_segment(), identity))
+        (is_spare || self.arrivals.contains(identity) || lists(layout.open_segment(), identity))
             && !lists(layout.segment_of(stripes.span.start), identity)
     }
 
     /// The unit for the entries of a closed chain: one of its own, of the open chain that goes on
-    /// with it, or any other that serves no chain of its segment. The lack of one is no error,
-    /// since no spare can be added while a chain is down.
-    async fn choose_target(
-        &mut self,
-        stripes: Stripes,
-    ) -> Result<Option<ServerEntry>, ChangeError> {
+    /// with it, or any other that serves no chain of its segment.
+    async fn choose_target(&mut self, stripes: Stripes) -> Result<ServerEntry, ChangeError> {
         let layout = self.layout;
         let (start, number) = (stripes.span.start, usize::from(stripes.index));
         if let Some(target) = self.targets.get(&(start, number)) {
@@ -293,9 +323,8 @@ impl Salvage<'_> {
         let chain = &layout.segment_of(start).chains[number];
         let successor = successor_of(&layout.open_segment().chains, chain, number);
         let is_taken = |unit: &ServerEntry| {
-            let of_segment = self.targets.range((start, 0)..=(start, usize::MAX));
-            let mut targets = of_segment.filter_map(|(_, target)| target.as_ref());
-            targets.any(|target| target.identity == unit.identity)
+            let mut of_segment = self.targets.range((start, 0)..=(start, usize::MAX));
+            of_segment.any(|(_, target)| target.identity == unit.identity)
         };
         let candidates = self.staying.iter().filter(|unit| {
             chain.units.contains(&unit.entry.identity)
@@ -306,9 +335,11 @@ impl Salvage<'_> {
             (!is_in(chain), !is_in(successor))
         });
         let Some(mut target) = best.cloned() else {
-            tracing::warn!(positions = %stripes.span, "no unit can take the records that a removed one has; `milonga cluster status` will say how to append them again");
-            self.targets.insert((start, number), None);
-            return Ok(None);
+            let span = stripes.span;
+            return Err(PlanError::Refused(format!(
+                "a removed unit has records of {span}, and no unit that could take them answers; try `milonga cluster add spare ADDRESS`"
+            ))
+            .into());
         };
 
         if layout.unit(target.identity).is_none() {
@@ -321,8 +352,8 @@ impl Salvage<'_> {
                 unit.stored.end = unit.stored.end.max(stripes.span.end);
             }
         }
-        self.targets.insert((start, number), Some(target.clone()));
-        Ok(Some(target))
+        self.targets.insert((start, number), target.clone());
+        Ok(target)
     }
 
     async fn read(

@@ -1,13 +1,14 @@
-//! Commands that give up data take the copies of all units that answer (SALVAGE-1).
+//! Commands that give up data take the copies of all units that answer (SALVAGE-1, SALVAGE-2).
 
 use std::time::Duration;
 
 use milonga_wire::{Position, Role, Span};
 
 use crate::control::ChangeRequest;
+use crate::control::change::drive::reconfigure;
 use crate::control::copy::heal::heal;
 use crate::control::request::apply::apply_request;
-use crate::control::request::tests::{address, dead, done, evict, fill_up};
+use crate::control::request::tests::{address, dead, done, evict, fill_up, refused};
 use crate::log::Log;
 use crate::testing::{Cluster, Fault};
 use crate::verify::{VerifyOptions, verify};
@@ -158,5 +159,39 @@ async fn nothing_is_given_up_while_a_unit_answers_and_cannot_be_read() {
     let error = apply_request(&log, &request, "a test").await.unwrap_err();
 
     assert!(error.to_string().contains("u-01"), "{error}");
+    assert_eq!(cluster.layout().lost, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_units_that_replace_a_whole_chain_take_the_records_of_a_removed_one() {
+    for chains in [1, 2] {
+        let (cluster, log) = filled(Cluster::new(chains, 2, 4)).await;
+        dead(&cluster, "u-01");
+        reconfigure(&log, "a test", None).await.unwrap();
+        cluster.heal();
+        dead(&cluster, "u-00");
+        let instead = ["s-0", "s-1"].map(|name| address(&cluster.add_unit(name)));
+
+        let request = ChangeRequest::LoseChains {
+            chains: vec![0],
+            instead: instead.into(),
+        };
+        done(&log, request).await;
+
+        log.append("later").await.unwrap();
+        assert_eq!(payloads(&log).await, ten_and(&["later"]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_that_answers_is_not_forced_out_with_the_last_copies_of_new_records() {
+    let (cluster, log) = filled(Cluster::new(1, 2, 4)).await;
+    cluster.restart_unit("u-01");
+    cluster.lose_sync("u-01");
+    cluster.lose("u-01", [8, 9]);
+
+    let error = refused(&log, evict("u-00", true)).await.to_string();
+
+    assert!(error.contains("u-00 answers, and has records"), "{error}");
     assert_eq!(cluster.layout().lost, []);
 }

@@ -22,7 +22,7 @@ use crate::control::copy::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
 };
 use crate::control::copy::moved_segments::{move_edit, move_segments};
-use crate::control::copy::salvage::salvage;
+use crate::control::copy::salvage::{check_open_records, salvage};
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
 use crate::control::health::survey::check_directories;
@@ -160,8 +160,11 @@ async fn make_change(
     why: &str,
 ) -> Result<Arc<DecidedLayout>, ChangeRequestError> {
     let shown = preview_change(log, old, request, change).await?;
-    salvage(log, old, change, &shown.lost).await?;
-    Ok(make_layout(log, old.term, change, why).await?)
+    let mut change = change.clone();
+    let targets = salvage(log, old, &change, &shown.lost).await?;
+    // They were empty, and now hold only entries that the log has not decided otherwise (P8).
+    change.rewound.extend(targets);
+    Ok(make_layout(log, old.term, &change, why).await?)
 }
 
 /// Checks that new positions begin where `request` says. Another client's change may have given up
@@ -326,6 +329,7 @@ async fn preview_change(
     let directories = check_directories(log, layout, &descriptions).await;
     let shown = preview(layout, &changes, &leaving, &descriptions, &directories)
         .map_err(|error| explain_refusal(layout, change, error))?;
+    check_open_records(log, layout, change, &shown.lost).await?;
 
     // A silent unit that closed segments need cannot be removed: a term would change nothing.
     let closed_only = layout.units.iter().find(|unit| {
