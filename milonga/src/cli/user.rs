@@ -245,14 +245,37 @@ impl PasswordArguments {
             .take(PASSWORD_BYTES_MAX as u64 + 3)
             .read_to_end(&mut input);
         read.map_err(|why| Failure::file(file, why))?;
-        let line = input.strip_suffix(b"\n").unwrap_or(&input);
-        let password = line.strip_suffix(b"\r").unwrap_or(line);
-        let is_text = str::from_utf8(password).is_ok_and(|it| !it.contains(char::is_control));
-        if !is_text || !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        let Some(password) = parse_password(&input) else {
             return Err(Failure::usage(format!(
                 "expected a password on standard input: one line of text, with 1 to {PASSWORD_BYTES_MAX} bytes"
             )));
+        };
+        let random = &users.log().host().random;
+        Ok(hash_password(password.as_bytes(), random))
+    }
+}
+
+/// The first line of `input`, if that is a valid password and all later lines are blank.
+fn parse_password(input: &[u8]) -> Option<&str> {
+    let mut lines = str::from_utf8(input).ok()?.split(['\r', '\n']);
+    let password = lines.next()?;
+    let is_valid = (1..=PASSWORD_BYTES_MAX).contains(&password.len())
+        && !password.contains(char::is_control)
+        && lines.all(|line| line.trim().is_empty());
+    is_valid.then_some(password)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_one_line_whatever_blank_ones_follow() {
+        for saved in ["a b ", "a b \n", "a b \r\n\r\n", "a b \n  \n"] {
+            assert_eq!(parse_password(saved.as_bytes()), Some("a b "), "{saved:?}");
         }
-        Ok(hash_password(password, &users.log().host().random))
+        for other in ["", "\na", "a\nb\n", "a\tb"] {
+            assert_eq!(parse_password(other.as_bytes()), None, "{other:?}");
+        }
     }
 }
