@@ -6,7 +6,8 @@
 //!                                      └▶ decode            └▶ CopyCache  states of objects
 //! ```
 //! - EXPLORE-1 A page, its cursors and its errors have only what the viewer's present grants
-//!   allow, also for a past state, and for each change of a transaction.
+//!   allow, also for a past state, and for each change of a transaction. Grants show no value or
+//!   record that the front ends no longer return.
 //! - EXPLORE-2 A query appends nothing, so it holds no trim back.
 //! - EXPLORE-3 A change is shown as applied only if replay, or an index made by replay, says so.
 //! - EXPLORE-4 Pages, the reads for a page, and the numbers of copies and loads have limits.

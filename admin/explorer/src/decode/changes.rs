@@ -17,6 +17,8 @@ pub(super) struct WriteFacts<'a> {
     pub(super) part: usize,
     pub(super) outcome: Outcome,
     pub(super) known: Option<&'a ObjectOutcome>,
+    /// False for a viewer that may see only the records which a consumer still gets (EXPLORE-1).
+    pub(super) shows_deleted: bool,
 }
 
 #[derive(Default)]
@@ -89,7 +91,13 @@ impl ChangeList {
             return None;
         };
 
-        let batch = (!self.is_exhausted()).then(|| UnpackedBatch::new(batch))?;
+        let batches = write.known.map_or(&[][..], |known| &known.batches);
+        let indexed = batches.iter().find(|batch| batch.place().1 == write.part);
+        if self.is_exhausted() || indexed.is_none() && !write.shows_deleted {
+            return None;
+        }
+
+        let batch = UnpackedBatch::new(batch);
         self.unpacked_bytes += batch
             .as_ref()
             .map_or(SCAN_BYTES_MAX / 4, UnpackedBatch::bytes);
@@ -101,12 +109,14 @@ impl ChangeList {
             offset: write
                 .known
                 .and_then(|it| it.observations.get(write.part)?.number),
-            indexed: write
-                .known
-                .and_then(|it| it.batches.iter().find(|it| it.place().1 == write.part)),
+            indexed,
         };
 
-        for record in facts.batch.records()? {
+        let mut records = facts.batch.records()?;
+        if let Some(indexed) = indexed.filter(|_| !write.shows_deleted) {
+            records.retain(|record| indexed.keeps(record.offset_delta()));
+        }
+        for record in records {
             self.push(|bytes_max| {
                 let row = facts.row(&record, bytes_max);
                 let is_aborted = row.transaction == Some(TransactionState::Aborted);

@@ -197,6 +197,7 @@ impl<'a> EventDecoder<'a> {
                 part,
                 outcome: verdict.0,
                 known,
+                shows_deleted: viewer.sees_all(),
             };
             // Housekeeping within a transaction only prepares the next write of its object.
             let next = content

@@ -1,6 +1,6 @@
 //! The records of a topic: the batches of its partitions are merged by time, read, and searched.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use memchr::memmem::Finder;
@@ -9,6 +9,7 @@ use milonga_objects::users::Operation::Read;
 use milonga_store::topics::browse::{
     BatchRef, PartitionReader, RecordRef, TopicInfo, UnpackedBatch, read_batches,
 };
+use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
 use super::rows::BatchFacts;
@@ -45,6 +46,29 @@ struct PartitionScan {
     batches: VecDeque<BatchRef>,
     /// True if `unread` may have further batches.
     has_more: bool,
+    /// In a past moment, for a viewer with limits: those of `batches` that still exist (EXPLORE-1).
+    kept: Option<BTreeMap<(Position, usize), BatchRef>>,
+}
+
+impl PartitionScan {
+    async fn hide_deleted(&mut self, mut present: PartitionReader<'_>) -> Result<(), PlayError> {
+        let positions = self.batches.iter().map(|batch| batch.place().0).collect();
+        let kept = present.batches_at(&positions).await?.into_iter();
+        self.kept = Some(kept.map(|batch| (batch.place(), batch)).collect());
+        Ok(())
+    }
+
+    fn shows(&self, batch: &BatchRef, record: &RecordRef<'_>) -> bool {
+        let delta = record.offset_delta();
+        let is_kept = self.kept.as_ref().is_none_or(|kept| {
+            let present = kept.get(&batch.place());
+            present.is_some_and(|present| present.keeps(delta))
+        });
+        is_kept
+            && self
+                .unread
+                .contains(&batch.offsets().start.saturating_add(delta))
+    }
 }
 
 /// A page in the making.
@@ -114,7 +138,14 @@ impl OpenNamespace<'_> {
         let listed = scan
             .list_batches(PartitionReader::new(&copy), number, rank)
             .await;
-        self.inquiry.check(object, listed).await
+        drop(copy);
+        let mut partition = self.inquiry.check(object, listed).await?;
+        if self.inquiry.at.is_some() && !self.inquiry.viewer.sees_all() {
+            let present = self.inquiry.open_present(object).await?;
+            let hidden = partition.hide_deleted(PartitionReader::new(&present)).await;
+            self.inquiry.check(object, hidden).await?;
+        }
+        Ok(partition)
     }
 }
 
@@ -197,6 +228,7 @@ impl<'a> RecordScan<'a> {
             unread,
             has_more: batches.len() == count,
             batches: batches.into(),
+            kept: None,
         };
 
         // A compaction leaves offsets without a batch.
@@ -276,7 +308,7 @@ impl<'a> RecordScan<'a> {
 
         let offset_of =
             |record: &RecordRef<'_>| offsets.start.saturating_add(record.offset_delta());
-        records.retain(|it| partition.unread.contains(&offset_of(it)));
+        records.retain(|record| partition.shows(indexed, record));
         if !self.is_forward() {
             records.reverse();
         }

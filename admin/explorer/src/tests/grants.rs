@@ -277,3 +277,28 @@ async fn readers_of_keys_see_no_compacted_value_at_any_moment() {
             .contains("hidden")
     );
 }
+
+/// Deleting records is the way to be rid of a secret that was sent by mistake.
+#[tokio::test(start_paused = true)]
+async fn readers_of_a_topic_see_no_deleted_record_at_any_moment() {
+    let world = World::new();
+    let mut kafka = KafkaClient::start(&world.log).await;
+    kafka.create("open", 1).await;
+    kafka.produce("open", 0, &["hidden"]).await;
+    kafka.produce("open", 0, &["hidden", "third"]).await;
+    kafka.delete_records("open", 2).await;
+    let grant = allow(Read, ResourceKind::Topic, "open");
+    let user = &world.user("u", &[grant]).await;
+
+    let mut past = String::new();
+    for at in 0..=world.last_position().await {
+        let records = ask!(world, user, records, {"at": at, "topic": "open"});
+        past += &json!(records.ok()).to_string();
+    }
+
+    for seen in [everything(&world, user).await, past] {
+        assert!(seen.contains("third") && !seen.contains("hidden"), "{seen}");
+    }
+    let unlimited = json!(list!(world, timeline, {})).to_string();
+    assert!(unlimited.contains("hidden"));
+}

@@ -184,6 +184,11 @@ impl KafkaClient {
             .await;
     }
 
+    pub(super) async fn delete_records(&self, topic: &str, below: i64) {
+        let body = encode![only(topic, 0), below.to_be_bytes(), int(9_000)];
+        self.call(21, 0, body).await;
+    }
+
     pub(super) async fn commit(&self, group: &str, topic: &str, offset: i64) {
         self.call(
             8,

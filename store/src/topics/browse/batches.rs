@@ -46,6 +46,8 @@ pub enum BatchState {
 pub struct BatchRef {
     stream: StreamId,
     entry: BatchEntry,
+    /// The first offset that its partition keeps.
+    start: u64,
     transactions: Arc<UncommittedOffsets>,
 }
 
@@ -59,6 +61,11 @@ impl BatchRef {
     /// The offsets that it covers.
     pub fn offsets(&self) -> Range<u64> {
         self.entry.offset..self.entry.end()
+    }
+
+    /// True if the record with this distance from the batch's first offset is not deleted.
+    pub fn keeps(&self, offset_delta: u64) -> bool {
+        self.entry.offset.saturating_add(offset_delta) >= self.start
     }
 
     /// Its position, and its number among the partition's updates there.
@@ -237,10 +244,12 @@ fn list(
         aborted: page.aborted.clone(),
         open: partition.open_offsets(),
     });
+    let start = partition.bounds().0;
     let wanted = page.batches.iter().copied().filter(is_wanted);
     wanted.map(move |entry| BatchRef {
         stream,
         entry,
+        start,
         transactions: transactions.clone(),
     })
 }
