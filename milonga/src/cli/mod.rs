@@ -75,8 +75,7 @@ use crate::machine::settings::MachineSettings;
 use crate::output::{OutputFormat, notice, sanitize};
 use crate::serve::ServerRole;
 
-/// A replicated shared log: durable, totally ordered and write-once, with maps, locks and queues on
-/// top.
+/// Serves etcd's keys and Kafka's topics from one replicated log, with transactions across both.
 #[derive(Debug, Parser)]
 #[command(
     name = "milonga",

@@ -8,13 +8,20 @@ use crate::cli::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::printed;
 
+/// Added where a key or a map is missing, since users of etcd expect their own keys in `kv`.
+const NOT_ETCD: &str = "`milonga kv` reads maps, not etcd's keys: use `etcdctl get` for those";
+
+pub(super) fn missing_key(key: &str) -> Failure {
+    Failure::not_found(format!("there is no key `{key}`; {NOT_ETCD}"))
+}
+
 /// Finds an existing map; reads do not create one.
 pub(super) async fn find_map(objects: &Objects, name: &str) -> Outcome<Map> {
     let found = objects.find(name).await?;
     found.ok_or_else(|| {
-        let text =
-            format!("there is no map `{name}`; the first write creates it, e.g. `milonga kv put`");
-        Failure::not_found(text)
+        Failure::not_found(format!(
+            "there is no map `{name}`; the first write creates it; {NOT_ETCD}"
+        ))
     })
 }
 

@@ -7,6 +7,7 @@ use milonga_client::Position;
 use milonga_objects::map::{KeyChange, Keys, MapState, Page, StoredEntry, VersionedValue, Watch};
 use milonga_objects::{Map, PlayError};
 
+use super::failures::missing_key;
 use super::pair::KeyValue;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
@@ -51,7 +52,7 @@ pub(super) async fn get(
     when: &ReadOptions,
     is_raw: bool,
 ) -> Outcome {
-    let no_such_key = || Failure::not_found(format!("there is no key `{key}`"));
+    let no_such_key = || missing_key(key);
     let look = |state: &MapState| state.lease_of(key.as_bytes());
     let (found, lease) = if let Some(state) = when.state(map).await? {
         let found = state.get(key.as_bytes()).ok_or_else(no_such_key)?;
