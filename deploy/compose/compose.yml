@@ -9,7 +9,7 @@
 #   docker compose run --rm cli node list        # podman-compose --profile cli run --rm cli …
 #
 # The console at http://127.0.0.1:9750/ needs a user: see docs/console.md.
-# docs/install.md says what was tested.
+# docs/deployment.md says what was tested.
 x-container: &container
   image: ${MILONGA_IMAGE:-milonga:latest}
   read_only: true

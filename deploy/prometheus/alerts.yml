@@ -1,5 +1,5 @@
 # Alerts on failures that a cluster cannot repair by itself, or repairs again and again. See also
-# docs/operations.md.
+# docs/monitoring.md.
 groups:
   - name: milonga
     rules:

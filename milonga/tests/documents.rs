@@ -19,15 +19,13 @@ fn run(path: &str, section: Option<&str>, first: &str) {
     page::run(path, section, first, &machines);
 }
 
-/// The front ends get free ports in place of their usual ones.
-#[test]
-fn the_examples_of_the_readme() {
+/// Runs a page whose front ends get free ports in place of their usual ones.
+fn run_with_front_ends(path: &str) {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [etcd, kafka] = listeners.map(|it| it.local_addr().unwrap());
+    let [etcd, kafka] = listeners.map(|listener| listener.local_addr().unwrap());
     let addresses = [
-        ("milonga etcd", format!("milonga etcd --listen {etcd}")),
-        ("milonga kafka", format!("milonga kafka --listen {kafka}")),
-        ("etcdctl", format!("etcdctl --endpoints {etcd}")),
+        ("--etcd --kafka", format!("--etcd {etcd} --kafka {kafka}")),
+        ("etcdctl ", format!("etcdctl --endpoints {etcd} ")),
         ("127.0.0.1:9092", kafka.to_string()),
     ];
     let home = tempfile::tempdir().unwrap();
@@ -36,7 +34,17 @@ fn the_examples_of_the_readme() {
         addresses: addresses.map(|(said, here)| (said.to_owned(), here)).into(),
         start: &|_, command: &mut Command| command.spawn().unwrap(),
     };
-    page::run("README.md", None, "", &machines);
+    page::run(path, None, "", &machines);
+}
+
+#[test]
+fn the_examples_of_the_readme() {
+    run_with_front_ends("README.md");
+}
+
+#[test]
+fn the_first_application() {
+    run_with_front_ends("docs/first-application.md");
 }
 
 #[test]
@@ -59,29 +67,24 @@ fn an_object_of_your_own() {
     run("docs/objects.md", None, "milonga dev");
 }
 
+/// The guide runs the script that the first application has written, with a login.
 #[test]
-fn the_guide_on_one_machine_and_on_three() {
-    for section in ["A cluster on this machine", "A first program"] {
-        run(
-            "docs/guide.md",
-            Some(section),
-            if section == "A first program" {
-                "milonga dev"
-            } else {
-                ""
-            },
-        );
-    }
-    run_three_machines("docs/guide.md", &["1", "2", "3", "4", "5"]);
+fn the_first_application_on_three_machines() {
+    let sections = [
+        ("docs/first-application.md", Some("The application")),
+        ("docs/guide.md", None),
+    ];
+    run_on_machines(&sections, &["1", "2", "3", "4"]);
 }
 
 #[test]
 fn separate_servers_on_three_machines() {
-    run_three_machines("docs/servers.md", &["1", "2", "3"]);
+    let sections = [("docs/servers.md", Some("Three machines"))];
+    run_on_machines(&sections, &["1", "2", "3"]);
 }
 
-/// Runs the section "Three machines" of a page, with a network namespace for each of `names`.
-fn run_three_machines(path: &str, names: &[&str]) {
+/// Runs pages, or sections of them, with a network namespace for each of `names`.
+fn run_on_machines(sections: &[(&str, Option<&str>)], names: &[&str]) {
     let Some(net) = Net::new(names) else {
         return;
     };
@@ -105,13 +108,15 @@ fn run_three_machines(path: &str, names: &[&str]) {
             net.inside(names[number - 1], || command.spawn().unwrap())
         },
     };
-    page::run(path, Some("Three machines"), "", &machines);
+    for &(path, section) in sections {
+        page::run(path, section, "", &machines);
+    }
 }
 
 #[test]
 #[ignore = "slow: `.ci/nightly` runs it"]
-fn operations() {
-    run("docs/operations.md", None, "milonga dev");
+fn disk_space() {
+    run("docs/disk-space.md", None, "milonga dev");
 }
 
 #[test]
@@ -130,17 +135,13 @@ fn backups() {
 }
 
 #[test]
-fn security() {
-    run("docs/security.md", None, "milonga dev");
+fn certificates() {
+    run("docs/certificates.md", None, "milonga dev");
 }
 
-/// Each failure is caused, shown and repaired as its section says, and every code that `cluster
-/// status` may print has a section.
 #[test]
-#[ignore = "slow: `.ci/nightly` runs it"]
-fn failures_and_their_fixes() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/failures.md");
-    let page = std::fs::read_to_string(page).unwrap();
+fn every_code_that_the_status_may_print_has_a_section() {
+    let page = read(&root().join("docs/failures.md"));
     let status = concat!(
         include_str!("../../admin/src/status.rs"),
         include_str!("../../admin/src/status/front_ends.rs"),
@@ -158,7 +159,13 @@ fn failures_and_their_fixes() {
         missing.is_empty(),
         "docs/failures.md has no section on {missing:?}"
     );
+}
 
+/// Each failure is caused, shown and repaired as its section says.
+#[test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+fn failures_and_their_fixes() {
+    let page = read(&root().join("tests/drills.md"));
     let sections: Vec<&str> = page
         .split("\n## ")
         .skip(1)
@@ -173,7 +180,7 @@ fn failures_and_their_fixes() {
                 .iter()
                 .map(|&section| {
                     let thread =
-                        scope.spawn(move || run("docs/failures.md", Some(section), "milonga dev"));
+                        scope.spawn(move || run("tests/drills.md", Some(section), "milonga dev"));
                     (section, thread)
                 })
                 .collect();
@@ -204,16 +211,13 @@ fn the_rust_of_the_pages_is_that_of_the_examples() {
         "objects/examples/cinema/main.rs",
         "objects/examples/cinema/seats.rs",
         "milonga/tests/own_object.rs",
-        "objects/src/types/set.rs",
     ];
     let unindented = |path: &str| {
         let text = read(&root().join(path));
         text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
     };
     for (page, sources) in [
-        ("README.md", &["objects/examples/hello.rs"][..]),
-        ("docs/guide.md", &["objects/examples/shop.rs"]),
-        ("docs/kafka.md", &["store/examples/outbox.rs"]),
+        ("docs/tour.md", &["objects/examples/hello.rs"][..]),
         ("docs/objects.md", &cinema),
     ] {
         let text = unindented(page);
@@ -229,10 +233,16 @@ fn the_rust_of_the_pages_is_that_of_the_examples() {
 #[test]
 fn links_lead_to_files_and_headings() {
     let mut broken = vec![];
-    for page in [".", "bench", "docs", "docs/design", "findings", "tests"]
-        .into_iter()
-        .flat_map(|it| files(it, "md"))
-    {
+    let folders = [
+        ".",
+        "bench",
+        "docs",
+        "docs/design",
+        "examples",
+        "tests",
+        "tests/clients",
+    ];
+    for page in folders.into_iter().flat_map(|folder| files(folder, "md")) {
         for rest in read(&page).split("](").skip(1) {
             let (link, _) = rest.split_once(')').unwrap();
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
@@ -250,18 +260,14 @@ fn links_lead_to_files_and_headings() {
 }
 
 #[test]
-fn the_indexes_list_every_page_and_every_finding() {
-    for (folder, subfolder, extension) in [
-        ("docs", "", "md"),
-        ("docs", "design/", "md"),
-        ("findings", "", "sh"),
-    ] {
-        let index = read(&root().join(folder).join("README.md"));
-        for file in files(&format!("{folder}/{subfolder}"), extension) {
+fn the_index_lists_every_page() {
+    let index = read(&root().join("docs/README.md"));
+    for subfolder in ["", "design/"] {
+        for file in files(&format!("docs/{subfolder}"), "md") {
             let name = file.file_name().unwrap().to_str().unwrap();
             let name = format!("{subfolder}{name}");
             let is_listed = name == "README.md" || index.contains(&format!("]({name})"));
-            assert!(is_listed, "{folder}/README.md lacks {name}");
+            assert!(is_listed, "docs/README.md lacks {name}");
         }
     }
 }

@@ -38,7 +38,7 @@ fn other(dev: &Cluster, args: &[&str]) -> Ran {
 }
 
 /// Restarts every server, and waits until the cluster is healthy before the next one, as
-/// docs/operations.md recommends.
+/// docs/releases.md recommends.
 async fn restart_all(dev: &Cluster, load: &Load, program: &str) {
     let servers = dev.processes();
     for server in servers

@@ -135,7 +135,7 @@ pub enum UpdateError {
     /// Definite: nothing was appended. The number of objects, cursors, users or leases is limited
     /// by the size of the disks, so that a full disk still has room to delete them.
     #[error(
-        "the cluster has as many {what} as its smallest disk allows; delete some, or see the limits in docs/operations.md"
+        "the cluster has as many {what} as its smallest disk allows; delete some, or see the limits in docs/limits.md"
     )]
     TableFull {
         /// The entries of the table, such as `cursors`.

@@ -168,7 +168,7 @@ def across_losses():
     # Offsets are dense, so nothing came twice or out of order.
     expected = {number: (number % 2, (number - 1) // 2) for number in range(1, count + 1)}
     assert {int(record.value()): place for place, record in records.items()} == expected
-    # A delivery may lack its offset: see "Particular clients" in docs/kafka.md.
+    # A delivery may lack its offset: see "Particular clients" in docs/compatibility.md.
     assert all(places[number] in (place, (place[0], None)) for number, place in expected.items()), places
     unplaced = sum(offset is None for _, offset in places.values())
     assert unplaced < count / 2, f"{unplaced} of {count} deliveries had no offset"

@@ -21,7 +21,7 @@ from aetcd.rpc import rpc_pb2 as pb
 
 from harness.cluster import Cluster, free_port
 
-# The differences that stay. docs/etcd.md lists each of them, too.
+# The differences that stay. tests/clients/README.md lists each of them, too.
 KNOWN = {
     "lease of keys_only": "etcd leaves it out, unless it sorts by value",
     "delete and put": "etcd accepts some transactions that delete and put one key",
@@ -33,7 +33,7 @@ KNOWN = {
 }
 # Not drawn or not compared, since etcd's answer depends on chance or time: ties among more than twelve sorted keys, the
 # order of a lease's keys, the remaining time of a lease, and the division of events and keys into messages.
-# Not drawn, since docs/etcd.md lists the difference: a negative revision in a transaction.
+# Not drawn, since tests/clients/README.md lists the difference: a negative revision in a transaction.
 # Nor, in the round on users: reversed ranges, empty transactions, and two permissions of a role with one start.
 KEYS = [b"a", b"a\0", b"aa", b"b", b"b/", b"b/1", b"b/2", b"c", b"d", b"d\xff", b"\xff"]
 MARKER = b"marker"

@@ -46,7 +46,7 @@ class CopyJob:
 
     def start(self):
         source = self.spark.readStream.format("kafka").options(**self.servers, includeHeaders=True)
-        # See "Particular clients" in docs/kafka.md.
+        # See "Particular clients" in docs/compatibility.md.
         source = source.options(**{"kafka.default.api.timeout.ms": 10_000, "kafka.request.timeout.ms": 10_000})
         records = source.options(subscribe="input", startingOffsets="earliest").load()
         sink = records.select("key", "value", "headers").writeStream.format("kafka").options(**self.servers)

@@ -205,7 +205,7 @@ class KafkaLoad:
     def send_next(self, topic):
         def delivered(error, record):
             assert error is None, f"{topic.name}: {error}"
-            # See "Particular clients" in docs/kafka.md. The readers check the place of such a record, too.
+            # See "Particular clients" in docs/compatibility.md. The readers check the place of such a record, too.
             if record.offset() is None:
                 self.workers.count(NO_OFFSET)
             else:

@@ -37,6 +37,12 @@ mod passwords;
 mod printed_layout;
 mod queue;
 mod ready;
+#[cfg(all(
+    feature = "etcd",
+    feature = "kafka",
+    feature = "http",
+    feature = "console"
+))]
 #[cfg(test)]
 mod reference_tests;
 mod retain;

@@ -48,7 +48,7 @@ class Kafka:
         return Producer(self.settings | usual | (settings or {}))
 
     def transactional_producer(self, name, settings=None):
-        # See "Particular clients" in docs/kafka.md.
+        # See "Particular clients" in docs/compatibility.md.
         usual = {"transactional.id": name, "metadata.recovery.strategy": "none"}
         producer = Producer(self.settings | usual | (settings or {}))
         producer.init_transactions(TIMEOUT_SECONDS)

@@ -1,4 +1,4 @@
-"""The differences that stay. docs/kafka.md and docs/share-groups.md list each of them, with its reason.
+"""The differences that stay. tests/clients/README.md lists each of them, with its reason.
 
 A rule gets the `request` and its `version`, the `path` of a field, the values `ours` and `theirs`, the two structures that
 have them (`parents`), both `responses`, and the `facts` that the round has noted.

@@ -1,6 +1,6 @@
 //! The metrics under etcd's names, for its usual alerts and dashboards.
 //!
-//! Only those with a true meaning here are reported; `docs/etcd.md` lists the others.
+//! Only those with a true meaning here are reported; `docs/monitoring.md` lists the others.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
