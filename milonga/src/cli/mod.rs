@@ -37,6 +37,12 @@ mod passwords;
 mod printed_layout;
 mod queue;
 mod ready;
+#[cfg(all(
+    feature = "etcd",
+    feature = "kafka",
+    feature = "http",
+    feature = "console"
+))]
 #[cfg(test)]
 mod reference_tests;
 mod retain;
@@ -75,8 +81,7 @@ use crate::machine::settings::MachineSettings;
 use crate::output::{OutputFormat, notice, sanitize};
 use crate::serve::ServerRole;
 
-/// A replicated shared log: durable, totally ordered and write-once, with maps, locks and queues on
-/// top.
+/// Serves etcd's keys and Kafka's topics from one replicated log, with transactions across both.
 #[derive(Debug, Parser)]
 #[command(
     name = "milonga",
