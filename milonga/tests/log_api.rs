@@ -219,7 +219,7 @@ fn readers_stop_before_a_record_that_no_unit_can_read() {
     let fields = body
         .filter(|line| !line.is_empty())
         .map(|line| line.split(" {").next().unwrap().to_owned());
-    // The id is last: see `findings/fetch-event-source-skips-an-interrupted-event.sh`.
+    // The id is last, since some clients resume after an event of which they got only the id.
     let expected = ["data:", "id: 149", "event: unreadable", "data:"];
     assert_eq!(fields.take(5).collect::<Vec<_>>(), expected);
 }

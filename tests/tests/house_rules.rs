@@ -714,7 +714,6 @@ fn no_path_is_that_of_one_machine(file: &File) -> Vec<String> {
 fn the_words_are_those_of_the_field(file: &File) -> Vec<String> {
     if file.lies_in(&[
         "CHANGELOG.md",
-        "findings/",
         "tests/fuzz/corpus/",
         "tests/golden/",
     ]) {

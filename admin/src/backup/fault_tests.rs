@@ -195,8 +195,7 @@ async fn a_store_may_repeat_requests_but_not_overwrite() {
     assert_eq!(take_with(StoreFault::Repeated).await.unwrap().end, 2);
 }
 
-/// A server ends its listings early once a versioned bucket has a thousand deleted objects:
-/// `findings/seaweedfs-listing-ends-at-deleted-keys.sh`.
+/// A server ends its listings early once a versioned bucket has a thousand deleted objects.
 #[tokio::test(start_paused = true)]
 async fn a_store_whose_listings_hide_a_commit_is_refused_and_can_still_be_read() {
     let saved = SavedCluster::new("sk").await;
