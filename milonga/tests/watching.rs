@@ -12,18 +12,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of reads until an event must have come.
 const LOOKS_MAX: u32 = 200;
 
-/// A script that uses the console's other name sees a failure when it occurs, with its fix.
+/// A script that follows the console's events sees a failure when it occurs, with its fix.
 #[test]
-fn the_dashboard_goes_on_by_itself() {
+fn the_console_goes_on_by_itself() {
     let dev = Cluster::separate(&SMALL);
-    let mut dashboard = milonga()
+    let mut console = milonga()
         .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
-        .args(["dashboard", "--listen", "127.0.0.1:0"])
+        .args(["console", "--listen", "127.0.0.1:0"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut line = String::new();
-    let mut out = BufReader::new(dashboard.stdout.take().unwrap());
+    let mut out = BufReader::new(console.stdout.take().unwrap());
     out.read_line(&mut line).unwrap();
     let page: serde_json::Value = serde_json::from_str(&line).unwrap();
     let address = page["url"].as_str().unwrap().trim_start_matches("http://");
@@ -52,8 +52,8 @@ fn the_dashboard_goes_on_by_itself() {
     // A caretaker removes the unit at once, which leaves the chain short.
     until(&["\"health\":\"degraded\"", "unit-2", "milonga cluster"]);
 
-    dashboard.kill().unwrap();
-    dashboard.wait().unwrap();
+    console.kill().unwrap();
+    console.wait().unwrap();
 }
 
 /// The client and the servers log the time that one append takes, under one trace id.

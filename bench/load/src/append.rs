@@ -23,7 +23,7 @@ pub async fn append(
     args: &AppendArgs,
     scratch: &ScratchSpace,
 ) -> Outcome<BenchReport> {
-    let streams = (0..args.streams.max(1)).map(|number| [scratch.stream(number)]);
+    let streams = (0..args.streams).map(|number| [scratch.stream(number)]);
     let appends = Arc::new(AppendLoad {
         logs: logs.into(),
         records: vec![record(args.size); args.batch as usize],

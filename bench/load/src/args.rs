@@ -62,9 +62,8 @@ pub struct AppendArgs {
     /// Records per append.
     #[arg(long, value_name = "R", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub(crate) batch: u32,
-    /// Number of streams; each append names one, in turn. It uses at least one, so that it can
-    /// delete its records.
-    #[arg(long, value_name = "S", default_value_t = 1)]
+    /// Number of streams; each append names one, in turn.
+    #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) streams: u32,
     /// Also measures the baseline: the same round trips and syncs, on servers without a log.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]

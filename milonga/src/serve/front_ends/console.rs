@@ -34,7 +34,6 @@ pub(super) const KIND: FrontendKind = FrontendKind {
   milonga console                               # then open http://127.0.0.1:9750/
   milonga console --listen 0.0.0.0:9750         # with TLS, for the users of `milonga user`")]
 #[command(mut_arg("plaintext", |it| it.help("Serves remote viewers without encryption. They still have to log in")))]
-#[command(visible_alias = "dashboard")]
 struct ConsoleOptions {
     /// Listen address. Remote viewers need TLS, and a login or a certificate.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9750")]
