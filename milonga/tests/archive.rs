@@ -368,9 +368,9 @@ fn separate_servers_keep_an_archive_and_repair_it() {
     run(&["inspect", &place]).done();
 }
 
-/// Until the upgrade, release 0.3.0 can take the machine and its backup back.
+/// Its manifests take the format of the level, and its chunks of format 1 stay.
 #[tokio::test]
-async fn the_backup_of_the_first_release_becomes_the_archive_after_the_upgrade() {
+async fn the_backup_of_the_first_release_becomes_the_archive() {
     let mut fleet = Fleet::new();
     unpack_machine(&fleet, &golden::folder().join("0.3.0"));
     fleet.start(1, &[]);
@@ -384,9 +384,7 @@ async fn the_backup_of_the_first_release_becomes_the_archive_after_the_upgrade()
 
     fleet.run(1, &["log", "append", "before"]).done();
     fleet.run(1, &["cluster", "backup", &place]).done();
-    let early = fleet.run(1, &["archive", "enable", &place]);
-    early.refused(4, &["milonga cluster upgrade"]);
-    assert_eq!(formats(), [1].into());
+    assert_eq!(formats(), [2].into());
 
     let upgrade = || fleet.run(1, &["cluster", "upgrade"]).code == 0;
     Wait::until("the release's front ends are forgotten", upgrade).await;

@@ -160,22 +160,13 @@ impl ChunkBuilder {
 
         let name = object_name(CHUNKS, number, nonce);
         let key = encoder.keys.map(BackupKeys::first_id);
-        let (bytes, front_bytes) = match encoder.format {
-            ObjectFormat::Plain => (
-                object::encode_plain(&name, &self.parts, &self.payloads),
-                None,
-            ),
-            ObjectFormat::Packed => {
-                let mut packer = encoder.packer(&name);
-                let table = blocks::pack(&self.parts, &self.payloads, &mut packer);
-                let (bytes, front_bytes) = packer.finish(&table);
-                (bytes, Some(front_bytes))
-            }
-        };
+        let mut packer = encoder.packer(&name);
+        let table = blocks::pack(&self.parts, &self.payloads, &mut packer);
+        let (bytes, front_bytes) = packer.finish(&table);
 
         let chunk = ChunkRef {
             object: ObjectRef::to(&bytes, number, nonce),
-            front_bytes,
+            front_bytes: Some(front_bytes),
             key,
             span,
             times_ms: times.clone().min().zip(times.max()),

@@ -20,15 +20,15 @@ use futures_util::future::try_join_all;
 use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Position, Span};
 use milonga_host::Random;
-use milonga_wire::{ClusterId, FeatureLevel, Identity, PositionHolder};
+use milonga_wire::{ClusterId, Identity, PositionHolder};
 
 use super::chunk::{ChunkBuilder, ChunkRef};
 use super::holds::HeldChunks;
 use super::index::{BackupIndex, IndexHead};
 use super::manifest::{Manifest, RowSet, is_whole};
 use super::object::{
-    self, CHUNKS, INDEX, MANIFESTS, ObjectEncoder, ObjectFormat, ObjectRef, both_copies,
-    manifest_name, number_in, object_name,
+    self, CHUNKS, INDEX, MANIFESTS, ObjectEncoder, ObjectRef, both_copies, manifest_name,
+    number_in, object_name,
 };
 use super::outcome::StoreError;
 use super::store::{SharedStore, create_own};
@@ -50,8 +50,6 @@ pub(super) struct BackupDraft {
     pub(super) chunk: ChunkBuilder,
     pub(super) chunk_bytes: u64,
     store: SharedStore,
-    /// That of new objects.
-    format: ObjectFormat,
     random: Random,
     /// `None` before the first commit.
     base: Option<BackupVersion>,
@@ -69,12 +67,10 @@ pub(super) struct BackupDraft {
 }
 
 impl BackupDraft {
-    /// Continues the backup in `store`, or prepares one for `cluster`. New objects have format 1
-    /// only while a program of the cluster's `level` may have to read them, and could.
+    /// Continues the backup in `store`, or prepares one for `cluster`.
     pub(super) async fn open(
         store: &SharedStore,
         cluster: ClusterId,
-        level: FeatureLevel,
         random: &Random,
         chunk_bytes: u64,
     ) -> Result<Self, StoreError> {
@@ -84,24 +80,12 @@ impl BackupDraft {
             None => BackupIndex::new(cluster, Identity(random.id())),
         };
 
-        let is_packed = level >= FeatureLevel::ARCHIVE
-            || store.keys().is_some()
-            || base
-                .as_ref()
-                .is_some_and(|it| it.format == ObjectFormat::Packed);
-        let format = if is_packed {
-            ObjectFormat::Packed
-        } else {
-            ObjectFormat::Plain
-        };
-
         let existing = base.as_ref().map(|base| used_names(&index, base));
         Ok(Self {
             index,
             chunk: ChunkBuilder::default(),
             chunk_bytes,
             store: store.clone(),
-            format,
             random: random.clone(),
             base,
             queue: vec![],
@@ -137,7 +121,6 @@ impl BackupDraft {
 
     fn encoder(&self) -> ObjectEncoder<'_> {
         ObjectEncoder {
-            format: self.format,
             keys: self.store.keys(),
             salt: [self.random.id(), self.random.id()],
         }
@@ -345,8 +328,7 @@ impl BackupDraft {
         let name = manifest_name(base.number);
         for copy in both_copies(&name) {
             if let Some(bytes) = self.store.get(&copy).await?
-                && let Some((found, _)) =
-                    object::decode::<Manifest>(&name, &bytes, self.store.keys())?
+                && let Some(found) = object::decode::<Manifest>(&name, &bytes, self.store.keys())?
                 && found.nonce == base.manifest.nonce
             {
                 return Ok(true);
@@ -400,7 +382,6 @@ impl BackupDraft {
         BackupVersion {
             number,
             manifest,
-            format: self.format,
             layers,
             bad_copies: vec![],
         }

@@ -3,20 +3,18 @@
 use bytes::Bytes;
 use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Backpointers, Position, Span, StreamTrim, Term};
-use milonga_wire::{ClusterId, EntryHead, Identity, Session, Stamp, StreamLink};
+use milonga_wire::{ClusterId, EntryHead, Identity, Session, Stamp, StreamId, StreamLink};
 
 use super::chunk::ChunkBuilder;
 use super::index::BackupIndex;
 use super::keys::BackupKeys;
 use super::manifest::{Manifest, RowSet};
-use super::object::{
-    self, INDEX, ObjectEncoder, ObjectFormat, ObjectRef, manifest_name, object_name,
-};
+use super::object::{self, INDEX, ObjectEncoder, ObjectRef, manifest_name, object_name};
 use super::packed_tests::keys;
 use super::tests::{KEPT, SHORT};
 
-/// A chunk with each kind of part, and its index with each kind of row.
-fn samples(encoder: ObjectEncoder<'_>) -> (Bytes, BackupIndex) {
+/// A chunk with each kind of part, and its index with each kind of row. Its record is in `streams`.
+fn samples(encoder: ObjectEncoder<'_>, streams: &[StreamId]) -> (Bytes, BackupIndex) {
     let tail = || Backpointers::Known(vec![Position(3)]);
     let trim = |to| {
         std::iter::once((
@@ -40,10 +38,7 @@ fn samples(encoder: ObjectEncoder<'_>) -> (Bytes, BackupIndex) {
             record: 7,
         },
         time_ms: 20,
-        streams: match encoder.format {
-            ObjectFormat::Plain => vec![link(KEPT)],
-            ObjectFormat::Packed => vec![link(KEPT), link(SHORT)],
-        },
+        streams: streams.iter().copied().map(link).collect(),
         len: 2,
     };
     let mut builder = ChunkBuilder::default();
@@ -69,13 +64,12 @@ fn samples(encoder: ObjectEncoder<'_>) -> (Bytes, BackupIndex) {
 }
 
 /// That chunk, a layer with that index, and a manifest, each in a line of hexadecimal digits.
-fn encode_samples(format: ObjectFormat, keys: Option<&BackupKeys>) -> String {
+fn encode_samples(streams: &[StreamId], keys: Option<&BackupKeys>) -> String {
     let encoder = || ObjectEncoder {
-        format,
         keys,
         salt: [[1; 16], [2; 16]],
     };
-    let (chunk, index) = samples(encoder());
+    let (chunk, index) = samples(encoder(), streams);
     let layer = encoder().encode(&object_name(INDEX, 30, 32), &RowSet::of(&index));
     let manifest = Manifest {
         nonce: 33,
@@ -96,9 +90,9 @@ fn decode_samples(lines: &str, keys: Option<&BackupKeys>) -> String {
     let objects: Vec<_> = lines.lines().map(parse).collect();
 
     let manifest = object::decode(&manifest_name(30), &objects[2], keys);
-    let (manifest, _): (Manifest, _) = manifest.unwrap().unwrap();
+    let manifest: Manifest = manifest.unwrap().unwrap();
     let layer = object::decode(&manifest.layers[0].name(INDEX), &objects[1], keys);
-    let (rows, _): (RowSet, _) = layer.unwrap().unwrap();
+    let rows: RowSet = layer.unwrap().unwrap();
     let mut index = rows.to_index(manifest.head).unwrap();
     assert_eq!(RowSet::of(&index), rows);
 
@@ -107,15 +101,13 @@ fn decode_samples(lines: &str, keys: Option<&BackupKeys>) -> String {
     format!("{index:?} {:?} {entries:?}", (chunk.span, chunk.times_ms))
 }
 
+/// Release 0.3.0 has written these samples, of the same content.
 #[test]
-fn the_objects_of_a_backup_keep_their_bytes() {
-    let found = encode_samples(ObjectFormat::Plain, None);
+fn objects_of_the_first_format_keep_their_meaning() {
+    let stored = decode_samples(include_str!("stored.hex"), None);
 
-    assert!(
-        found.lines().eq(include_str!("stored.hex").lines()),
-        "a backup now has:\n{found}"
-    );
-    assert!(decode_samples(&found, None).contains(r#"b"ab""#));
+    assert!(stored.contains(r#"b"ab""#));
+    assert_eq!(stored, decode_samples(&encode_samples(&[KEPT], None), None));
 }
 
 /// Another version of Zstandard may compress them otherwise, so only their meaning is compared.
@@ -126,7 +118,7 @@ fn compressed_and_encrypted_objects_keep_their_meaning() {
         (Some(keys(&[1])), include_str!("encrypted.hex")),
     ];
     for (keys, stored) in stored {
-        let found = encode_samples(ObjectFormat::Packed, keys.as_ref());
+        let found = encode_samples(&[KEPT, SHORT], keys.as_ref());
 
         println!("a backup now has:\n{found}");
         assert_eq!(

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::chunk::ChunkRef;
 use super::index::{BackupIndex, IndexHead};
 use super::manifest::RowSet;
-use super::object::{HOLDS, ObjectEncoder, ObjectFormat, both_copies};
+use super::object::{HOLDS, ObjectEncoder, both_copies};
 use super::outcome::StoreError;
 use super::store::{SharedStore, create_own};
 use super::version::{BackupVersion, read_either};
@@ -56,7 +56,7 @@ impl StoredHold {
         id: Identity,
     ) -> Result<Option<Self>, StoreError> {
         match read_either(store, &hold_name(id), |_| true, &mut vec![]).await {
-            Ok((hold, _)) => Ok(Some(hold)),
+            Ok(hold) => Ok(Some(hold)),
             Err(StoreError::DamagedIndex(_)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -105,7 +105,6 @@ pub(super) async fn create_hold(
 
     let random = &log.host().random;
     let encoder = ObjectEncoder {
-        format: ObjectFormat::Packed,
         keys: keys.as_ref(),
         salt: [random.id(), random.id()],
     };

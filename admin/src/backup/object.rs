@@ -10,7 +10,7 @@
 //!
 //! In format 2, the head and each block are compressed with Zstandard, and then encrypted if the
 //! backup has a key. The head has the BLAKE3 hash of each block, so that a reader can fetch and
-//! check the front, and then any block alone.
+//! check the front, and then any block alone. Format 1 is only read.
 
 use std::ops::Range;
 
@@ -48,7 +48,7 @@ const PROTECTED_FORMAT: u32 = 3;
 type Digest = [u8; 32];
 
 /// The formats of objects.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ObjectFormat {
     /// That of release 0.3.0.
     Plain = 1,
@@ -133,8 +133,6 @@ pub(super) fn number_in(name: &str) -> Option<u64> {
 
 /// Encodes one new object. It cannot be cloned, so that no salt serves twice.
 pub(super) struct ObjectEncoder<'a> {
-    /// [`ObjectFormat::Packed`] if there are keys.
-    pub(super) format: ObjectFormat,
     pub(super) keys: Option<&'a BackupKeys>,
     pub(super) salt: Salt,
 }
@@ -142,10 +140,7 @@ pub(super) struct ObjectEncoder<'a> {
 impl ObjectEncoder<'_> {
     /// Encodes an object that has only a head: a manifest or a layer.
     pub(super) fn encode(self, name: &str, head: &impl Serialize) -> Bytes {
-        match self.format {
-            ObjectFormat::Plain => encode_plain(name, head, &[]),
-            ObjectFormat::Packed => self.packer(name).finish(head).0,
-        }
+        self.packer(name).finish(head).0
     }
 
     /// Encodes a manifest whose index has protections.
@@ -153,7 +148,7 @@ impl ObjectEncoder<'_> {
         self.packer(name).finish_as(PROTECTED_FORMAT, head).0
     }
 
-    /// Begins an object of format 2.
+    /// Begins an object with blocks.
     pub(super) fn packer(self, name: &str) -> ObjectPacker<'_> {
         let (encryption, cipher) = self.keys.map(|it| it.new_cipher(name, self.salt)).unzip();
         ObjectPacker {
@@ -166,23 +161,6 @@ impl ObjectEncoder<'_> {
     }
 }
 
-pub(super) fn encode_plain(name: &str, head: &impl Serialize, payloads: &[u8]) -> Bytes {
-    let object = begin(ObjectFormat::Plain as u32, &(name, head));
-    end(object, payloads)
-}
-
-fn begin(format: u32, content: &impl Serialize) -> Vec<u8> {
-    let object = [&MAGIC[..], &format.to_le_bytes()].concat();
-    postcard::serialize_with_flavor(content, object).expect("all lengths are known")
-}
-
-fn end(mut object: Vec<u8>, rest: &[u8]) -> Bytes {
-    object.reserve_exact(rest.len() + size_of::<u32>());
-    object.extend_from_slice(rest);
-    object.extend(crc32fast::hash(&object).to_le_bytes());
-    object.into()
-}
-
 /// The place of a block, counted from the end of the front, and its checksum.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct BlockRef {
@@ -191,7 +169,7 @@ pub(super) struct BlockRef {
     digest: Digest,
 }
 
-/// An object of format 2 that is being written.
+/// An object that is being written.
 pub(super) struct ObjectPacker<'a> {
     name: &'a str,
     encryption: Option<Encryption>,
@@ -221,10 +199,16 @@ impl ObjectPacker<'_> {
         let head = postcard::to_vec(head).expect("all lengths are known");
         let head = Bytes::from(self.pack(HEAD_NUMBER, &head));
 
-        let mut front = begin(format, &(self.name, self.encryption, head));
-        front.extend(digest(&front));
-        let front_bytes = front.len() as u32;
-        (end(front, &self.blocks), front_bytes)
+        let start = [&MAGIC[..], &format.to_le_bytes()].concat();
+        let front = postcard::serialize_with_flavor(&(self.name, self.encryption, head), start);
+        let mut object: Vec<u8> = front.expect("all lengths are known");
+        object.extend(digest(&object));
+        let front_bytes = object.len() as u32;
+
+        object.reserve_exact(self.blocks.len() + size_of::<u32>());
+        object.extend_from_slice(&self.blocks);
+        object.extend(crc32fast::hash(&object).to_le_bytes());
+        (object.into(), front_bytes)
     }
 
     fn pack(&mut self, number: u64, content: &[u8]) -> Vec<u8> {
@@ -342,20 +326,19 @@ pub(super) fn check_frame(object: &[u8]) -> Result<Option<ObjectFormat>, StoreEr
     })
 }
 
-/// The head of the manifest or layer `name`, and its format; `None` if it is damaged.
+/// The head of the manifest or layer `name`; `None` if it is damaged.
 pub(super) fn decode<T: DeserializeOwned>(
     name: &str,
     object: &Bytes,
     keys: Option<&BackupKeys>,
-) -> Result<Option<(T, ObjectFormat)>, StoreError> {
-    let Some(format) = check_frame(object)? else {
-        return Ok(None);
-    };
-    let head = match format {
-        ObjectFormat::Plain => decode_plain(name, object, keys)?.map(|(head, _)| head),
-        ObjectFormat::Packed => ObjectFront::decode(name, object, keys)?.map(|it| it.head),
-    };
-    Ok(head.map(|head| (head, format)))
+) -> Result<Option<T>, StoreError> {
+    Ok(match check_frame(object)? {
+        None => None,
+        Some(ObjectFormat::Plain) => decode_plain(name, object, keys)?.map(|(head, _)| head),
+        Some(ObjectFormat::Packed) => {
+            ObjectFront::decode(name, object, keys)?.map(|front| front.head)
+        }
+    })
 }
 
 /// The head and the payloads of an object of format 1 whose frame is checked.

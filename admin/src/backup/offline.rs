@@ -57,8 +57,7 @@ pub async fn take(
     let cluster = stopped.units[0].cluster;
     probe(&**store, &random).await?;
 
-    let level = stopped.layout.as_ref().map_or_default(|it| it.level);
-    let mut draft = BackupDraft::open(store, cluster, level, &random, CHUNK_BYTES).await?;
+    let mut draft = BackupDraft::open(store, cluster, &random, CHUNK_BYTES).await?;
     if draft.index.head.taken_ms.is_some() || !draft.index.chunks.is_empty() {
         return Err(OfflineBackupError::NotEmpty);
     }

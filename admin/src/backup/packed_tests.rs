@@ -3,13 +3,14 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use milonga_client::control::transfer::SavedEntries;
 use milonga_client::{Position, Span, StreamId};
 use milonga_host::Random;
-use milonga_wire::FeatureLevel;
 
+use super::chunk::ChunkBuilder;
 use super::draft::BackupDraft;
 use super::fault_tests::{letters, small};
-use super::object::{ObjectEncoder, ObjectFormat, check_frame};
+use super::object::{ObjectEncoder, ObjectFormat, ObjectRef, check_frame, number_in};
 use super::stored::StoredBackup;
 use super::tests::{KEPT, SHORT, SavedCluster};
 use super::*;
@@ -54,19 +55,30 @@ impl SavedCluster {
             .collect()
     }
 
-    /// Appends a chunk to the backup as a writer of this `level` does. It copies the next records.
-    async fn add_chunk_at(&self, level: FeatureLevel) {
+    /// Takes a backup of one chunk, and rewrites that in format 1, as release 0.3.0 has stored it.
+    async fn back_up_in_first_format(&self) {
+        self.back_up(false).await;
         let (store, cluster) = (self.store.client(), self.log.caller().cluster);
-        let random = &self.log.host().random;
-        let mut draft = BackupDraft::open(&store, cluster, level, random, 400)
-            .await
-            .unwrap();
-        draft.begin().await.unwrap();
-        let observer = Observer::silent();
-        let copy = copy::RoundCopy::new(&self.log, &mut draft, small(false), &observer);
-        copy.run(&[], false).await.unwrap();
-        // The cluster has a later level.
-        draft.index.protections = None;
+        let draft = BackupDraft::open(&store, cluster, &self.log.host().random, 400).await;
+        let mut draft = draft.unwrap();
+        let chunk = draft.index.chunks[0];
+
+        let (mut builder, mut payloads) = (ChunkBuilder::default(), vec![]);
+        for entries in draft.read(chunk).await.unwrap().unwrap() {
+            if let SavedEntries::Records(_, bytes) = &entries {
+                payloads.extend_from_slice(bytes);
+            }
+            builder.push(entries);
+        }
+        let name = chunk.name();
+        let head = postcard::to_vec(&(&name, &builder.parts)).unwrap();
+        let mut object = [&b"MILONGAB\x01\0\0\0"[..], &head, &payloads].concat();
+        object.extend(crc32fast::hash(&object).to_le_bytes());
+
+        let nonce = u64::from_str_radix(name.rsplit_once('-').unwrap().1, 16).unwrap();
+        draft.index.chunks[0].object = ObjectRef::to(&object, number_in(&name).unwrap(), nonce);
+        draft.index.chunks[0].front_bytes = None;
+        self.store.objects().insert(name, object.into());
         draft.commit().await.unwrap();
     }
 }
@@ -144,22 +156,19 @@ async fn similar_records_take_a_fraction_of_their_size() {
     );
 }
 
-/// Program 0.3.0 can continue and restore the backup until the level is raised, and not after.
+/// A backup that release 0.3.0 has begun is continued in format 2.
 #[tokio::test(start_paused = true)]
-async fn the_format_rises_with_the_level_and_never_falls() {
-    use ObjectFormat::{Packed, Plain};
-    let saved = SavedCluster::new("sk").await;
+async fn chunks_of_both_formats_are_restored_and_read_by_stream() {
+    let saved = SavedCluster::new("skksk").await;
+    saved.back_up_in_first_format().await;
 
-    saved.add_chunk_at(FeatureLevel::FIRST).await;
-    assert!(saved.formats("").iter().all(|it| *it == Plain));
+    saved.append("s").await;
+    saved.take_into(&saved.store.client()).await.unwrap();
 
-    for level in [FeatureLevel::ARCHIVE, FeatureLevel::FIRST] {
-        saved.append("ks").await;
-        saved.add_chunk_at(level).await;
-    }
-
-    assert_eq!(saved.formats(CHUNKS), [Plain, Packed, Packed]);
-    assert_eq!(saved.formats(MANIFESTS), [Packed, Packed]);
+    assert_eq!(
+        saved.formats(CHUNKS),
+        [ObjectFormat::Plain, ObjectFormat::Packed]
+    );
     assert_eq!(saved.content().await, "skksks");
     let reader = saved.reader().await;
     assert_eq!(
@@ -172,7 +181,7 @@ async fn the_format_rises_with_the_level_and_never_falls() {
 #[tokio::test(start_paused = true)]
 async fn a_changed_bit_in_a_record_of_the_first_format_is_found() {
     let saved = SavedCluster::new("sk").await;
-    saved.add_chunk_at(FeatureLevel::FIRST).await;
+    saved.back_up_in_first_format().await;
     let (name, intact) = saved.store.objects().pop_first().unwrap();
     let mut changed = intact.to_vec();
     changed[intact.len() - 5] ^= 1;
@@ -267,7 +276,6 @@ fn only_a_layer_may_have_a_large_head() {
     for (folder, is_allowed) in [(INDEX, true), (MANIFESTS, false), (CHUNKS, false)] {
         let name = format!("{folder}/1");
         let encoder = ObjectEncoder {
-            format: ObjectFormat::Packed,
             keys: None,
             salt: Default::default(),
         };

@@ -11,8 +11,7 @@ use super::index::{BackupIndex, IndexHead};
 use super::keys::KeyId;
 use super::manifest::{Manifest, RowSet};
 use super::object::{
-    self, CHUNKS, INDEX, MANIFESTS, ObjectFormat, ObjectRef, both_copies, manifest_name,
-    names_from, number_in,
+    self, CHUNKS, INDEX, MANIFESTS, ObjectRef, both_copies, manifest_name, names_from, number_in,
 };
 use super::outcome::StoreError;
 use super::store::SharedStore;
@@ -26,8 +25,6 @@ pub(super) const TRANSFERS: usize = 4;
 pub(super) struct BackupVersion {
     pub(super) number: u64,
     pub(super) manifest: Manifest,
-    /// That of the manifest. No object that it names has a later one.
-    pub(super) format: ObjectFormat,
     pub(super) layers: Vec<RowSet>,
     /// The copies of the manifest or a layer that cannot be read.
     pub(super) bad_copies: Vec<String>,
@@ -83,7 +80,7 @@ impl BackupVersion {
         known: Option<&Self>,
     ) -> Result<Self, StoreError> {
         let mut bad_copies = vec![];
-        let (manifest, format): (Manifest, _) =
+        let manifest: Manifest =
             read_either(store, &manifest_name(number), |_| true, &mut bad_copies).await?;
 
         let mut layers = vec![];
@@ -99,13 +96,12 @@ impl BackupVersion {
             }
 
             let is_expected = |object: &[u8]| layer.matches(object);
-            let (rows, _) = read_either(store, &name, is_expected, &mut bad_copies).await?;
+            let rows = read_either(store, &name, is_expected, &mut bad_copies).await?;
             layers.push(rows);
         }
         Ok(Self {
             number,
             manifest,
-            format,
             layers,
             bad_copies,
         })
@@ -147,7 +143,7 @@ pub(super) async fn read_head(store: &SharedStore) -> Result<Option<IndexHead>, 
         let found = match number {
             Some(number) => read_either(store, &manifest_name(number), |_| true, &mut vec![])
                 .await
-                .map(|(manifest, _): (Manifest, _)| Some(manifest.head)),
+                .map(|manifest: Manifest| Some(manifest.head)),
             None => Ok(None),
         };
         match found {
@@ -166,7 +162,7 @@ pub(super) async fn read_either<T: DeserializeOwned>(
     name: &str,
     is_expected: impl Fn(&[u8]) -> bool,
     bad_copies: &mut Vec<String>,
-) -> Result<(T, ObjectFormat), StoreError> {
+) -> Result<T, StoreError> {
     let [first, second] = both_copies(name);
     let (one, other) = (store.get(&first).await?, store.get(&second).await?);
 

@@ -274,9 +274,8 @@ impl BackupWriter {
     async fn open_draft(&mut self) -> Result<BackupDraft, BackupError> {
         let cluster = self.log.caller().cluster;
         let chunk_bytes = self.options.chunk_bytes.min(CHUNK_BYTES);
-        let level = self.log.newest_layout().await?.layout.level;
         let random = &self.log.host().random;
-        let mut draft = BackupDraft::open(&self.store, cluster, level, random, chunk_bytes).await?;
+        let mut draft = BackupDraft::open(&self.store, cluster, random, chunk_bytes).await?;
         check_owner(&self.log, draft.base_head(), self.options.archive)?;
         draft.begin().await?;
         self.sweep.renew();
