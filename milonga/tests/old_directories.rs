@@ -44,12 +44,15 @@ async fn a_machine_that_went_on_from_an_old_copy_is_set_aside() {
     }
 }
 
-/// The same without chained layouts, and with a higher term than the cluster has. LEVEL-1.
+/// The same from a first layout without a digest, and with a higher term than the cluster has.
+/// LEVEL-1: the start raises the level to 2, and only an admin raises it further.
 #[tokio::test]
-async fn a_cluster_of_the_first_release_is_protected_before_its_level_is_raised() {
+async fn a_cluster_of_the_first_release_is_raised_at_its_start_and_protected() {
     let mut fleet = Fleet::new();
     unpack_machine(&fleet, &golden::folder().join("0.3.0"));
     start(&mut fleet, 1, &[]);
+    let started = fleet.run(1, &["cluster", "status", "-o", "json"]).json();
+    assert_eq!(started["feature_level"], 2);
     fleet.run(1, &["cluster", "set", "writes=chain"]).done();
     fork(&mut fleet, 20);
 
@@ -63,10 +66,7 @@ async fn a_cluster_of_the_first_release_is_protected_before_its_level_is_raised(
     fleet
         .run(2, &["cluster", "upgrade"])
         .refused(4, &["start or remove node-3"]);
-    assert_eq!(status(&fleet)["feature_level"], 1);
-    fleet
-        .run(2, &["object", "expire", "kafka", "--unused-for=0s"])
-        .refused(4, &["cluster upgrade"]);
+    assert_eq!(status(&fleet)["feature_level"], 2);
     start(&mut fleet, 3, &[]);
     fleet.run(2, &["cluster", "upgrade"]).done();
     assert_eq!(status(&fleet)["feature_level"], 3);

@@ -434,7 +434,7 @@ fn a_removed_machine_with_a_certificate_from_outside_is_refused() {
 
 /// LEVEL-1
 #[tokio::test]
-async fn a_cluster_of_the_first_release_takes_trust_back_after_its_upgrade() {
+async fn a_cluster_of_the_first_release_takes_trust_back_without_an_upgrade() {
     let mut fleet = Fleet::new();
     unpack_machine(&fleet, &golden::folder().join("0.3.0"));
     start(&mut fleet, 1, &[]);
@@ -444,17 +444,9 @@ async fn a_cluster_of_the_first_release_takes_trust_back_after_its_upgrade() {
     fleet.join(2, 1);
     let thief = Holder::of(&certs(&fleet, 2), "admin", &servers);
 
-    let removed = fleet.run(1, &["node", "remove", "node-2"]).done();
-    let early = fleet.run(1, &["certs", "replace"]);
-    let upgrade = || fleet.run(1, &["cluster", "upgrade"]).code == 0;
-    Wait::until("the release's front ends are forgotten", upgrade).await;
+    fleet.run(1, &["node", "remove", "node-2"]).done();
     fleet.run(1, &["certs", "replace"]).done();
 
-    assert!(
-        removed.err.contains("milonga cluster upgrade"),
-        "{removed:?}"
-    );
-    early.refused(4, &["milonga cluster upgrade"]);
     thief.is_refused(&fleet, &[1], RETIRED);
     app.has_access(&fleet, &[1]);
 }

@@ -5,6 +5,7 @@
 //! an admin raises the level.
 //!
 //! - LEVEL-1 The level never falls, and rises only when all servers support the new one.
+//!   Every term that this program proposes has at least [`FeatureLevel::OLDEST`].
 //! - LEVEL-2 A node that knows the level makes no connection with a program that lacks it.
 //!
 //! Source: Kafka's `metadata.version` (KIP-778), and etcd's cluster version.
@@ -18,8 +19,11 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// The formats of release 0.3.0, which knew no levels.
+    /// The formats of release 0.3.0, which knew no levels. They are only read: a cluster needs a
+    /// new term after its start, and that has [`Self::OLDEST`].
     pub const FIRST: Self = Self(1);
+    /// The lowest level at which this program runs, and which it demands of its peers.
+    pub const OLDEST: Self = Self(2);
     /// Each layout names the digest of the one before it.
     pub const CHAINED_LAYOUTS: Self = Self(2);
     /// One update deletes all of Kafka's groups or transactional ids that have been unused.

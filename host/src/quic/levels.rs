@@ -23,14 +23,11 @@ pub(crate) fn protocol_names(least: FeatureLevel) -> Vec<Vec<u8>> {
 pub(crate) fn negotiated_level(connection: &quinn::Connection) -> Option<FeatureLevel> {
     let handshake = connection.handshake_data()?.downcast::<HandshakeData>();
     let chosen = handshake.ok()?.protocol?;
-    FeatureLevel::FIRST
+    FeatureLevel::OLDEST
         .and_higher()
         .find(|level| protocol_name(*level) == chosen)
 }
 
 fn protocol_name(level: FeatureLevel) -> Vec<u8> {
-    match level {
-        FeatureLevel::FIRST => format!("milonga/{FORMAT_VERSION}").into(),
-        level => format!("milonga/{FORMAT_VERSION}.{level}").into(),
-    }
+    format!("milonga/{FORMAT_VERSION}.{level}").into()
 }

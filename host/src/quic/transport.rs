@@ -119,7 +119,7 @@ impl Transport {
                 tasks,
                 endpoint: endpoint.map_err(BindError::Network)?,
                 ports,
-                level: Arc::default(),
+                level: Arc::new(Mutex::new(FeatureLevel::OLDEST)),
                 peers: Mutex::default(),
                 quiet_peers: broadcast::Sender::new(QUIET_PEERS_MAX),
             }),

@@ -66,7 +66,7 @@ impl World {
             state: Mutex::new(State {
                 random: seeded(seed, "network", 0),
                 level: if seed.is_multiple_of(4) {
-                    FeatureLevel::FIRST
+                    FeatureLevel::OLDEST
                 } else {
                     FeatureLevel::NEWEST
                 },

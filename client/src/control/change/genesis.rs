@@ -342,7 +342,7 @@ fn first_layout(
         removed: vec![],
         settings: ClusterSettings {
             spread: genesis.spread,
-            trust_restarted: level >= FeatureLevel::MAJORITY_RESTART,
+            trust_restarted: true,
             ..ClusterSettings::new(longest as u16)
         },
         origin: LayoutOrigin {

@@ -331,21 +331,13 @@ pub(crate) fn next(
         .collect();
 
     let lost = merge_lost(old, change, start, given_up)?;
-    let level = old.level.max(change.level);
+    let level = old.level.max(change.level).max(FeatureLevel::OLDEST);
     let mut layout = Layout {
         term: old.term.next(),
         level,
         previous: old.link_for(level),
-        incomplete_below: if level >= FeatureLevel::MAJORITY_RESTART {
-            incomplete_units(old, seals, &named, start)
-        } else {
-            vec![]
-        },
-        ejections: if level >= FeatureLevel::EJECTIONS {
-            next_ejections(old, change)
-        } else {
-            vec![]
-        },
+        incomplete_below: incomplete_units(old, seals, &named, start),
+        ejections: next_ejections(old, change),
         removed: removed_units(old, change, &named, &spares),
         units: units.map(present).collect(),
         spares,
@@ -379,8 +371,10 @@ pub(crate) fn next(
     layout.restore.unrestored = unrestored;
 
     relocate_servers(old, change, &mut layout);
-    if level >= FeatureLevel::TRUST_RECORD {
-        layout.trust = next_trust(old, change, &layout.machines);
+    layout.trust = next_trust(old, change, &layout.machines);
+    // Trust is the default of the later levels. The term that raises the level does not use it yet.
+    if old.level < FeatureLevel::OLDEST {
+        layout.settings.trust_restarted = change.trust_restarted.unwrap_or(true);
     }
 
     layout
@@ -437,7 +431,7 @@ fn incomplete_units(
 
 /// The position below which `unit` may have lost records before the term of `old`.
 fn last_loss_below(old: &Layout, unit: Identity) -> Position {
-    if old.level < FeatureLevel::MAJORITY_RESTART {
+    if old.level < FeatureLevel::OLDEST {
         return old.open_segment().start;
     }
 

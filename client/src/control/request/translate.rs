@@ -58,8 +58,6 @@ pub(crate) async fn translate(
         ChangeRequest::Upgrade => {
             UpgradeObstacles::find(log, layout).await.check()?;
             change.level = FeatureLevel::NEWEST;
-            change.trust_restarted =
-                (layout.level < FeatureLevel::MAJORITY_RESTART).then_some(true);
         }
         ChangeRequest::Heal => change.heal = true,
         ChangeRequest::ContinueOnTrust => {

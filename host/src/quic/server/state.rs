@@ -84,7 +84,7 @@ impl ServerState {
             )
         };
         Self {
-            configs: FeatureLevel::FIRST.and_higher().map(configs).collect(),
+            configs: FeatureLevel::OLDEST.and_higher().map(configs).collect(),
             level,
             room: Semaphore::new(options.connections_max + RESERVED_CONNECTIONS),
             options,

@@ -34,7 +34,7 @@ fn old() -> Layout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
-        level: milonga_wire::FeatureLevel::FIRST,
+        level: FeatureLevel::OLDEST,
         previous: None,
         incomplete_below: vec![],
         ejections: vec![],
@@ -207,12 +207,8 @@ fn a_restarted_unit_continues_its_chain_only_if_trusted_and_without_a_known_loss
 /// P3; H76: the other unit fails before the closed segment is recovered, two terms later.
 #[test]
 fn a_unit_is_not_trusted_for_the_positions_of_an_earlier_loss() {
-    for (level, synced, listed) in [
-        (FeatureLevel::NEWEST, true, &[10][..]),
-        (FeatureLevel::NEWEST, false, &[10, 11]),
-        (FeatureLevel::FIRST, true, &[10, 11]),
-    ] {
-        let mut layout = Layout { level, ..old() };
+    for (synced, listed) in [(true, &[10][..]), (false, &[10, 11])] {
+        let mut layout = old();
         layout.settings.trust_restarted = true;
         let both = seals(&[(10, 2, 7), (11, 2, 7)], None);
         let mut first = both.clone();
@@ -222,8 +218,27 @@ fn a_unit_is_not_trusted_for_the_positions_of_an_earlier_loss() {
             layout = plan(&layout, &seals).unwrap();
         }
 
-        assert_eq!(chain(&layout, 0), listed, "{level} {synced}");
+        assert_eq!(chain(&layout, 0), listed, "{synced}");
     }
+}
+
+/// LEVEL-1, P3. A layout of the first level does not say which units have lost records before.
+#[test]
+fn the_term_after_the_first_level_has_the_second_and_trusts_no_unit_for_earlier_terms() {
+    let both = seals(&[(10, 2, 7), (11, 2, 7)], None);
+    let first = Layout {
+        level: FeatureLevel::FIRST,
+        previous: None,
+        ..plan(&old(), &both).unwrap()
+    };
+    let alone = seals(&[(10, 3, 7)], None);
+
+    let raised = plan(&first, &both).unwrap();
+
+    assert_eq!(raised.level, FeatureLevel::OLDEST);
+    assert_eq!(raised.previous, Some(first.digest()));
+    assert!(raised.settings.trust_restarted && plan(&first, &alone).is_err());
+    assert_eq!(chain(&plan(&raised, &alone).unwrap(), 0), [10, 11]);
 }
 
 /// P7: records that all units of a chain once held and now lack are lost, and never read as
