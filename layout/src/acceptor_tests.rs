@@ -450,7 +450,7 @@ fn a_rank_far_above_all_others_is_refused() {
 #[test]
 fn a_chained_layout_follows_only_the_one_that_it_was_made_from() {
     let after = |previous: &Layout| Layout {
-        level: milonga_wire::FeatureLevel::CHAINED_LAYOUTS,
+        level: milonga_wire::FeatureLevel::OLDEST,
         previous: Some(previous.digest()),
         ..layout(2, "next")
     };

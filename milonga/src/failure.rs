@@ -300,9 +300,7 @@ impl From<milonga_store::StoreError> for Failure {
             | StoreError::Keys(_)
             | StoreError::OverLimit(_) => Self::failed(error),
             StoreError::UnknownTopic(_) => Self::not_found(error),
-            StoreError::OtherRevision(_) | StoreError::ReusedKey | StoreError::LevelTooLow => {
-                Self::conflict(error)
-            }
+            StoreError::OtherRevision(_) | StoreError::ReusedKey => Self::conflict(error),
             StoreError::Unavailable(_) => Self::unavailable(error),
             StoreError::Open(error) => error.into(),
             StoreError::Write(error) => error.into(),
@@ -384,10 +382,10 @@ convert! {
         Conflict: TokenUsed | InUse | Full | TooFewMachines | Restoring,
     }
     TrustError wraps Unavailable | Change {
-        Conflict: LevelTooLow | Refused,
+        Conflict: Refused,
     }
     ArchiveChangeError wraps Unavailable | Change {
-        Conflict: LevelTooLow | Occupied,
+        Conflict: Occupied,
     }
     LocalRetentionError wraps Play | Decide {
         Conflict: NoArchive,

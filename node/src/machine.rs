@@ -26,7 +26,7 @@ use milonga_client::{Log, SpaceClass, Unavailable};
 use milonga_host::{Clock, Host, Moment, Service, join_all};
 use milonga_layout::LayoutService;
 use milonga_wire::{
-    Address, DecidedLayout, FeatureLevel, Layout, MachineDescription, MachineServer, MachineState,
+    Address, DecidedLayout, Layout, MachineDescription, MachineServer, MachineState,
 };
 
 use self::servers::MachineServers;
@@ -215,7 +215,7 @@ impl Machine {
         if newest.layout.restore.is_unfinished {
             return Err(MembershipError::Restoring);
         }
-        if let Some(trust) = self.trust_at(&newest.layout) {
+        if let Some(trust) = &self.trust {
             // The record holds even if it is not stored, and the first poll logs that.
             let _ = trust.apply(&newest.layout).await;
         }
@@ -264,7 +264,7 @@ impl Machine {
         let listed = newest.layout.machines.get(&self.log.caller().name);
         if is_revoked || listed.is_none_or(|machine| machine.state == MachineState::Removed) {
             tracing::info!("this machine was removed from its cluster; delete its directory");
-            if self.trust_at(&newest.layout).is_some() {
+            if self.trust.is_some() {
                 // It has nothing to hand over, and the others would refuse its calls.
                 self.service.set_serving(false);
             }
@@ -275,12 +275,6 @@ impl Machine {
         self.front_ends()
             .try_for_each(SupervisedFrontend::check_alive)?;
         Ok(true)
-    }
-
-    /// The follower of the trust record, if `layout` can have one.
-    fn trust_at(&self, layout: &Layout) -> Option<&TrustFollower> {
-        let has_record = layout.level >= FeatureLevel::TRUST_RECORD;
-        self.trust.as_ref().filter(|_| has_record)
     }
 
     /// Reads the layout from a majority. A machine that was removed can no longer do that, and
@@ -322,7 +316,7 @@ impl Machine {
         }
 
         files.refresh(entry_points(layout, address));
-        if let Some(trust) = self.trust_at(layout) {
+        if let Some(trust) = &self.trust {
             Box::pin(trust.follow()).await;
         }
 
@@ -358,7 +352,7 @@ impl Machine {
     async fn check_caught_up(&self) -> Result<(), Waiting> {
         membership::check_machine_ready(&self.log).await?;
         if let Some(newest) = self.servers.layout()
-            && let Some(trust) = self.trust_at(&newest.layout)
+            && let Some(trust) = &self.trust
             && !trust.is_pinned(&newest.layout)
         {
             return Err(Waiting::Unpinned);

@@ -51,7 +51,7 @@ pub(crate) enum ObjectRecord<'a> {
     Wide(WideRecord, #[serde(skip)] &'a [u8]),
     /// The object was removed, and its history is about to be freed. All copies stop here.
     End,
-    /// Stands for the decisions of transactions that have committed. From feature level 2 on.
+    /// Stands for the decisions of transactions that have committed.
     Committed(Vec<ListedCommit>),
 }
 

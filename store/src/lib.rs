@@ -41,7 +41,6 @@
 pub mod feeds;
 mod key_client;
 pub mod keys;
-pub mod level;
 pub mod limits;
 pub mod namespace;
 pub mod restored_keys;

@@ -96,7 +96,7 @@ impl StoreSetting {
         if self == Self::OffsetsRetentionMinutes {
             FeatureLevel::OFFSET_RETENTION
         } else {
-            FeatureLevel::STORED_SETTINGS
+            FeatureLevel::OLDEST
         }
     }
 }
@@ -194,8 +194,7 @@ impl SettingFlags {
         Self { given, is_stored }
     }
 
-    /// The value that applies at this front end. Its own flag stands in until it has stored that,
-    /// which a cluster below [`FeatureLevel::STORED_SETTINGS`] does not allow.
+    /// The value that applies at this front end. Its own flag stands in until it has stored that.
     pub fn value(&self, stored: &SettingTable, setting: StoreSetting) -> u64 {
         let is_overruled = matches!(stored.find(setting), Some((_, SettingSource::Admin)));
         match self.given.get(&setting) {
@@ -208,10 +207,6 @@ impl SettingFlags {
     /// time: it fails silently during an outage, on a full disk, and in a mirror.
     pub async fn store<O: Configurable>(&self, view: &View<O>) {
         if self.is_stored.load(Ordering::Relaxed) || view.log().is_mirror() {
-            return;
-        }
-        let decided = view.log().layout().await;
-        if !decided.is_ok_and(|it| it.layout.level >= FeatureLevel::STORED_SETTINGS) {
             return;
         }
 

@@ -302,19 +302,19 @@ pub struct Layout {
     pub origin: LayoutOrigin,
     /// The newest formats that may be written in this term.
     pub level: FeatureLevel,
-    /// The [digest](Layout::digest) of the layout of the term before. None in term 0, and below
-    /// [`FeatureLevel::CHAINED_LAYOUTS`].
+    /// The [digest](Layout::digest) of the layout of the term before. None in term 0, and at
+    /// [`FeatureLevel::FIRST`], which lacks the further fields, too.
     pub previous: Option<ContentDigest>,
     /// Units that have once reported a loss, each with the start of the segment that followed.
-    /// Below it they may lack acknowledged records. Empty below [`FeatureLevel::MAJORITY_RESTART`].
+    /// Below it they may lack acknowledged records.
     pub incomplete_below: Vec<(Identity, Position)>,
-    /// The last ejection of each site that has had one. Empty below [`FeatureLevel::EJECTIONS`].
+    /// The last ejection of each site that has had one.
     pub ejections: Vec<Ejection>,
-    /// The certificates that the cluster accepts. Empty below [`FeatureLevel::TRUST_RECORD`].
+    /// The certificates that the cluster accepts.
     pub trust: Arc<TrustRecord>,
-    /// The backup that the cluster keeps by itself. None below [`FeatureLevel::ARCHIVE`].
+    /// The backup that the cluster keeps by itself.
     pub archive: Option<ArchiveSettings>,
-    /// The state that a restore has left to later terms. Empty below [`FeatureLevel::ARCHIVE`].
+    /// The state that a restore has left to later terms.
     pub restore: crate::RestoreState,
 }
 
@@ -456,7 +456,7 @@ impl Layout {
 
     /// The value of [`Layout::previous`] in the next layout, if that has `level`.
     pub fn link_for(&self, level: FeatureLevel) -> Option<ContentDigest> {
-        (level >= FeatureLevel::CHAINED_LAYOUTS).then(|| self.digest())
+        (level > FeatureLevel::FIRST).then(|| self.digest())
     }
 
     /// Checks that this layout was made from `previous`, as far as its level can tell.

@@ -24,30 +24,6 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// The lowest level at which this program runs, and which it demands of its peers.
     pub const OLDEST: Self = Self(2);
-    /// Each layout names the digest of the one before it.
-    pub const CHAINED_LAYOUTS: Self = Self(2);
-    /// One update deletes all of Kafka's groups or transactional ids that have been unused.
-    pub const BULK_EXPIRY: Self = Self(2);
-    /// Layouts remember the units that have lost data, and the others are trusted after a restart.
-    pub const MAJORITY_RESTART: Self = Self(2);
-    /// Layouts name the sites that are left out, and clients report slow appends.
-    pub const EJECTIONS: Self = Self(2);
-
-    /// Transactions have conditions, and cover etcd's keys, Kafka's records and offsets. A keyspace
-    /// stores its idempotency keys and the times of its changes.
-    pub const STORE_TRANSACTIONS: Self = Self(2);
-    /// Keyspaces and Kafka's catalogues store the settings that their front ends share.
-    pub const STORED_SETTINGS: Self = Self(2);
-    /// Kafka's catalogues store the listeners and the rack of each front end.
-    pub const NAMED_LISTENERS: Self = Self(2);
-    /// Users have limits on what they store, and an admin can set them.
-    pub const USER_LIMITS: Self = Self(2);
-
-    /// Layouts have a trust record: revocations, the keys of machines, and their authorities.
-    pub const TRUST_RECORD: Self = Self(2);
-
-    /// Backups are compressed, and can be read by stream. Layouts name the cluster's archive.
-    pub const ARCHIVE: Self = Self(2);
 
     /// A port that requires logins stores that with the users, for all ports.
     pub const STORED_LOGIN_REQUIREMENT: Self = Self(3);

@@ -6,8 +6,8 @@ use milonga_client::Log;
 use milonga_client::control::membership;
 use milonga_host::join_all;
 use milonga_wire::{
-    FeatureLevel, FrontendCondition, FrontendDescription, FrontendReport, Layout, ListenerProfile,
-    MachineReply, MachineRequest, ServerName,
+    FrontendCondition, FrontendDescription, FrontendReport, Layout, ListenerProfile, MachineReply,
+    MachineRequest, ServerName,
 };
 
 use super::issues::{ClusterIssue, issue};
@@ -16,11 +16,10 @@ use super::issues::{ClusterIssue, issue};
 pub(super) struct FrontendSurvey(Vec<(ServerName, FrontendReport)>);
 
 impl FrontendSurvey {
-    /// Asks the machines of `layout`, unless some may run release 0.3, which cannot answer.
+    /// Asks the machines of `layout`.
     pub(super) async fn of(log: &Log, layout: &Layout) -> Self {
         let machines = layout.machines.members();
-        let asked = machines.filter(|_| layout.level >= FeatureLevel::NAMED_LISTENERS);
-        let replies = join_all(asked.map(|machine| async move {
+        let replies = join_all(machines.map(|machine| async move {
             let request = MachineRequest::ListFrontEnds;
             let reply = membership::ask_machine(log, &machine.address, request).await;
             let Ok(MachineReply::FrontEnds(reports)) = reply else {

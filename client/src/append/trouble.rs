@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use milonga_host::join_all;
-use milonga_wire::{FeatureLevel, HealthReport, Layout, LayoutRequest, ServerKind, Symptom};
+use milonga_wire::{HealthReport, Layout, LayoutRequest, ServerKind, Symptom};
 
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -36,8 +36,7 @@ impl Log {
     /// The report goes to all layout servers: the fault may be at any of them, or on its links.
     fn report_at_most_every(&self, interval: Duration) {
         let report = HealthReport::SlowAppends;
-        let known = self.shared.layouts.known();
-        let Some(known) = known.filter(|it| it.layout.level >= FeatureLevel::EJECTIONS) else {
+        let Some(known) = self.shared.layouts.known() else {
             return;
         };
         let reports = &self.shared.supervision.delay_reports;

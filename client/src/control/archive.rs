@@ -8,8 +8,8 @@ use std::time::Duration;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     ArchiveAnswer, ArchiveQuery, ArchiveSettings, ArchiverRequest, ArchiverStatus, BaseArchive,
-    BaseArchiveStatus, DecidedLayout, FeatureLevel, Layout, LayoutReply, LayoutRequest,
-    RestoreState, ServerEntry,
+    BaseArchiveStatus, DecidedLayout, Layout, LayoutReply, LayoutRequest, RestoreState,
+    ServerEntry,
 };
 
 use crate::cluster::retry::Unavailable;
@@ -26,11 +26,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error of [`change_archive`].
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveChangeError {
-    /// The cluster's feature level has no archive. Nothing changed.
-    #[error(
-        "the cluster has feature level 1, at which it can keep no archive; run `milonga cluster upgrade` first"
-    )]
-    LevelTooLow,
     /// The cluster has an archive in this other place, or with another encryption. Nothing changed.
     #[error(
         "the cluster has an archive at {} that is {}encrypted; run `milonga archive disable` first",
@@ -101,9 +96,6 @@ async fn change_fields(
         let has_effect = |it: &Layout| it.archive == archive && it.restore == restore;
         if has_effect(layout) {
             return Ok(newest);
-        }
-        if layout.level < FeatureLevel::ARCHIVE {
-            return Err(ArchiveChangeError::LevelTooLow);
         }
 
         let change = LayoutEdit {

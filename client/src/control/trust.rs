@@ -10,8 +10,8 @@ use std::time::Duration;
 use milonga_host::net::run_until;
 use milonga_host::{BoxFuture, CallError, Distrust};
 use milonga_wire::{
-    Address, DecidedLayout, FeatureLevel, Layout, MachineEntry, MachineReply, MachineRequest,
-    SecretText, ServerName, TrustChangeError, TrustRecord,
+    Address, DecidedLayout, Layout, MachineEntry, MachineReply, MachineRequest, SecretText,
+    ServerName, TrustChangeError, TrustRecord,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -27,11 +27,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The error of [`change_trust`].
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TrustError {
-    /// The cluster's feature level has no trust record. Nothing changed.
-    #[error(
-        "the cluster has feature level 1, at which it can take no trust back; run `milonga cluster upgrade` first"
-    )]
-    LevelTooLow,
     /// The record refuses the change. Nothing changed.
     #[error(transparent)]
     Refused(#[from] TrustChangeError),
@@ -62,9 +57,6 @@ pub fn change_trust<'a>(
         loop {
             let newest = log.newest_layout().await?;
             let layout = &newest.layout;
-            if layout.level < FeatureLevel::TRUST_RECORD {
-                return Err(TrustError::LevelTooLow);
-            }
 
             // One clock that runs far ahead must not end a revocation.
             let now_ms = log.host().clock.wall_ms().min(layout.origin.at_ms);

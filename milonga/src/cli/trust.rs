@@ -15,7 +15,7 @@ use milonga_client::control::trust::change_trust;
 use milonga_host::certificates::{
     Certificate, CertificateSubject, first_certificate, key_of, moment_text, revocation_of,
 };
-use milonga_wire::{FeatureLevel, Layout, Revocation, Role, ServerName, TrustRecord};
+use milonga_wire::{Layout, Revocation, Role, ServerName, TrustRecord};
 
 pub(super) use self::issued::{MachineClients, RevokedCertificates};
 use self::survey::{POLL_PAUSE, await_record, await_replacement, collect_confirmed_pins};
@@ -116,15 +116,13 @@ pub(super) async fn replace(context: &CommandContext, now: bool) -> Outcome {
     })
 }
 
-/// Gives the machines time to report their keys, as they do just after `cluster upgrade`.
+/// Gives the machines time to report their keys, as they do just after their first start.
 async fn await_first_report(log: &Log) -> Outcome {
     let clock = &log.host().clock;
     let began = clock.now();
     loop {
         let layout = &log.newest_layout().await?.layout;
-        let is_expected = layout.level >= FeatureLevel::TRUST_RECORD
-            && layout.has_machines()
-            && layout.trust.pins.is_empty();
+        let is_expected = layout.has_machines() && layout.trust.pins.is_empty();
         if !is_expected || clock.now().since(began) >= step_time(log) {
             return Ok(());
         }
@@ -222,9 +220,9 @@ pub(super) async fn list(context: &CommandContext) -> Outcome {
 pub(super) async fn end_access(log: &Log, name: &ServerName) -> Outcome {
     // The removal may have ended the command's own access.
     let mut newest = log.layout().await?;
-    if newest.layout.level < FeatureLevel::TRUST_RECORD || newest.layout.trust.pins.is_empty() {
+    if newest.layout.trust.pins.is_empty() {
         notice(format_args!(
-            "warning: the directory of {name} still gives access to the cluster; run `milonga cluster upgrade`, and then \
+            "warning: the directory of {name} still gives access to the cluster; run \
              `milonga certs replace`, or `milonga certs revoke` if its certificate is from outside"
         ));
         return Ok(());

@@ -162,7 +162,7 @@ impl UserCommand {
             Self::Grant(it) => (format!("granted to {}", it.name), it.grant(Grantee::User)?),
             Self::Revoke(it) => return editor.revoke(&it, Grantee::User).await,
             Self::List => return list::print_users(context, users).await,
-            Self::Limit(it) => it.into_change(users).await?,
+            Self::Limit(it) => it.into_change(),
             Self::Usage(it) => return it.print(context, users).await,
             Self::Remove { name } => (format!("removed {name}"), PolicyChange::RemoveUser(name)),
             Self::Role(command) => return command.run(&editor).await,

@@ -20,8 +20,8 @@ use milonga_host::tls::{CredentialTexts, CredentialsError};
 use milonga_host::{CallError, Clock, CredentialFiles, Credentials, Host, Random, Tasks, join_all};
 use milonga_node::JoinToken;
 use milonga_wire::{
-    Address, ClusterId, Identity, JoinGrant, JoinRequest, MachineReply, MachineRequest, Refusal,
-    SecretText, ServerName, TrustRecord,
+    Address, ClusterId, Identity, JoinRequest, MachineReply, MachineRequest, Refusal, SecretText,
+    ServerName,
 };
 use tokio::net::UdpSocket;
 
@@ -307,24 +307,10 @@ async fn join(
 /// Stores the authorities and the trust record in the `reply` to a request to join, and returns the
 /// machine's name.
 fn store_admission(directory: &mut MachineDirectory, reply: MachineReply) -> Outcome<ServerName> {
-    let grant = match reply {
-        MachineReply::Joined {
-            name,
-            authorities,
-            authority_key,
-        } => JoinGrant {
-            name,
-            authorities,
-            authority_key,
-            listed_keys: SecretText(String::new()),
-            trust: TrustRecord::default(),
-        },
-        MachineReply::JoinedWithTrust(grant) => *grant,
-        _ => {
-            return Err(Failure::failed(
-                "the cluster runs another version; use one on all machines",
-            ));
-        }
+    let MachineReply::JoinedWithTrust(grant) = reply else {
+        return Err(Failure::failed(
+            "the cluster runs another version; use one on all machines",
+        ));
     };
 
     let certs = directory.certs();

@@ -16,7 +16,7 @@ use super::settings::MachineSettings;
 use crate::failure::{Failure, Outcome};
 use crate::serve::front_ends::plan::PlannedFrontends;
 
-/// The file that has the front ends of the last start. Release 0.3 ignores it.
+/// The file that has the front ends of the last start.
 const LAST_START: &str = "listeners.json";
 /// Machines that answer later count as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

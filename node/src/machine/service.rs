@@ -13,9 +13,9 @@ use milonga_host::net::NetworkRequest;
 use milonga_host::{Responder, Service};
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
-    Address, Caller, DecidedLayout, FeatureLevel, Identity, JoinGrant, JoinRequest, Layout,
-    LayoutReply, LayoutRequest, MachineDescription, MachineReply, MachineRequest, MachineServer,
-    MachineState, Refusal, Reply, Request, Role, SecretText, TermProgress, TrustRecord, admit,
+    Address, Caller, DecidedLayout, Identity, JoinGrant, JoinRequest, Layout, LayoutReply,
+    LayoutRequest, MachineDescription, MachineReply, MachineRequest, MachineServer, MachineState,
+    Refusal, Reply, Request, Role, SecretText, TermProgress, TrustRecord, admit,
 };
 use tokio::sync::Semaphore;
 
@@ -273,22 +273,13 @@ impl MachineService {
             }
         })?;
 
-        let (authorities, authority_key) = (authority.certificate, SecretText(authority.key));
-        Ok(if layout.level < FeatureLevel::TRUST_RECORD {
-            MachineReply::Joined {
-                name,
-                authorities,
-                authority_key,
-            }
-        } else {
-            MachineReply::JoinedWithTrust(Box::new(JoinGrant {
-                name,
-                authorities,
-                authority_key,
-                listed_keys,
-                trust: TrustRecord::clone(&layout.trust),
-            }))
-        })
+        Ok(MachineReply::JoinedWithTrust(Box::new(JoinGrant {
+            name,
+            authorities: authority.certificate,
+            authority_key: SecretText(authority.key),
+            listed_keys,
+            trust: TrustRecord::clone(&layout.trust),
+        })))
     }
 }
 

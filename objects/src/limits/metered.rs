@@ -6,7 +6,6 @@ use std::time::Duration;
 use milonga_client::Log;
 use milonga_host::sync::{AsyncMutex, Mutex};
 use milonga_host::{BoxFuture, Clock, Moment};
-use milonga_wire::FeatureLevel;
 use tokio::sync::oneshot;
 
 use super::account::{Account, LimitError, LimitUsage};
@@ -236,7 +235,7 @@ impl MeteredPool {
         let began = clock.now();
         let measured = async {
             if let Some(start) = begin(None) {
-                let room = self.measure_room().await?;
+                let room = self.0.meter.room().await?;
                 ledger.lock().note_room(room, start);
             }
             if let Some(start) = begin(Some(name)).filter(|_| needs_user()) {
@@ -250,15 +249,6 @@ impl MeteredPool {
         let pause = clock.now().since(began) * PAUSE_FACTOR;
         *pause_end = Some(clock.now().plus(pause.clamp(PAUSE_MIN, PAUSE_MAX)));
         outcome
-    }
-
-    /// Release 0.3 has no limits, and an admin cannot lift any until the cluster is upgraded.
-    async fn measure_room(&self) -> Result<Room, OpenError> {
-        let decided = self.0.log.layout().await.map_err(crate::PlayError::from)?;
-        if decided.layout.level < FeatureLevel::USER_LIMITS {
-            return Ok(Room::ENDLESS);
-        }
-        self.0.meter.room().await
     }
 
     fn clock(&self) -> &Clock {

@@ -99,7 +99,6 @@ impl RetentionPolicy {
         retention: Option<Retention>,
     ) -> BoxFuture<'_, Result<(), LocalRetentionError>> {
         Box::pin(async move {
-            // Either check also proves the feature level.
             if retention.is_some() {
                 let newest = self.log().newest_layout().await;
                 if newest.map_err(PlayError::from)?.layout.archive.is_none() {

@@ -121,8 +121,7 @@ pub enum RetentionUpdate {
     Forget(Vec<StreamTrim>),
     /// Lifts all limits, and drops all trim points, so that a restored log keeps its records.
     KeepAll,
-    /// Sets the amount of a stream that the units keep. It needs feature level 2, like all that
-    /// follow; [`crate::RetentionPolicy::retain_locally`] checks that.
+    /// Sets the amount of a stream that the units keep.
     RetainLocally {
         /// A native stream, or that of a folder.
         stream: StreamId,

@@ -337,7 +337,7 @@ impl TransactionBuilder {
     /// a second share one record. Replicas that wait for an outcome wait that much longer.
     ///
     /// That record is in the streams of all those transactions, so a reader of one must be allowed
-    /// to read all. Like [`Transaction::require`], this needs feature level 2.
+    /// to read all.
     #[must_use]
     pub fn publish_together(mut self) -> Self {
         self.publishing = PublishMode::Together;

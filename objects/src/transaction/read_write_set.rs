@@ -305,8 +305,6 @@ impl<'a> Transaction<'a> {
     /// again. Unlike a read, this does not conflict with changes that leave the condition true.
     ///
     /// The object evaluates it in [`Object::seen`], with [`ObjectPart::condition_version`].
-    /// Programs of release 0.3 stop at such a record, so check first that the cluster has
-    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
     pub fn require<O: Object>(&mut self, object: &View<O>, condition: &impl serde::Serialize) {
         self.conditions.push(VersionCheck {
             object: self.writes.number(object.named()),

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::stream::{StreamExt, try_unfold};
 use milonga_host::BoxFuture;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
-use milonga_wire::FeatureLevel;
 
 use super::ChangeStream;
 use crate::keys::DEFAULT_KEYSPACE;
@@ -181,17 +180,14 @@ pub async fn keep_times_for_later_feeds(view: &View<Keyspace>) {
     keep_times(view, LATER_FEEDS).await;
 }
 
-/// Has a keyspace note the times of changes for `object`, as soon as the feature level allows it.
+/// Has a keyspace note the times of changes for `object`.
 async fn keep_times(view: &View<Keyspace>, object: &str) {
     if view.read_stale(|keyspace| keyspace.keeps_times_for(object)) {
         return;
     }
 
-    let decided = view.log().layout().await;
-    if decided.is_ok_and(|decided| decided.layout.level >= FeatureLevel::STORE_TRANSACTIONS) {
-        let object = object.to_owned();
-        let _ = view.update(&KeyspaceUpdate::KeepTimes { object }).await;
-    }
+    let object = object.to_owned();
+    let _ = view.update(&KeyspaceUpdate::KeepTimes { object }).await;
 }
 
 /// Releases the history that is kept for objects that exist no more.

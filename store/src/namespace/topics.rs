@@ -10,16 +10,13 @@ use super::Namespace;
 use crate::feeds::keys::open_keys;
 use crate::feeds::maps::open_map;
 use crate::feeds::{self, ChangeStream};
-use crate::level::has_transactions;
 use crate::topics::catalog::{
     Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, TopicEntry, object_of,
 };
 use crate::topics::error::{AdminError, KafkaError};
 use crate::topics::new_names::{check_collision, check_new_name};
 use crate::topics::open::open_partition;
-use crate::topics::settings::{
-    CHANGES, SettingChange, TopicSettings, WRITABLE, apply_changes, refuse,
-};
+use crate::topics::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
 use crate::topics::tiering::local_retention;
 
 /// The fate of the settings that a change does not name.
@@ -172,7 +169,6 @@ impl Namespace {
             return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
         }
 
-        self.check_level(&after).await?;
         self.check_archive(&before, &after).await?;
 
         // Only the differences, so that concurrent changes of other settings stay.
@@ -220,7 +216,6 @@ impl Namespace {
             .map(|(name, value)| (name, SettingChange::Set(value)));
         let settings = apply_changes(TopicSettings::new(), changes)?;
 
-        self.check_level(&settings).await?;
         self.check_archive(&TopicSettings::new(), &settings).await?;
         if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
             && let Some(listed) = self
@@ -233,20 +228,6 @@ impl Namespace {
             return Err(refuse(CHANGES, "names an object that is not a map"));
         }
         Ok(settings)
-    }
-
-    async fn check_level(&self, settings: &TopicSettings) -> Result<(), AdminError> {
-        if settings.contains_key(WRITABLE)
-            && !has_transactions(self.log())
-                .await
-                .or(Err(KafkaError::NotReadable))?
-        {
-            return Err(refuse(
-                WRITABLE,
-                "needs a higher feature level; run `milonga cluster upgrade` first",
-            ));
-        }
-        Ok(())
     }
 
     /// Checks that there is room for a topic to have so many partitions. Concurrent requests may

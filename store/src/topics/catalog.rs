@@ -212,21 +212,18 @@ pub enum CatalogUpdate {
         /// The partitions whose offsets are added.
         partitions: Vec<PartitionName>,
     },
-    /// Deletes all groups without members that were not changed at or after a position. Needs
-    /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
+    /// Deletes all groups without members that were not changed at or after a position.
     ExpireGroups {
         /// The position from which on a change keeps a group.
         unchanged_since: Position,
         /// Also deletes all share groups without members. Their last use is not recorded.
         with_shares: bool,
     },
-    /// Commits an offset within a transaction of the store, also while the group has members. Needs
-    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
+    /// Commits an offset within a transaction of the store, also while the group has members.
     SetOffset(GroupPartition, i64),
     /// Stores a setting for all front ends.
     ConfigureNamespace(SettingUpdate),
-    /// Like [`CatalogUpdate::Join`], with all listeners. Needs
-    /// [`FeatureLevel::NAMED_LISTENERS`](milonga_wire::FeatureLevel::NAMED_LISTENERS).
+    /// Like [`CatalogUpdate::Join`], which only logs of feature level 1 have, with all listeners.
     JoinDescribed {
         /// The address of the listener `default`.
         address: BrokerAddress,
@@ -265,7 +262,7 @@ impl CatalogUpdate {
 pub enum CatalogOutcome {
     /// The update took place, and has no result.
     Applied,
-    /// The outcome of [`CatalogUpdate::Join`], with the id of the front end.
+    /// The outcome of a heartbeat, with the id of the front end.
     Joined {
         /// The id of the front end.
         broker: i32,

@@ -173,9 +173,6 @@ pub async fn expire_unused(
         .map_err(|why| OpenError::Play(why.into()))?
         .layout
         .level;
-    if level < FeatureLevel::BULK_EXPIRY {
-        return Err(ExpireError::LevelTooLow(FeatureLevel::BULK_EXPIRY));
-    }
 
     register(objects);
     let listed = objects.look_up(name).await.map_err(OpenError::Play)?;

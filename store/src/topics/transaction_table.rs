@@ -287,15 +287,12 @@ pub enum TransactionUpdate {
         /// Position at which the transaction began.
         transaction: Position,
     },
-    /// Forgets all ids that were not used since a position. Needs
-    /// [`FeatureLevel::BULK_EXPIRY`](milonga_wire::FeatureLevel::BULK_EXPIRY).
+    /// Forgets all ids that were not used since a position.
     ExpireIds {
         /// The position from which on a use keeps an id.
         unchanged_since: Position,
     },
-    /// Adds writes of keys to an open transaction, unless their batch is a retry. This variant and
-    /// the following ones need
-    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
+    /// Adds writes of keys to an open transaction, unless their batch is a retry.
     Stage {
         /// The transactional id.
         id: String,

@@ -2,7 +2,6 @@
 
 use milonga_objects::limits::LimitError;
 use milonga_objects::{DecideError, OpenError, PlayError, TransactError, UpdateError};
-use milonga_wire::FeatureLevel;
 
 use crate::keys::error::EtcdError;
 
@@ -30,12 +29,6 @@ pub enum StoreError {
     /// The idempotency key belongs to a transaction with other conditions or steps.
     #[error("the idempotency key was used for another transaction; choose a new one")]
     ReusedKey,
-    /// The cluster still writes the formats of release 0.3.
-    #[error(
-        "this needs feature level {}; run `milonga cluster upgrade` first",
-        FeatureLevel::STORE_TRANSACTIONS
-    )]
-    LevelTooLow,
     /// The cluster cannot serve the call at present, for this reason. Try again.
     #[error("{0}; try again")]
     Unavailable(String),

@@ -24,7 +24,6 @@ use crate::keys::keyspace::{
 };
 use crate::keys::loss::check_whole;
 use crate::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
-use crate::level::has_transactions;
 use crate::limits::{Admitted, StoreLimits};
 use crate::settings::{Configurable, StoreSetting};
 use crate::topics::catalog::{Catalog, CatalogUpdate, GroupPartition, object_of};
@@ -195,9 +194,6 @@ impl Transactor {
     ) -> Result<StoreOutcome, StoreError> {
         transaction.check_rights(allows)?;
         let log = self.objects.log();
-        if !has_transactions(log).await.map_err(PlayError::from)? {
-            return Err(StoreError::LevelTooLow);
-        }
 
         let keyspace = &self.keyspace().await?;
         let catalog = if transaction.has_topics() {

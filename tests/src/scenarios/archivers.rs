@@ -9,7 +9,7 @@ use std::time::Duration;
 use milonga_admin::archive::Archiver;
 use milonga_admin::backup::{BackupOptions, SharedStore};
 use milonga_client::Log;
-use milonga_client::control::archive::{ArchiveChangeError, change_archive};
+use milonga_client::control::archive::change_archive;
 use milonga_host::Random;
 use milonga_host::clock::millis;
 use milonga_layout::{LayoutConfig, ReportList};
@@ -18,8 +18,8 @@ use milonga_wire::{ArchiveSettings, Layout};
 use crate::sim::faults::pick;
 use crate::sim::{NodeId, World};
 
-/// Names an archive in the layout. Returns false for a cluster that has begun at feature level 1.
-pub(super) async fn enable(log: &Log, random: &Random) -> Result<bool, String> {
+/// Names an archive in the layout.
+pub(super) async fn enable(log: &Log, random: &Random) -> Result<(), String> {
     let keep_ms = Some(*pick(random, &[5_000, 3_600_000]));
     let interval_ms = *pick(random, &[100, 2_000]);
     let edit = |layout: &Layout| {
@@ -34,8 +34,7 @@ pub(super) async fn enable(log: &Log, random: &Random) -> Result<bool, String> {
         })))
     };
     match change_archive(log, "the archive is set", &edit).await {
-        Ok(_) => Ok(true),
-        Err(ArchiveChangeError::LevelTooLow) => Ok(false),
+        Ok(_) => Ok(()),
         Err(why) => Err(format!("no archive before the faults: {why}")),
     }
 }

@@ -47,7 +47,7 @@ pub fn play_with_archivers(world: World, profile: Profile) -> BoxFuture<'static,
     play_either(world, profile, true)
 }
 
-fn play_either(world: World, profile: Profile, wants_archive: bool) -> BoxFuture<'static, ()> {
+fn play_either(world: World, profile: Profile, is_archived: bool) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let profile = Profile {
             lying: false,
@@ -55,24 +55,24 @@ fn play_either(world: World, profile: Profile, wants_archive: bool) -> BoxFuture
         };
         // With packets, all certificates are of one cluster.
         if world.level() == Level::Calls
-            && let Err(why) = run(&world, &profile, wants_archive).await
+            && let Err(why) = run(&world, &profile, is_archived).await
         {
             world.violation(why);
         }
     })
 }
 
-async fn run(world: &World, profile: &Profile, wants_archive: bool) -> Result<(), String> {
+async fn run(world: &World, profile: &Profile, is_archived: bool) -> Result<(), String> {
     let random = world.random("scenario");
     let source = Cluster::start(world, profile, &Shape::draw(&random)).await?;
     let mut workload = Workload::new(world, &source.layout, random.below(4) == 0);
     workload.trims_streams = true;
     add_churn(&workload, &source);
     let mut backups = BackupOperator::new(&workload, || ());
-    let is_archived = wants_archive && {
+    if is_archived {
         let (_, admin) = backups.connect(Role::Admin, QUIET);
-        archivers::enable(&admin, &backups.random).await?
-    };
+        archivers::enable(&admin, &backups.random).await?;
+    }
 
     world.start_faults(profile.network.clone());
     let targets = Targets {

@@ -65,9 +65,7 @@ async fn run(world: &World, profile: &Profile) -> Result<(), String> {
     let clients = Clients::new(world);
     let (store, is_down) = (MemoryStore::default(), Arc::new(AtomicBool::new(false)));
     machines.mount(&faulty_client(world, &store, &is_down));
-    if !archivers::enable(&clients.log, &clients.random).await? {
-        return Ok(());
-    }
+    archivers::enable(&clients.log, &clients.random).await?;
     clients
         .retain_locally(*pick(&clients.random, &[0, 20_000]))
         .await?;

@@ -67,7 +67,6 @@ pub enum HealthReport {
     /// [`LayoutRequest::Progress`].
     Progress(UnitProgress),
     /// Appends are slow, or fail at a server. The caretakers find out whether one site is to blame.
-    /// Sent only from [`crate::FeatureLevel::EJECTIONS`] on.
     SlowAppends,
 }
 

@@ -119,7 +119,7 @@ pub enum MachineReply {
     Opened,
     /// Reply to [`MachineRequest::IssueToken`].
     Token(SecretText),
-    /// Reply to [`MachineRequest::Join`].
+    /// No longer sent. It keeps its place, since variants are encoded by their numbers.
     Joined {
         /// The name of the new machine, with its place.
         name: ServerName,
@@ -136,7 +136,7 @@ pub enum MachineReply {
     Trust(Box<TrustRecord>),
     /// Reply to [`MachineRequest::FetchAuthorityKeys`]: those that it holds, as PEM.
     AuthorityKeys(SecretText),
-    /// Reply to [`MachineRequest::Join`], from [`crate::FeatureLevel::TRUST_RECORD`] on.
+    /// Reply to [`MachineRequest::Join`].
     JoinedWithTrust(Box<JoinGrant>),
     /// Reply to [`MachineRequest::ListCertifiedClients`]: their names, in order.
     CertifiedClients(Vec<ServerName>),

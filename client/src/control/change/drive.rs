@@ -622,8 +622,9 @@ async fn call_layout_server(
     term: Term,
     request: &LayoutRequest,
 ) -> Result<LayoutReply, ServerFailure> {
-    // The server checks a chained layout by itself.
-    if previous.layout.level < FeatureLevel::CHAINED_LAYOUTS
+    // The server checks a layout by itself if that has the digest of its predecessor. One that
+    // follows the first level may lack it: an older program may have begun to propose it.
+    if previous.layout.level == FeatureLevel::FIRST
         || matches!(request, LayoutRequest::Prepare { .. })
     {
         layout_servers::check_history(log, server, previous).await?;

@@ -13,9 +13,8 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Backpointers, BaseArchive, Chain, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity,
-    Incarnation, Layout, Position, Protections, Segment, ServerEntry, Span, StreamId, Term,
-    WriteKind,
+    Backpointers, BaseArchive, Chain, ClusterId, DecidedLayout, EntryHead, Identity, Incarnation,
+    Layout, Position, Protections, Segment, ServerEntry, Span, StreamId, Term, WriteKind,
 };
 
 use crate::chain::tombstones::send_trims;
@@ -157,10 +156,8 @@ impl BackupSegment {
     ) -> Result<DecidedLayout, RestoreError> {
         let mut layout = plan_first_layout(log, genesis, protections).await?;
         self.insert(&mut layout);
-        if layout.level >= FeatureLevel::ARCHIVE {
-            layout.restore.is_unfinished = layout.has_machines();
-            layout.restore.base = hold.await?;
-        }
+        layout.restore.is_unfinished = layout.has_machines();
+        layout.restore.base = hold.await?;
         Ok(decide_first_layout(log, layout).await?)
     }
 
@@ -186,9 +183,9 @@ pub fn pending_restore(layout: &Layout) -> Option<Span> {
 /// The first step of [`init_from_backup`], for callers that append before the restored entries can
 /// be read, or that leave records in the backup. `end` is above the first position. Idempotent.
 ///
-/// `hold` is run only once the servers are known to be blank, and able to read a base archive. The
-/// result is the base archive of the cluster, which an earlier attempt may have chosen. A cluster
-/// of machines waits until [`milonga_wire::RestoreState::is_unfinished`] is cleared.
+/// `hold` is run only once the servers are known to be blank. The result is the base archive of
+/// the cluster, which an earlier attempt may have chosen. A cluster of machines waits until
+/// [`milonga_wire::RestoreState::is_unfinished`] is cleared.
 ///
 /// # Errors
 /// [`RestoreError`].

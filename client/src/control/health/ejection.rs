@@ -19,8 +19,8 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Ejection, FeatureLevel, Layout, MachineServer, Position, ServerDescription, ServerEntry,
-    ServerKind, ServerName, Symptom, TermCause, UnitRequest,
+    Ejection, Layout, MachineServer, ServerDescription, ServerEntry, ServerKind, ServerName,
+    Symptom, TermCause, UnitRequest,
 };
 use tokio::sync::Notify;
 
@@ -89,26 +89,15 @@ async fn examine_on_reports(log: &Log, slow_appends: &Notify) {
     let mut rested_at = clock.now();
 
     loop {
-        let is_reported = clock
-            .within(LAYOUT_INTERVAL, slow_appends.notified())
-            .await
-            .is_ok();
-        if !is_reported && !examiner.has_unreported_appends(log).await {
-            continue;
-        }
+        slow_appends.notified().await;
 
-        let is_recurring = is_reported && clock.now().since(rested_at) < QUIET_TIME;
+        let is_recurring = clock.now().since(rested_at) < QUIET_TIME;
         rest = if is_recurring {
             REST_MAX.min(rest * 2)
         } else {
             REST_MIN
         };
-        let time_min = if is_reported {
-            QUIET_TIME
-        } else {
-            Duration::ZERO
-        };
-        examiner.examine(log, time_min).await;
+        examiner.examine(log).await;
 
         clock.sleep(rest).await;
         rested_at = clock.now();
@@ -121,27 +110,11 @@ struct Examiner {
     /// The ejections under which the detector has made its observations, and whether no copies were
     /// under way.
     circumstances: (Vec<Ejection>, bool),
-    /// The end of the log at the last check for appends.
-    end: Position,
 }
 
 impl Examiner {
-    /// True if the log has grown in a cluster whose feature level has no reports of slow appends.
-    /// Only a spare can take the place of an outlier there.
-    async fn has_unreported_appends(&mut self, log: &Log) -> bool {
-        let known = log.shared.layouts.known();
-        let Some(known) = known
-            .filter(|it| it.layout.level < FeatureLevel::EJECTIONS && !it.layout.spares.is_empty())
-        else {
-            return false;
-        };
-
-        let sequencer = describe_soon(log, &known.layout.sequencer, ServerKind::Sequencer).await;
-        sequencer.is_some_and(|now| std::mem::replace(&mut self.end, now.end) != now.end)
-    }
-
-    /// Probes all sites for `time_min`, and for longer while one of them stands out.
-    async fn examine(&mut self, log: &Log, time_min: Duration) {
+    /// Probes all sites for [`QUIET_TIME`], and for longer while one of them stands out.
+    async fn examine(&mut self, log: &Log) {
         let clock = &log.host().clock;
         let Ok(newest) = log.shared.layouts.read().await else {
             return;
@@ -162,7 +135,7 @@ impl Examiner {
         self.detector.forget_distances();
         let servers = serving_sites(layout);
         let began = clock.now();
-        let mut until = began.plus(time_min);
+        let mut until = began.plus(QUIET_TIME);
         loop {
             let samples = probe_sites(log, layout, &servers).await;
             let outcome = self.detector.note_round(clock.now(), &samples);
@@ -326,14 +299,9 @@ async fn plan_ejection(log: &Log, layout: &Layout, ejection: Ejection) -> Option
         let spares = find_better_spares(log, layout, unit, ejection.symptom).await;
         match spares.into_iter().find(|spare| keeps_places(Some(spare))) {
             Some(spare) => join.push((number, spare.clone())),
-            None if layout.level >= FeatureLevel::EJECTIONS && keeps_places(None) => {}
+            None if keeps_places(None) => {}
             None => return None,
         }
-    }
-
-    // No layout would note it, so nothing would keep a sequencer from moving back.
-    if layout.level < FeatureLevel::EJECTIONS && join.is_empty() {
-        return None;
     }
 
     // Spares keep appends going, whatever `min-replicas` is, and soon have the older records.

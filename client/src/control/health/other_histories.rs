@@ -98,7 +98,7 @@ pub fn find_dissenters(log: &Log) -> BoxFuture<'_, Vec<Address>> {
     })
 }
 
-/// The findings of a layout server. One that is silent, or of release 0.3.0, has none.
+/// The findings of a layout server. One that is silent has none.
 pub fn fetch_findings<'a>(
     log: &'a Log,
     layout: &'a Layout,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use milonga_host::BoxFuture;
 use milonga_host::net::CallError;
-use milonga_wire::{FeatureLevel, MachineEntry, Position, ServerKind, Symptom};
+use milonga_wire::{MachineEntry, Position, ServerKind, Symptom};
 
 use crate::cluster::calls::ServerFailure;
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
@@ -32,7 +32,6 @@ pub enum MachineOutage {
 /// `silence`, counts only if the layout servers confirm a failure. `None` if anything is unknown.
 ///
 /// A silent machine may go on later, with requests that its clients have repeated elsewhere.
-/// Release 0.3.0 would carry those out, so silence does not count at its feature level.
 pub fn find_author_outage(
     log: &Log,
     position: Position,
@@ -97,10 +96,7 @@ async fn find_absence(
         .clock
         .within(silence, answered)
         .await
-        .unwrap_or_else(|_| {
-            let level = log.shared.layouts.known()?.layout.level;
-            (level >= FeatureLevel::EJECTIONS).then_some(MachineOutage::Silent)
-        })
+        .unwrap_or(Some(MachineOutage::Silent))
 }
 
 /// The fault may lie between the two machines. A firewall may even say that a port is closed.

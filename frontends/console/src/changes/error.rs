@@ -76,8 +76,7 @@ impl From<StoreError> for ChangeError {
             StoreError::Invalid(_)
             | StoreError::Keys(_)
             | StoreError::OtherRevision(_)
-            | StoreError::ReusedKey
-            | StoreError::LevelTooLow => Self::Invalid(error.to_string()),
+            | StoreError::ReusedKey => Self::Invalid(error.to_string()),
             StoreError::Unavailable(_) | StoreError::Open(_) | StoreError::Write(_) => {
                 Self::unavailable(error)
             }

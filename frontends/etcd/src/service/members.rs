@@ -101,7 +101,7 @@ fn choose_url(member: &mut MemberInfo, rows: &[FrontEndRow], used: &Listener) ->
             && !row.listeners.is_empty()
     });
     let Some(row) = row else {
-        // It has just started, or runs release 0.3.
+        // It has just started.
         return used.name == DEFAULT_LISTENER;
     };
 

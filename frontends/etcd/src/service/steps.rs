@@ -99,10 +99,9 @@ fn etcd_error(error: StoreError) -> EtcdError {
         StoreError::OverLimit(refusal) => refusal.into(),
         StoreError::Invalid(why) => EtcdError::InvalidStep(why),
         StoreError::Denied(_) => EtcdError::DeniedStep(error.to_string()),
-        StoreError::UnknownTopic(_)
-        | StoreError::LevelTooLow
-        | StoreError::OtherRevision(_)
-        | StoreError::ReusedKey => EtcdError::ImpossibleStep(error.to_string()),
+        StoreError::UnknownTopic(_) | StoreError::OtherRevision(_) | StoreError::ReusedKey => {
+            EtcdError::ImpossibleStep(error.to_string())
+        }
         StoreError::Write(error) | StoreError::Open(OpenError::Decide(error)) => {
             metrics::counter!(PROPOSALS_FAILED).increment(1);
             outcome(error)

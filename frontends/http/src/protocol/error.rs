@@ -241,9 +241,7 @@ fn status_of_transaction(error: &StoreError) -> StatusCode {
         | StoreError::Unavailable(_)
         | StoreError::Open(_) => StatusCode::SERVICE_UNAVAILABLE,
         StoreError::Invalid(_) | StoreError::Keys(_) => StatusCode::BAD_REQUEST,
-        StoreError::ReusedKey | StoreError::OtherRevision(_) | StoreError::LevelTooLow => {
-            StatusCode::CONFLICT
-        }
+        StoreError::ReusedKey | StoreError::OtherRevision(_) => StatusCode::CONFLICT,
         StoreError::OverLimit(refusal) => status_of_limit(refusal),
         StoreError::Write(error) => status_of_update(error),
         StoreError::UnderReplicated(_) => StatusCode::GATEWAY_TIMEOUT,

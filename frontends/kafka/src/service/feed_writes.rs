@@ -201,9 +201,7 @@ fn refusal(error: StoreError) -> AdminError {
         StoreError::Denied(_) => KafkaError::TopicForbidden,
         StoreError::UnknownTopic(_) => KafkaError::UnknownTopic,
         StoreError::Invalid(_) | StoreError::OtherRevision(_) => KafkaError::InvalidRecord,
-        StoreError::Keys(_) | StoreError::ReusedKey | StoreError::LevelTooLow => {
-            KafkaError::PolicyViolation
-        }
+        StoreError::Keys(_) | StoreError::ReusedKey => KafkaError::PolicyViolation,
     };
     code.because(error.to_string())
 }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use milonga_client::control::membership::{MachineOutage, find_author_outage};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Moment, join_all};
-use milonga_objects::{OpenError, PlayError, View};
+use milonga_objects::{OpenError, View};
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{
     BrokerAddress, BrokerDescription, BrokerListener, Catalog, CatalogOutcome, CatalogUpdate,
     ListedBroker,
 };
 use milonga_store::topics::error::KafkaError;
-use milonga_wire::{FeatureLevel, Position, Role, Term};
+use milonga_wire::{Position, Role, Term};
 use tokio_util::sync::CancellationToken;
 
 use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
@@ -56,12 +56,6 @@ pub enum StartError {
         /// Address on the loopback interface.
         local: String,
     },
-    /// The front end has named listeners, and the cluster cannot store them.
-    #[error(
-        "named listeners need feature level {}; run `milonga cluster upgrade` first",
-        FeatureLevel::NAMED_LISTENERS
-    )]
-    LevelTooLow,
 }
 
 /// The entry of this front end in the catalogue, and its knowledge of the others.
@@ -106,19 +100,10 @@ impl OwnEntry {
         &self.description.listeners[0].address
     }
 
-    fn heartbeat(&self, level: FeatureLevel, is_start: bool) -> CatalogUpdate {
-        let (address, incarnation) = (self.address().clone(), self.incarnation);
-        if level < FeatureLevel::NAMED_LISTENERS {
-            return CatalogUpdate::Join {
-                address,
-                incarnation,
-                is_start,
-            };
-        }
-
+    fn heartbeat(&self, is_start: bool) -> CatalogUpdate {
         CatalogUpdate::JoinDescribed {
-            address,
-            incarnation,
+            address: self.address().clone(),
+            incarnation: self.incarnation,
             is_start,
             description: self.description.clone(),
         }
@@ -133,12 +118,6 @@ impl Membership {
         (default, named): (BrokerListener, Vec<BrokerListener>),
     ) -> Result<Self, StartError> {
         let (catalog, log) = (&namespace.catalog, namespace.log());
-        let newest = log.newest_layout().await.map_err(PlayError::from);
-        let level = newest.map_err(OpenError::from)?.layout.level;
-        if !named.is_empty() && level < FeatureLevel::NAMED_LISTENERS {
-            return Err(StartError::LevelTooLow);
-        }
-
         let adopted = adopt(catalog).await?;
         check_reach(catalog, &default.address).await?;
 
@@ -150,7 +129,7 @@ impl Membership {
             },
             incarnation: log.host().random.next(),
         };
-        let join = own.heartbeat(level, true);
+        let join = own.heartbeat(true);
         let (_, joined) = catalog.update(&join).await.map_err(OpenError::from)?;
         let Ok(CatalogOutcome::Joined { broker }) = joined else {
             unreachable!("the catalogue admits every front end that starts");
@@ -346,8 +325,7 @@ impl Membership {
         let (_, began, done) =
             search.get_or_insert_with(|| (term, self.namespace.clock().now(), self.start_search()));
 
-        let is_open = !done.is_cancelled() && known.layout.level >= FeatureLevel::EJECTIONS;
-        is_open.then(|| (*began, done.clone()))
+        (!done.is_cancelled()).then(|| (*began, done.clone()))
     }
 
     /// Changes whenever this front end has dropped one whose machine is silent.
@@ -476,11 +454,8 @@ impl Membership {
         if self.shutdown.is_cancelled() {
             return;
         }
-        let Ok(known) = self.namespace.log().layout().await else {
-            return;
-        };
 
-        let join = self.own.heartbeat(known.layout.level, false);
+        let join = self.own.heartbeat(false);
         match self.namespace.change(&join).await {
             Ok(CatalogOutcome::Applied) => unreachable!("a join is answered with an id"),
             Ok(CatalogOutcome::Joined { broker }) => {

@@ -10,11 +10,10 @@ use milonga_objects::{Cursors, OpenError};
 use milonga_store::limits::StoreLimits;
 use milonga_store::topics::namespace_admin;
 use milonga_store::{DEFAULT_KEYSPACE, DEFAULT_NAMESPACE};
-use milonga_wire::FeatureLevel;
 use serde::Serialize;
 
 use crate::cli::context::CommandContext;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::or_dash;
 use crate::serve::size::parse_size;
 
@@ -57,21 +56,14 @@ struct PrintedLimit {
 
 impl LimitArguments {
     /// The change, and the words for its success.
-    pub(super) async fn into_change(self, users: &Users) -> Outcome<(String, PolicyChange)> {
-        let needed = FeatureLevel::USER_LIMITS;
-        if users.log().newest_layout().await?.layout.level < needed {
-            return Err(Failure::conflict(format!(
-                "limits need feature level {needed}; run `milonga cluster upgrade` first"
-            )));
-        }
-
+    pub(super) fn into_change(self) -> (String, PolicyChange) {
         let user = Some(self.name).filter(|name| name != ALL_USERS);
         let done = format!(
             "set the limits of {}",
             user.as_deref().unwrap_or("all users")
         );
         let values = self.values.into_iter().collect();
-        Ok((done, PolicyChange::SetLimits(user, values)))
+        (done, PolicyChange::SetLimits(user, values))
     }
 }
 

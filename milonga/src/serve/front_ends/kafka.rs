@@ -215,7 +215,7 @@ impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
         match error {
             StartError::Open(error) => error.into(),
-            StartError::Unreachable { .. } | StartError::LevelTooLow => Self::conflict(error),
+            StartError::Unreachable { .. } => Self::conflict(error),
         }
     }
 }

@@ -58,8 +58,7 @@ pub enum PolicyChange {
     SetRates(Option<String>, ByteRates),
     /// Makes all front ends refuse anonymous clients, or ends that, and with it all sessions.
     RequireLogin(bool),
-    /// Sets limits of a user, or the default ones; `None` removes a value. Needs
-    /// [`FeatureLevel::USER_LIMITS`](milonga_wire::FeatureLevel::USER_LIMITS).
+    /// Sets limits of a user, or the default ones; `None` removes a value.
     SetLimits(Option<String>, BTreeMap<Limit, Option<LimitValue>>),
     /// Makes all front ends act as if they had `--require-login`, until `RequireLogin(false)`.
     /// Needs no user, but the feature level `STORED_LOGIN_REQUIREMENT`.

@@ -95,8 +95,6 @@ pub enum KeyspaceUpdate {
         update: LeaseUpdate,
     },
     /// The operations on keys of a transaction across objects, whose record has the conditions.
-    /// This variant and the following ones need
-    /// [`FeatureLevel::STORE_TRANSACTIONS`](milonga_wire::FeatureLevel::STORE_TRANSACTIONS).
     Planned {
         /// The operations of the chosen branches, as one branch without comparisons.
         #[serde(with = "protobuf")]

@@ -36,10 +36,7 @@ pub struct BrokerEntry {
     pub renewed: Option<Position>,
     /// Position at which it last stopped, if it ever did.
     pub(super) ended: Option<Position>,
-    /// `None` if its last heartbeat was below [`FeatureLevel::NAMED_LISTENERS`]. A snapshot has it
-    /// in another place.
-    ///
-    /// [`FeatureLevel::NAMED_LISTENERS`]: milonga_wire::FeatureLevel::NAMED_LISTENERS
+    /// `None` if its last heartbeat was at feature level 1. A snapshot has it in another place.
     #[serde(skip)]
     pub(super) description: Option<BrokerDescription>,
 }

@@ -9,7 +9,6 @@
 use std::cmp::Reverse;
 
 use super::brokers::{BrokerDescription, BrokerEntry};
-use super::topics::name_of;
 use crate::topics::partitioner::murmur2;
 
 /// Stopped front ends that keep their places. Each look-up of a leader sorts all places.
@@ -21,8 +20,7 @@ pub struct WorkDivision {
     /// In ascending order.
     workers: Vec<i32>,
     /// The ids among which partitions are dealt out. Those that are no workers keep their places,
-    /// so that a failure moves only the partitions of the failed. Empty while a front end may run
-    /// release 0.3, which hashes each partition by itself.
+    /// so that a failure moves only the partitions of the failed.
     places: Vec<i32>,
 }
 
@@ -30,21 +28,20 @@ impl WorkDivision {
     pub(super) fn of(brokers: &[BrokerEntry]) -> Self {
         let (live, mut stopped): (Vec<_>, Vec<_>) =
             (0..).zip(brokers).partition(|(_, it)| it.renewed.is_some());
-        let described: Option<Vec<(i32, &BrokerDescription)>> = live
+        // Replay compares the workers with those in the updates of groups. So all front ends count
+        // while one has a heartbeat of feature level 1, as they did when those were written.
+        let described: Option<Vec<&BrokerDescription>> = live
             .iter()
-            .map(|(id, it)| Some((*id, it.description.as_ref()?)))
+            .map(|(_, broker)| broker.description.as_ref())
             .collect();
-        let Some(described) = described else {
-            let workers = live.iter().map(|(id, _)| *id).collect();
-            let places = vec![];
-            return Self { workers, places };
-        };
-
+        let described = described.unwrap_or_default();
         let is_outdone = |own: &BrokerDescription| {
             let mut others = described.iter();
-            others.any(|(_, other)| other.serves_clients_of(own) && !own.serves_clients_of(other))
+            others.any(|other| other.serves_clients_of(own) && !own.serves_clients_of(other))
         };
-        let workers = described.iter().filter(|(_, it)| !is_outdone(it));
+        let workers = live
+            .iter()
+            .filter(|(_, broker)| !broker.description.as_ref().is_some_and(is_outdone));
 
         stopped.sort_by_key(|(_, it)| Reverse(it.ended));
         stopped.truncate(STOPPED_PLACES_MAX);
@@ -66,14 +63,13 @@ impl WorkDivision {
     }
 
     /// The leaders of the partitions of `topic`.
-    pub fn leaders_of<'a>(&'a self, topic: &'a str) -> TopicLeaders<'a> {
+    pub fn leaders_of(&self, topic: &str) -> TopicLeaders<'_> {
         let hash = murmur2(topic.as_bytes()).to_le_bytes();
         let mut order = self.places.clone();
         order.sort_by_cached_key(|id| (murmur2([hash, id.to_le_bytes()].as_flattened()), *id));
 
         TopicLeaders {
             division: self,
-            topic,
             order,
         }
     }
@@ -82,7 +78,6 @@ impl WorkDivision {
 /// The leaders of one topic.
 pub struct TopicLeaders<'a> {
     division: &'a WorkDivision,
-    topic: &'a str,
     /// The places, in an order that differs from topic to topic.
     order: Vec<i32>,
 }
@@ -94,8 +89,8 @@ impl TopicLeaders<'_> {
     /// the other end: a worker thus gets an odd one of each kind only if all get one (KAFKA-92).
     pub fn leader(&self, partition: i32) -> Option<i32> {
         let workers = &self.division.workers;
-        if self.order.is_empty() || workers.is_empty() {
-            return self.division.owner_of(&name_of(self.topic, partition));
+        if workers.is_empty() {
+            return None;
         }
 
         let is_worker = |id: &&i32| workers.binary_search(id).is_ok();
@@ -195,6 +190,24 @@ mod tests {
                 .zip(after)
                 .all(|(old, new)| (*old == new) == (*old != 1))
         );
+    }
+
+    /// Updates of groups in logs of feature level 1 name the workers, and must apply as they did.
+    #[test]
+    fn all_front_ends_work_while_one_has_a_heartbeat_of_the_first_level() {
+        let mut catalog = catalog_of(&[&["default", "outside"], &["default"]]);
+        let join = CatalogUpdate::Join {
+            address: "there:1".parse().unwrap(),
+            incarnation: 1,
+            is_start: true,
+        };
+
+        catalog.apply(Position(2), join).unwrap();
+
+        assert_eq!(catalog.broker_ids(), [0, 1, 2]);
+        let mut leaders = leaders(&catalog, "t", 3);
+        leaders.sort_unstable();
+        assert_eq!(leaders, [0, 1, 2]);
     }
 
     /// LISTEN-2.

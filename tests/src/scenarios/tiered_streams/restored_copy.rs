@@ -53,7 +53,7 @@ impl Clients {
             .await
             .map_err(|why| format!("I31: {why}"))?;
         if newest.layout.restore.base.is_none() {
-            // Its servers have begun at feature level 1.
+            // The restore has left no records in the archive.
             return self.check_streams(&copy).await;
         }
         world.count("restored without offloaded records");
