@@ -3,8 +3,8 @@
 //! A stream delivers in order, so a small frame would wait for megabytes ahead of it. QUIC sends
 //! the packets of two streams in turns. Requests and replies each choose by their own size.
 //!
-//! The client opens the bulk stream with one byte, if the server allows a second stream. Until
-//! then, and with programs of 0.3.0, all frames take the main one.
+//! The client opens the bulk stream with one byte, before its first request. Until that byte has
+//! arrived, all replies take the main stream.
 
 use std::ops::{Index, IndexMut};
 
@@ -23,8 +23,8 @@ impl Lane {
     pub(crate) const ALL: [Self; 2] = [Self::Main, Self::Bulk];
 
     /// The lane of a frame with `payload`.
-    pub(crate) fn of(payload: &Payload, is_bulk_open: bool) -> Self {
-        if is_bulk_open && payload.len() >= BULK_BYTES_MIN {
+    pub(crate) fn of(payload: &Payload) -> Self {
+        if payload.len() >= BULK_BYTES_MIN {
             Self::Bulk
         } else {
             Self::Main

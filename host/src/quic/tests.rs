@@ -364,7 +364,7 @@ async fn small_requests_and_replies_overtake_large_ones_and_a_drain_delivers_bot
     assert_eq!(*answered.lock().unwrap(), [number(1).len(), bulk().len()]);
 }
 
-/// As those of 0.3.0 do.
+/// The first byte of the second stream may be lost, or late.
 #[tokio::test(start_paused = true)]
 async fn a_client_with_one_stream_gets_large_replies_on_that() {
     let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());

@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, try_join_all};
-use milonga_wire::{FORMAT_VERSION, FeatureLevel, Payload, ReplyHead, next_frame, peek_id};
+use milonga_wire::{FeatureLevel, Payload, ReplyHead, next_frame, peek_id};
 
 use super::pending::{CallOutcome, PendingCalls};
 use super::port_check::{PORT_CLOSED, PortCheck};
@@ -78,7 +77,7 @@ impl ClientConnection {
     /// Starts the tasks of a new connection.
     pub(crate) fn start(
         connection: quinn::Connection,
-        (send, receive): QuicStream,
+        [main, bulk]: [QuicStream; 2],
         options: &TransportOptions,
         clock: &Clock,
         tasks: &WeakTasks,
@@ -95,14 +94,9 @@ impl ClientConnection {
         // The first call may come before the first check.
         started.calls.set_round_trip(started.round_trip());
 
-        let mut streams = vec![receive];
-        if let Some((send, receive)) = open_bulk_stream(&started.quic) {
-            started.calls.open_bulk_lane();
-            tasks.spawn(write_requests(started.calls.clone(), Lane::Bulk, send));
-            streams.push(receive);
-        }
-        tasks.spawn(write_requests(started.calls.clone(), Lane::Main, send));
-        tasks.spawn(read_replies(started.clone(), streams));
+        tasks.spawn(write_requests(started.calls.clone(), Lane::Bulk, bulk.0));
+        tasks.spawn(write_requests(started.calls.clone(), Lane::Main, main.0));
+        tasks.spawn(read_replies(started.clone(), [main.1, bulk.1]));
 
         let limits = (options.pending_silence_max, options.close_idle_after);
         tasks.spawn(watch_deadlines(
@@ -135,14 +129,6 @@ impl ClientConnection {
     }
 }
 
-/// `None` if the server allows only one stream.
-fn open_bulk_stream(connection: &quinn::Connection) -> Option<QuicStream> {
-    let (mut send, receive) = connection.open_bi().now_or_never()?.ok()?;
-    // The server learns of a stream only from its first byte.
-    send.write_all(&[FORMAT_VERSION]).now_or_never()?.ok()?;
-    Some((send, receive))
-}
-
 async fn write_requests(calls: Arc<PendingCalls>, lane: Lane, mut send: quinn::SendStream) {
     let mut parts = vec![];
     while let Some(bytes) = calls.take(lane, &mut parts).await {
@@ -155,7 +141,7 @@ async fn write_requests(calls: Arc<PendingCalls>, lane: Lane, mut send: quinn::S
     }
 }
 
-async fn read_replies(connection: Arc<ClientConnection>, streams: Vec<quinn::RecvStream>) {
+async fn read_replies(connection: Arc<ClientConnection>, streams: [quinn::RecvStream; 2]) {
     // After the end of one stream, the other may still have replies.
     let reads = streams
         .into_iter()

@@ -94,10 +94,12 @@ impl ConnectionPool {
                 }
             };
 
+            let bulk = open_bulk_stream(&connection).await?;
+
             let (reports, peer) = (self.quiet_peers.clone(), peer.clone());
             Ok(ClientConnection::start(
                 connection,
-                stream,
+                [stream, bulk],
                 &self.options,
                 &self.clock,
                 &self.tasks,
@@ -198,6 +200,15 @@ impl ConnectionPool {
             }
         }
     }
+}
+
+/// The server learns of a stream only from its first byte.
+async fn open_bulk_stream(connection: &quinn::Connection) -> Result<QuicStream, String> {
+    let opened = connection.open_bi().await;
+    let (mut send, receive) = opened.map_err(|error| explain_close(&error))?;
+    // The next read reports any failure.
+    let _ = send.write_all(&[FORMAT_VERSION]).await;
+    Ok((send, receive))
 }
 
 /// QUIC-1: the server sends its greeting once it has accepted this node's certificate.

@@ -75,7 +75,6 @@ struct RequestLane {
 #[derive(Debug, Default)]
 struct PendingState {
     lanes: ByLane<RequestLane>,
-    is_bulk_open: bool,
     slots: Vec<PendingSlot>,
     free: Vec<u32>,
     waiting: usize,
@@ -140,11 +139,6 @@ impl PendingCalls {
     /// A frame larger than the limit is sent when it is alone.
     fn charge(&self, bytes: usize) -> u32 {
         u32::try_from(bytes).map_or(self.limit, |bytes| bytes.min(self.limit))
-    }
-
-    /// Lets large frames take [`Lane::Bulk`] from now on.
-    pub(crate) fn open_bulk_lane(&self) {
-        self.state.lock().is_bulk_open = true;
     }
 
     /// Waits for frames and moves them to `parts`; none once the stream has failed. Call
@@ -415,7 +409,7 @@ impl PendingCalls {
         let slot = &mut state.slots[index as usize];
         slot.count += 1;
         let id = (slot.count << SLOT_BITS) | u64::from(index);
-        slot.lane = Lane::of(&request.payload, state.is_bulk_open);
+        slot.lane = Lane::of(&request.payload);
         let lane = &mut state.lanes[slot.lane];
         let was_empty = lane.queue.is_empty();
         match lane

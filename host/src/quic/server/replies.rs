@@ -110,7 +110,11 @@ impl ReplyStream {
         if state.is_abandoned {
             return;
         }
-        let lane = Lane::of(payload, state.is_bulk_open);
+        let lane = if state.is_bulk_open {
+            Lane::of(payload)
+        } else {
+            Lane::Main
+        };
         let queue = &mut state.queues[lane];
         let was_empty = queue.is_empty();
         let pushed = queue.push(head, payload).unwrap_or_else(|error| {
