@@ -2,81 +2,49 @@
 //!
 //! Adjacent spans with equal values are merged, so a filled range takes one entry.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
 use milonga_wire::{Position, Span};
+use rangemap::RangeMap;
 
+/// A [`RangeMap`] that takes spans, and ignores empty ones instead of panicking.
 #[derive(Clone, Debug)]
-pub(crate) struct SpanMap<V>(BTreeMap<Position, (Position, V)>);
+pub(crate) struct SpanMap<V>(RangeMap<Position, V>);
 
 impl<V> Default for SpanMap<V> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(RangeMap::new())
     }
 }
 
 impl<V: Copy + Eq> SpanMap<V> {
     /// The span that contains `position`.
     pub(crate) fn at(&self, position: Position) -> Option<(Span, V)> {
-        let (start, (end, value)) = self.0.range(..=position).next_back()?;
-        (position < *end).then(|| (Span::new(*start, *end), *value))
+        self.0.get_key_value(&position).map(to_span)
     }
 
     /// The first position at or after `from` in any span.
     pub(crate) fn first_from(&self, from: Position) -> Option<Position> {
-        if self.at(from).is_some() {
-            return Some(from);
-        }
-        self.0.range(from..).next().map(|(start, _)| *start)
+        let (first, _) = self.0.overlapping(from..Position(u64::MAX)).next()?;
+        Some(first.start.max(from))
     }
 
     /// The parts of all spans that lie in `span`.
     pub(crate) fn overlapping(&self, span: Span) -> impl Iterator<Item = (Span, V)> {
-        let first = self
-            .at(span.start)
-            .map_or(span.start, |(found, _)| found.start);
-        let range = first..span.end.max(first);
-        self.0
-            .range(range)
-            .map(move |(start, (end, value))| (Span::new(*start, *end).intersect(span), *value))
+        let whole = self.0.overlapping(span.start..span.end).map(to_span);
+        whole.map(move |(found, value)| (found.intersect(span), value))
     }
 
     /// Sets the value of all positions in `span`.
-    pub(crate) fn insert(&mut self, mut span: Span, value: V) {
-        if span.is_empty() {
-            return;
+    pub(crate) fn insert(&mut self, span: Span, value: V) {
+        if !span.is_empty() {
+            self.0.insert(span.start..span.end, value);
         }
-        self.remove(span);
-        if let Some((start, (end, before))) = self.0.range(..span.start).next_back()
-            && *end == span.start
-            && *before == value
-        {
-            span.start = *start;
-        }
-        if let Some((end, after)) = self.0.get(&span.end)
-            && *after == value
-        {
-            let joined = *end;
-            self.0.remove(&span.end);
-            span.end = joined;
-        }
-        self.0.insert(span.start, (span.end, value));
     }
 
     pub(crate) fn remove(&mut self, span: Span) {
-        if span.is_empty() || self.0.is_empty() {
-            return;
-        }
-        let overlapping: Vec<Position> = self.overlapping(span).map(|(cut, _)| cut.start).collect();
-        for start in overlapping {
-            let (whole, value) = self.at(start).expect("it overlaps");
-            self.0.remove(&whole.start);
-            if whole.start < span.start {
-                self.0.insert(whole.start, (span.start, value));
-            }
-            if whole.end > span.end {
-                self.0.insert(span.end, (whole.end, value));
-            }
+        if !span.is_empty() && !self.0.is_empty() {
+            self.0.remove(span.start..span.end);
         }
     }
 
@@ -89,10 +57,12 @@ impl<V: Copy + Eq> SpanMap<V> {
     }
 
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Span, V)> {
-        self.0
-            .iter()
-            .map(|(start, (end, value))| (Span::new(*start, *end), *value))
+        self.0.iter().map(to_span)
     }
+}
+
+fn to_span<V: Copy>((range, value): (&Range<Position>, &V)) -> (Span, V) {
+    (Span::new(range.start, range.end), *value)
 }
 
 #[cfg(test)]
