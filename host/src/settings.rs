@@ -11,10 +11,8 @@ mod section;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use milonga_wire::Address;
 use toml::de::DeTable;
 use toml::{Table, Value};
 
@@ -112,50 +110,6 @@ impl SettingsReader {
         }
     }
 
-    /// A required path.
-    pub fn required_path(&mut self, key: &'static str) -> PathBuf {
-        self.require(key, "a path");
-        let path = self.convert(key, "a path in quotes", |value| {
-            value.as_str().map(PathBuf::from)
-        });
-        self.folder_of(key).join(path.unwrap_or_default())
-    }
-
-    /// A number in `range`.
-    pub fn number<T>(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<T>
-    where
-        T: TryFrom<u64>,
-    {
-        self.convert(key, &values::describe_range(&range), |value| {
-            let number = u64::try_from(value.as_integer()?).ok()?;
-            T::try_from(Some(number).filter(|number| range.contains(number))?).ok()
-        })
-    }
-
-    /// The addresses of the layout servers.
-    pub fn layout(&mut self) -> Vec<Address> {
-        let parse = |value: &Value| value.as_str()?.parse().ok();
-        let list = self.convert("layout", "a list of host:port", |value| {
-            value.as_array()?.iter().map(parse).collect()
-        });
-        list.unwrap_or_default()
-    }
-
-    fn convert<T>(
-        &mut self,
-        key: &'static str,
-        expected: &str,
-        convert: impl FnOnce(&Value) -> Option<T>,
-    ) -> Option<T> {
-        self.known.insert(key);
-        let value = self.value(key)?;
-        let converted = convert(value);
-        if converted.is_none() {
-            self.refuse(key, &format!("expected {expected}"));
-        }
-        converted
-    }
-
     /// Reports the value of `key` as invalid.
     fn refuse(&mut self, key: &str, why: &str) {
         let value = self.value(key).map_or_default(Value::to_string);
@@ -189,14 +143,20 @@ impl SettingsReader {
 mod tests {
     use super::*;
 
+    #[derive(Debug, Default, serde::Deserialize)]
+    #[serde(default)]
+    struct Example {
+        dir: SettingPath,
+        size: Option<InRange<1, 9>>,
+    }
+
     /// Regression: a search for the key found it inside a string, and missed it in quotes.
     #[test]
     fn a_problem_names_the_line_of_its_key() {
         let text = "dir = '''\nsize = 1\n'''\n\"size\" = 'large'\n[extra]\n";
         let reader = SettingsReader::new(Path::new("f"), text.to_owned(), Table::new()).unwrap();
 
-        let read =
-            reader.read(|keys| (keys.required_path("dir"), keys.number::<u8>("size", 1..=9)));
+        let read = reader.read(SettingsReader::section::<Example>);
 
         let problems = read.unwrap_err().to_string();
         assert!(problems.contains("line 4: `size` is"), "{problems}");

@@ -5,9 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use milonga_host::{InvalidSettings, SettingsReader};
+use milonga_host::{InRange, InvalidSettings, SettingPath, SettingsReader};
 use milonga_wire::Address;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::options::Options;
 
@@ -33,6 +33,19 @@ pub struct ClusterConfig {
     /// milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub return_after_ms: Option<u64>,
+}
+
+/// The keys of that file, with the types that check them.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct ClusterKeys {
+    layout: Vec<Address>,
+    ca: SettingPath,
+    cert: SettingPath,
+    key: SettingPath,
+    deadline_ms: Option<InRange<1>>,
+    call_ms: Option<InRange<1>>,
+    return_after_ms: Option<InRange<1>>,
 }
 
 /// The error of a cluster file.
@@ -67,14 +80,19 @@ impl ClusterConfig {
     pub fn parse(text: String, path: &Path) -> Result<Self, InvalidSettings> {
         SettingsReader::new(path, text, toml::Table::new())?.read(|keys| {
             keys.require("layout", "the addresses of the layout servers");
+            for key in ["ca", "cert", "key"] {
+                keys.require(key, "a path");
+            }
+
+            let given: ClusterKeys = keys.section();
             Self {
-                layout: keys.layout(),
-                ca: keys.required_path("ca"),
-                cert: keys.required_path("cert"),
-                key: keys.required_path("key"),
-                deadline_ms: keys.number("deadline-ms", 1..=u64::MAX),
-                call_ms: keys.number("call-ms", 1..=u64::MAX),
-                return_after_ms: keys.number("return-after-ms", 1..=u64::MAX),
+                layout: given.layout,
+                ca: given.ca.0,
+                cert: given.cert.0,
+                key: given.key.0,
+                deadline_ms: given.deadline_ms.map(|millis| millis.0),
+                call_ms: given.call_ms.map(|millis| millis.0),
+                return_after_ms: given.return_after_ms.map(|millis| millis.0),
             }
         })
     }

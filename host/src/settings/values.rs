@@ -1,7 +1,6 @@
 //! Types for the fields of settings. Each checks a flag and a key of a file in the same way.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -17,7 +16,10 @@ impl<const MIN: u64, const MAX: u64> InRange<MIN, MAX> {
         number
             .filter(|number| (MIN..=MAX).contains(number))
             .map(Self)
-            .ok_or_else(|| format!("expected {}", describe_range(&(MIN..=MAX))))
+            .ok_or_else(|| match MAX {
+                u64::MAX => format!("expected at least {MIN}"),
+                _ => format!("expected {MIN} to {MAX}"),
+            })
     }
 }
 
@@ -38,13 +40,6 @@ impl<'de, const MIN: u64, const MAX: u64> Deserialize<'de> for InRange<MIN, MAX>
 impl<const MIN: u64, const MAX: u64> fmt::Display for InRange<MIN, MAX> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-pub(super) fn describe_range(range: &RangeInclusive<u64>) -> String {
-    match range.end() {
-        &u64::MAX => format!("at least {}", range.start()),
-        end => format!("{} to {end}", range.start()),
     }
 }
 
