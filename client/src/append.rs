@@ -4,6 +4,7 @@
 pub(crate) mod batch;
 pub(crate) mod batcher;
 pub(crate) mod early;
+pub(crate) mod early_state;
 pub(crate) mod outcome;
 pub(crate) mod own;
 pub(crate) mod producer;

@@ -26,7 +26,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::ends::KnownEnds;
 use self::latency::UsualLatency;
 use self::supervision::Supervision;
-use crate::append::early::EarlyAppends;
+use crate::append::early_state::EarlyAppends;
 use crate::append::own::OwnReaders;
 use crate::append::queue::AppendQueue;
 use crate::append::rounds::AppendRounds;

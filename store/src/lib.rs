@@ -58,6 +58,6 @@ pub use topics::DEFAULT_NAMESPACE;
 pub use topics::batch::TopicRecord;
 pub use topics::catalog::GroupPartition;
 pub use topics::outbox::{SendError, Topic};
+pub use transaction::branches::StoreTransaction;
 pub use transaction::error::StoreError;
 pub use transaction::outcome::{SentRecord, StoreOutcome};
-pub use transaction::request::StoreTransaction;

@@ -11,9 +11,9 @@ use crate::topics::DEFAULT_NAMESPACE;
 use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::GroupPartition;
 use crate::topics::outbox::Topic;
+use crate::transaction::branches::StoreTransaction;
 use crate::transaction::error::StoreError;
 use crate::transaction::outcome::StoreOutcome;
-use crate::transaction::request::StoreTransaction;
 use crate::transaction::{Transactor, TransactorLifetime};
 
 /// The keys and topics of one cluster. Clones share the copies that this process has replayed.

@@ -35,6 +35,7 @@ pub mod partition_handle;
 pub mod partitioner;
 pub mod producers;
 pub mod replicas;
+pub mod setting_changes;
 pub mod setting_codes;
 pub mod setting_values;
 pub mod settings;
@@ -45,6 +46,7 @@ pub mod snapshot_plan;
 pub(crate) mod stored_tests;
 pub mod tiering;
 pub mod time_marks;
+mod topic_entry;
 pub mod traffic;
 pub mod transaction_table;
 

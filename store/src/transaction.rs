@@ -21,6 +21,7 @@
 //!
 //! Source: Tango (SOSP '13), "Transactions", with predicates in the place of versions.
 
+pub(crate) mod branches;
 pub(crate) mod error;
 pub mod json;
 pub(crate) mod outcome;

@@ -712,11 +712,7 @@ fn no_path_is_that_of_one_machine(file: &File) -> Vec<String> {
 /// Names, comments, messages and documents use the field's words, not those in `BANNED`. The
 /// changelog lists former names.
 fn the_words_are_those_of_the_field(file: &File) -> Vec<String> {
-    if file.lies_in(&[
-        "CHANGELOG.md",
-        "tests/fuzz/corpus/",
-        "tests/golden/",
-    ]) {
+    if file.lies_in(&["CHANGELOG.md", "tests/fuzz/corpus/", "tests/golden/"]) {
         return vec![];
     }
     let banned: Vec<String> = BANNED.split(", ").map(|it| format!(" {it} ")).collect();

@@ -4,7 +4,7 @@ use ureq::Agent;
 
 use crate::download::download_config;
 use crate::error::DecodeError;
-use crate::sources::SOURCE_BYTES_MAX;
+use crate::schema::SOURCE_BYTES_MAX;
 use crate::url::RegistryUrl;
 
 /// An answer has its schema as a string, with escapes.

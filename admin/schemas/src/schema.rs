@@ -4,6 +4,8 @@ use serde::Serialize;
 
 use crate::error::DecodeError;
 
+/// Bytes of a schema together with its references.
+pub(crate) const SOURCE_BYTES_MAX: usize = 1 << 20;
 /// Memory of one schema, as estimated while it is compiled.
 const SCHEMA_BYTES_MAX: usize = 16 << 20;
 /// Memory of a declaration, beside the copies of its full name.

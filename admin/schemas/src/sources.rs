@@ -10,10 +10,8 @@ use serde::Deserialize;
 use crate::error::DecodeError;
 use crate::framing::{SchemaId, SchemaKey};
 use crate::registry::Registry;
-use crate::schema::{SchemaFormat, SchemaSource};
+use crate::schema::{SOURCE_BYTES_MAX, SchemaFormat, SchemaSource};
 
-/// Bytes of a schema together with its references.
-pub(crate) const SOURCE_BYTES_MAX: usize = 1 << 20;
 const REFERENCES_MAX: usize = 100;
 /// Time after which no further reference of a schema is requested.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20);

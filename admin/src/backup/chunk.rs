@@ -8,7 +8,8 @@ use milonga_wire::{BatchSlice, EntryHead};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{self, ChunkFront};
-use super::keys::{BackupKeys, KeyId};
+use super::key_id::KeyId;
+use super::keys::BackupKeys;
 use super::object::{self, CHUNKS, ObjectEncoder, ObjectFormat, ObjectRef, object_name};
 use super::outcome::StoreError;
 use super::part::{ChunkPart, PART_BYTES};

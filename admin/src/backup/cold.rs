@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::chunk::ChunkRef;
 use super::object::ObjectRef;
 use super::outcome::StoreError;
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 
 /// The size below which Amazon's rules move no object, unless they are told to.
 const MOVED_BYTES_MIN: u64 = 128 << 10;

@@ -31,7 +31,8 @@ use super::object::{
     number_in, object_name,
 };
 use super::outcome::StoreError;
-use super::store::{SharedStore, create_own};
+use super::shared_store::SharedStore;
+use super::store::create_own;
 use super::version::{BackupVersion, TRANSFERS, newest_number, read_chunk};
 
 /// The changes in a manifest are this many times smaller than a chunk: usually 16 KiB at most.

@@ -23,7 +23,8 @@ use super::index::{BackupIndex, IndexHead};
 use super::manifest::RowSet;
 use super::object::{HOLDS, ObjectEncoder, both_copies};
 use super::outcome::StoreError;
-use super::store::{SharedStore, create_own};
+use super::shared_store::SharedStore;
+use super::store::create_own;
 use super::version::{BackupVersion, read_either};
 use crate::history::format_seconds;
 

@@ -8,7 +8,7 @@ use milonga_wire::{ClusterId, Identity, Protections, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
-use super::keys::KeyId;
+use super::key_id::KeyId;
 use super::offload_history::OffloadHistory;
 use super::outcome::OpenBackupError;
 use super::part::ChunkPart;

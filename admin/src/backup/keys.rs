@@ -13,6 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use ring::{aead, hkdf};
 use serde::{Deserialize, Serialize};
 
+use super::key_id::KeyId;
 use super::outcome::StoreError;
 
 const KEY_BYTES: usize = 32;
@@ -30,10 +31,6 @@ pub struct BackupKeys(Vec<(KeyId, [u8; KEY_BYTES])>);
     "expected a key of 32 bytes in base64 on each line; create one with `openssl rand -base64 32`"
 )]
 pub struct InvalidKeys;
-
-/// Tells keys apart, and reveals nothing about them. It is displayed in hexadecimal.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub struct KeyId([u8; 8]);
 
 /// The public facts from which the key of one object is derived.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -53,7 +50,7 @@ impl BackupKeys {
     pub fn parse(text: &str) -> Result<Self, InvalidKeys> {
         let parse_line = |line: &str| {
             let bytes = BASE64_STANDARD.decode(line).map_err(|_| InvalidKeys)?;
-            let key = bytes.try_into().map_err(|_| InvalidKeys)?;
+            let key: [u8; KEY_BYTES] = bytes.try_into().map_err(|_| InvalidKeys)?;
             Ok((KeyId::of(&key), key))
         };
         let lines = text.lines().map(str::trim).filter(|it| !it.is_empty());
@@ -110,20 +107,6 @@ impl fmt::Debug for BackupKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ids = self.0.iter().map(|(id, _)| id);
         f.debug_list().entries(ids).finish()
-    }
-}
-
-impl KeyId {
-    /// The first bytes of the key's SHA-256, so that a user can compute it.
-    fn of(key: &[u8; KEY_BYTES]) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, key);
-        Self(*digest.as_ref().first_chunk().expect("it has 32 bytes"))
-    }
-}
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", u64::from_be_bytes(self.0))
     }
 }
 

@@ -11,7 +11,7 @@ use super::chunk::ChunkRef;
 use super::index::BackupIndex;
 use super::outcome::StoreError;
 use super::selection::{ChunkSource, FetchRoute};
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 use super::version::read_chunk;
 
 /// The records of a backup that are neither trimmed nor offloaded.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
 use super::index::{BackupIndex, CopiedStream, IndexHead};
-use super::keys::KeyId;
+use super::key_id::KeyId;
 use super::object::ObjectRef;
 use super::offload_history::RoundOffloads;
 use super::trims::{OpenRound, RoundTrims, TrimGap};

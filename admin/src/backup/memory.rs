@@ -9,7 +9,8 @@ use bytes::Bytes;
 use milonga_host::BoxFuture;
 
 use super::outcome::StoreError;
-use super::store::{BackupStore, Creation, ListingPage, PageStart, SharedStore, StoreFuture};
+use super::shared_store::SharedStore;
+use super::store::{BackupStore, Creation, ListingPage, PageStart, StoreFuture};
 
 /// A fault that is injected into one call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -22,7 +22,8 @@ use super::chunk::CHUNK_BYTES;
 use super::draft::BackupDraft;
 use super::index::BackupSummary;
 use super::outcome::{MissingRecords, OfflineBackupError, OfflineBackupNotice};
-use super::store::{SharedStore, probe};
+use super::shared_store::SharedStore;
+use super::store::probe;
 use crate::Observer;
 use crate::stopped_cluster::StoppedCluster;
 

@@ -7,7 +7,7 @@ use milonga_client::{Position, Span, Term, Unavailable};
 use milonga_objects::PlayError;
 use milonga_wire::ClusterId;
 
-use super::keys::KeyId;
+use super::key_id::KeyId;
 use crate::history::{format_millis, format_seconds};
 use crate::mirror::IncompleteObject;
 

@@ -5,7 +5,7 @@ use milonga_wire::{ClusterId, Identity};
 
 use super::index::IndexHead;
 use super::outcome::StoreError;
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 use super::version::read_head;
 
 /// The last finished round of a backup.

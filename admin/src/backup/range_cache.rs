@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 use super::outcome::StoreError;
 use super::retry::StoreRetries;
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 
 /// The memory for fetched bytes.
 const CACHED_BYTES: u64 = 96 << 20;

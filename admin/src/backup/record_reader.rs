@@ -26,7 +26,7 @@ use super::outcome::StoreError;
 use super::range_cache::{Pending, RangeCache};
 use super::read_ahead::{FinishedRead, ReadAhead};
 use super::selection::{ChunkSource, FetchRoute, Selection};
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 use super::verify::DamageReport;
 use super::version::{ATTEMPTS, BackupVersion};
 

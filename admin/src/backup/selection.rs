@@ -14,7 +14,7 @@ use super::chunk::ChunkRef;
 use super::keys::BackupKeys;
 use super::outcome::StoreError;
 use super::range_cache::RangeCache;
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 
 /// Blocks share a request if less than this lies between them. So a chunk takes few requests,
 /// however many streams are read.

@@ -12,7 +12,8 @@ use super::holds::{StoredHold, create_hold, hold_name};
 use super::index::BackupIndex;
 use super::local_records::LocalRecords;
 use super::outcome::{OpenBackupError, StoreError};
-use super::store::{SharedStore, StoreFuture};
+use super::shared_store::SharedStore;
+use super::store::StoreFuture;
 use super::version::{ATTEMPTS, BackupVersion, TRANSFERS, read_chunk};
 
 /// The lead over the cluster's clocks from which the time of a record counts as wrong.

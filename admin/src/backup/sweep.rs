@@ -11,7 +11,7 @@ use super::chunk::ChunkRef;
 use super::draft::BackupDraft;
 use super::object::{CHUNKS, INDEX};
 use super::outcome::StoreError;
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 
 /// The names in one page of a listing, in the stores of all makers.
 const PAGE_NAMES: usize = 1_000;

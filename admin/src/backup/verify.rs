@@ -11,7 +11,7 @@ use super::holds::{HoldSummary, list_holds};
 use super::index::{BackupSummary, RestorableRange};
 use super::object::CHUNKS;
 use super::outcome::{OpenBackupError, StoreError};
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 use super::stored::ChunkReader;
 use super::version::BackupVersion;
 

@@ -8,13 +8,13 @@ use serde::de::DeserializeOwned;
 
 use super::chunk::ChunkRef;
 use super::index::{BackupIndex, IndexHead};
-use super::keys::KeyId;
+use super::key_id::KeyId;
 use super::manifest::{Manifest, RowSet};
 use super::object::{
     self, CHUNKS, INDEX, MANIFESTS, ObjectRef, both_copies, manifest_name, names_from, number_in,
 };
 use super::outcome::StoreError;
-use super::store::SharedStore;
+use super::shared_store::SharedStore;
 
 /// Attempts at a step with which another process interferes.
 pub(super) const ATTEMPTS: u32 = 16;

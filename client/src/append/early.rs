@@ -9,8 +9,7 @@
 
 use std::time::Duration;
 
-use milonga_host::sync::Mutex;
-use milonga_host::{Moment, join_all};
+use milonga_host::join_all;
 use milonga_wire::{
     Payload, Position, ServerEntry, ServerKind, SpaceClass, Stamp, Term, UnitReply, UnitRequest,
     WriteOutcome,
@@ -19,36 +18,6 @@ use tokio::sync::oneshot;
 
 use crate::cluster::calls::FAR;
 use crate::log::Log;
-
-/// Pauses of early appends after a unit did not learn positions. They double until units learn
-/// some.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-
-/// State that all appends of a client share.
-#[derive(Debug, Default)]
-pub(crate) struct EarlyAppends(Mutex<EarlyState>);
-
-#[derive(Debug, Default)]
-struct EarlyState {
-    /// The newest known positions, and their term: later ones are higher.
-    issued: Option<(Term, Position)>,
-    /// The newest pause, and its duration.
-    paused: Option<(Moment, Duration)>,
-}
-
-impl EarlyAppends {
-    /// Notes issued positions.
-    pub(crate) fn note(&self, term: Term, first: Position) {
-        let mut state = self.0.lock();
-        state.issued = state.issued.max(Some((term, first)));
-    }
-
-    pub(crate) fn pause(&self, now: Moment) {
-        let mut state = self.0.lock();
-        let before = state.paused.map_or(Duration::ZERO, |(_, pause)| pause);
-        state.paused = Some((now, (before * 2).clamp(PAUSES.0, PAUSES.1)));
-    }
-}
 
 /// A batch on its way to the units.
 pub(crate) struct PostedBatch {
@@ -80,12 +49,7 @@ pub(crate) fn post(
         return None;
     };
 
-    let above = {
-        let state = log.shared.early.0.lock();
-        let (term, above) = state.issued?;
-        let is_paused = |(at, pause)| host.clock.now().since(at) < pause;
-        (term == layout.term && !state.paused.is_some_and(is_paused)).then_some(above)?
-    };
+    let above = log.shared.early.lower_bound(layout.term, &host.clock)?;
 
     let is_far = calls.is_far(&layout.sequencer);
     // Units take posted records as bulk. The ordinary write after a refusal has the right class.
@@ -132,7 +96,7 @@ pub(crate) async fn is_stored(log: &Log, posted: PostedBatch) -> bool {
     let stored = clock.within(posted.timeout, posted.stored).await;
     let is_stored = matches!(stored, Ok(Ok(true)));
     if is_stored {
-        log.shared.early.0.lock().paused = None;
+        log.shared.early.resume();
     } else {
         log.shared.early.pause(clock.now());
     }

@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::State;
 use milonga_admin::backup::{BackupProgress, SharedStore, StoreError, read_progress};
 use milonga_host::{Clock, Moment};
 use milonga_wire::ClusterId;
 use serde::Serialize;
 use tokio::sync::Mutex;
-
-use crate::context::Console;
 
 /// Time for which all viewers share a reading.
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
@@ -49,7 +45,7 @@ impl BackupReader {
         }
     }
 
-    async fn view(&self, clock: &Clock) -> BackupView {
+    pub(crate) async fn view(&self, clock: &Clock) -> BackupView {
         let mut reading = self.reading.lock().await;
         if let Some((taken, view)) = &*reading
             && clock.now().since(*taken) < READING_AGE_MAX
@@ -79,11 +75,4 @@ impl BackupReader {
             },
         }
     }
-}
-
-pub(crate) async fn describe(State(console): State<Console>) -> Json<BackupView> {
-    Json(match &console.backup {
-        Some(reader) => reader.view(&console.clock).await,
-        None => BackupView::Unknown,
-    })
 }

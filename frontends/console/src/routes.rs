@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::header;
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{MethodRouter, get, post};
+use axum::{Json, Router};
 use milonga_explorer::Explorer;
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
 
 use crate::access::{AccessRule, ViewerProofs};
+use crate::backup::BackupView;
 use crate::context::Console;
 use crate::data::explore;
 use crate::error::ConsoleError;
-use crate::{assets, backup, browser, changes, cluster, login};
+use crate::{assets, browser, changes, cluster, login};
 
 const LOGIN_PATH: &str = "/api/login";
 /// Time until an answer begins.
@@ -31,7 +32,7 @@ pub(crate) fn route_table() -> Vec<(&'static str, AccessRule, MethodRouter<Conso
         ("/status.json", Cluster, get(cluster::status)),
         ("/events", Cluster, get(cluster::events)),
         ("/api/samples", Cluster, get(cluster::samples)),
-        ("/api/backup", Cluster, get(backup::describe)),
+        ("/api/backup", Cluster, get(describe_backup)),
         ("/api/timeline", Data, explore(Explorer::timeline)),
         ("/api/position", Data, explore(Explorer::position)),
         ("/api/namespaces", Data, explore(Explorer::namespaces)),
@@ -115,4 +116,11 @@ async fn guard(
 
     let answered = console.clock.within(REQUEST_TIMEOUT, next.run(request));
     answered.await.map_err(|_| ConsoleError::Timeout)
+}
+
+async fn describe_backup(State(console): State<Console>) -> Json<BackupView> {
+    Json(match &console.backup {
+        Some(reader) => reader.view(&console.clock).await,
+        None => BackupView::Unknown,
+    })
 }

@@ -3,10 +3,10 @@
 //! A new connection counts for its certificate or its address. Once its client has logged in, it
 //! counts for that user. So teams behind one address do not share a limit.
 
-use milonga_host::sync::Mutex;
-use milonga_objects::limits::{Account, Hold, Limit, LimitError, LimitUsage, LivePool, PoolError};
+mod calls;
 
-use crate::login::{Peer, Rights};
+use milonga_host::sync::Mutex;
+use milonga_objects::limits::{Account, Hold, Limit, LivePool, PoolError};
 
 /// Memory that a small call or a watcher is taken to need.
 pub const REQUEST_BYTES: usize = 4 << 10;
@@ -80,55 +80,5 @@ impl ConnectionSeat {
 impl std::fmt::Debug for ConnectionSeat {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.taken.lock().hold.fmt(f)
-    }
-}
-
-impl Peer {
-    /// Counts the connection for the client of `rights`, if that is a user.
-    ///
-    /// # Errors
-    /// [`LimitError`] if it has all the connections that it may. Refuse the client.
-    pub fn assign(&self, rights: &Rights) -> Result<(), LimitError> {
-        let user = rights.user().filter(|_| rights.is_admitted());
-        let Some((seat, user)) = self.seat.as_ref().zip(user) else {
-            return Ok(());
-        };
-
-        let mut taken = seat.taken.lock();
-        taken.hold.transfer(rights.account())?;
-        match &taken.users {
-            SeatUsers::None => taken.users = SeatUsers::One(user.to_owned()),
-            SeatUsers::One(first) if first == user => {}
-            SeatUsers::One(_) | SeatUsers::Several => taken.users = SeatUsers::Several,
-        }
-        Ok(())
-    }
-
-    /// Like [`Peer::assign`], and counts a call or a watcher until the result is dropped. One that
-    /// keeps more than [`REQUEST_BYTES`] of its request counts several times.
-    ///
-    /// # Errors
-    /// [`PoolError::Limit`].
-    pub fn begin_call(
-        &self,
-        rights: &Rights,
-        kept_bytes: usize,
-    ) -> Result<Option<Hold>, PoolError> {
-        self.assign(rights)?;
-        let Some((seat, account)) = self.seat.as_ref().zip(rights.account()) else {
-            return Ok(None);
-        };
-        let count = 1 + kept_bytes / REQUEST_BYTES;
-        seat.pools
-            .requests
-            .take(Some(&account), count as u64)
-            .map(Some)
-    }
-
-    /// The connections, calls and unsent answers of a user at this connection's listener.
-    pub fn usage(&self, account: &Account) -> Vec<LimitUsage> {
-        let pools = self.seat.iter();
-        let pools = pools.flat_map(|it| [&it.connections, &it.pools.requests, &it.pools.answers]);
-        pools.map(|pool| pool.usage(account)).collect()
     }
 }

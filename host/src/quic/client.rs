@@ -2,6 +2,7 @@
 
 pub(super) mod connection;
 pub(super) mod dial;
+mod dial_error;
 pub(super) mod names;
 mod pending;
 pub(super) mod pool;

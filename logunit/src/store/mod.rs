@@ -109,7 +109,7 @@ pub struct UnitStore {
     synced: bool,
     /// True if it once held more than it does now (FILE-7).
     lacks: bool,
-    /// Data files that were missing or truncated at the start, by [`progress::file_bit`].
+    /// Data files that were missing or truncated at the start, by [`recovery::file_bit`].
     missing: u64,
     /// Progress saved outside the data files.
     known: SavedProgress,

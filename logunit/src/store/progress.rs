@@ -26,7 +26,7 @@ pub(super) struct SavedProgress {
     pub(super) end: Position,
     /// True if it once held more than was found later (FILE-7).
     pub(super) lacks: bool,
-    /// Data files that may be missing or truncated, by [`file_bit`]: a layout accounts for them.
+    /// Data files that may be missing or truncated, by `file_bit`: a layout accounts for them.
     pub(super) accepted: u64,
 }
 
@@ -40,11 +40,6 @@ impl SavedProgress {
             || found.lacks_trims
             || found.checkpoint.batch > found.last
     }
-}
-
-/// The bit of data file `number` in a set of files. Files 64 numbers apart share one.
-pub(super) fn file_bit(number: u64) -> u64 {
-    1 << (number % 64)
 }
 
 /// Loads the saved progress, or none. A damaged file proves nothing; the layout servers may know

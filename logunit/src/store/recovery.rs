@@ -35,7 +35,6 @@ use super::format::{
     BadFile, FileKey, Owner, PAGE, RecordKind, StoreState, created_size, read_file_header,
 };
 use super::index::{FileIndex, Index};
-use super::progress::file_bit;
 use super::scan::{ScanStep, ScannedRecord, Scanner, read};
 use super::slots::RecordSlot;
 use crate::storage::StreamChange;
@@ -463,4 +462,9 @@ impl FileContents {
             }
         }
     }
+}
+
+/// The bit of data file `number` in a set of files. Files 64 numbers apart share one.
+pub(super) fn file_bit(number: u64) -> u64 {
+    1 << (number % 64)
 }

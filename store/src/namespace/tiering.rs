@@ -9,8 +9,9 @@ use milonga_wire::Position;
 use super::Namespace;
 use crate::topics::catalog::{Catalog, TopicEntry, folder_of};
 use crate::topics::error::{AdminError, KafkaError};
+use crate::topics::settings::{TIERED, is_tiered};
 use crate::topics::settings::{TopicSettings, refuse};
-use crate::topics::tiering::{TIERED, deletes_offloaded, is_tiered, local_retention};
+use crate::topics::tiering::{deletes_offloaded, local_retention};
 
 impl Namespace {
     /// Makes the local retention of `topic` that of its settings. Any number of processes may call

@@ -16,7 +16,8 @@ use crate::topics::catalog::{
 use crate::topics::error::{AdminError, KafkaError};
 use crate::topics::new_names::{check_collision, check_new_name};
 use crate::topics::open::open_partition;
-use crate::topics::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
+use crate::topics::setting_changes::apply_changes;
+use crate::topics::settings::{CHANGES, SettingChange, TopicSettings, refuse};
 use crate::topics::tiering::local_retention;
 
 /// The fate of the settings that a change does not name.

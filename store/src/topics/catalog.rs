@@ -15,7 +15,6 @@ mod saved_group;
 mod shares;
 #[cfg(test)]
 mod tests;
-mod topic_entry;
 mod topics;
 mod usage;
 
@@ -38,7 +37,6 @@ pub use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
 pub use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
 use self::shares::ShareGroupTable;
 pub use self::shares::ShareName;
-pub use self::topic_entry::{PartitionName, TopicEntry, topic_id};
 pub use self::topics::{
     PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, folder_of, name_of,
     object_of,
@@ -53,6 +51,7 @@ use crate::topics::names::TopicId;
 use crate::topics::settings::is_retention;
 use crate::topics::share::group::ShareGroupChange;
 use crate::topics::time_marks::{TimeMark, TimeMarks};
+pub use crate::topics::topic_entry::{PartitionName, TopicEntry, topic_id};
 
 /// Update of the catalogue, as encoded in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]

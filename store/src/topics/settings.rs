@@ -20,13 +20,14 @@ use crate::topics::setting_values::ValueKind::{
 };
 use crate::topics::setting_values::{INT, LONG, SettingRow, check_row, find_row, items};
 pub use crate::topics::setting_values::{SettingChange, refuse};
-use crate::topics::tiering;
 
 /// The setting that makes a topic a change feed: `map:NAME`, or `etcd:PREFIX`.
 pub const CHANGES: &str = "milonga.changes";
 
 /// The setting with which a change feed of etcd's keys takes records, each of which writes a key.
 pub const WRITABLE: &str = "milonga.writable";
+/// The setting that turns tiering on.
+pub const TIERED: &str = "remote.storage.enable";
 pub(super) const WRITABLE_ROW: SettingRow = (WRITABLE, "false", Boolean, Works);
 
 const UNLIMITED: &str = "9223372036854775807";
@@ -79,37 +80,16 @@ pub(super) const SETTINGS: [SettingRow; 37] = [
     ("unclean.leader.election.enable", "false", Boolean, Harmless),
 ];
 
-/// The settings that were given to a topic, by name, as [`apply_changes`] returns them.
+/// The settings that were given to a topic, by name, as `apply_changes` returns them.
 pub type TopicSettings = BTreeMap<String, String>;
 
-/// Checks changes of settings, and returns all settings after them.
-///
-/// # Errors
-/// [`AdminError`] names a setting that is unknown, or whose value is refused.
-pub fn apply_changes(
-    mut settings: TopicSettings,
-    changes: impl IntoIterator<Item = (String, SettingChange)>,
-) -> Result<TopicSettings, AdminError> {
-    let was_tiered = tiering::is_tiered(&settings);
-    for (name, change) in changes {
-        let own = settings.remove(&name);
-        let Some(value) = change.applied_to(&SETTINGS, &name, own.as_deref())? else {
-            continue;
-        };
-        let value = check_value(&name, &value)?;
-        settings.insert(name, value);
-    }
+/// True if a topic has tiering turned on.
+pub fn is_tiered(settings: &TopicSettings) -> bool {
+    is_set(settings, TIERED)
+}
 
-    if is_writable(&settings) && writable_prefix(&settings).is_none() {
-        return Err(refuse(WRITABLE, "needs `milonga.changes=etcd:PREFIX`"));
-    }
-    let lag_min_ms: i64 = number(&settings, "min.compaction.lag.ms");
-    if lag_min_ms > number(&settings, "max.compaction.lag.ms") {
-        let why = "must not exceed `max.compaction.lag.ms`";
-        return Err(refuse("min.compaction.lag.ms", why));
-    }
-    tiering::check(&settings, was_tiered)?;
-    Ok(settings)
+pub(super) fn is_set(settings: &TopicSettings, name: &str) -> bool {
+    settings.get(name).is_some_and(|it| it == "true")
 }
 
 /// The prefix of the keys that producers may write; `None` unless this is a writable change feed.
@@ -118,7 +98,7 @@ pub fn writable_prefix(settings: &TopicSettings) -> Option<&str> {
     prefix.filter(|_| is_writable(settings))
 }
 
-fn is_writable(settings: &TopicSettings) -> bool {
+pub(super) fn is_writable(settings: &TopicSettings) -> bool {
     settings.get(WRITABLE).is_some_and(|it| it == "true")
 }
 
@@ -212,7 +192,7 @@ pub(super) fn default_of(settings: &TopicSettings, name: &str) -> &'static str {
     let is_compacted_feed = || {
         settings.contains_key(CHANGES)
             && !settings.keys().any(|own| is_retention(own))
-            && !tiering::is_tiered(settings)
+            && !is_tiered(settings)
     };
     match name {
         "cleanup.policy" if is_compacted_feed() => "compact",
@@ -230,7 +210,7 @@ pub(super) fn default_of(settings: &TopicSettings, name: &str) -> &'static str {
 }
 
 /// Checks one value, and returns it in the form in which Kafka shows it.
-fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
+pub(super) fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
     if name == CHANGES {
         return check_source(value).map(|()| value.to_owned());
     }

@@ -8,10 +8,10 @@
 use milonga_objects::retention::Retention;
 
 use crate::topics::error::AdminError;
-use crate::topics::settings::{TopicSettings, has_policy, number, refuse};
+use crate::topics::settings::{
+    TIERED, TopicSettings, has_policy, is_set, is_tiered, number, refuse,
+};
 
-/// The setting that turns tiering on.
-pub const TIERED: &str = "remote.storage.enable";
 const COPY_DISABLED: &str = "remote.log.copy.disable";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 
@@ -24,11 +24,6 @@ const SIZES: [&str; 3] = [
 ];
 /// The value with which a local limit is the total one.
 const AS_TOTAL: i64 = -2;
-
-/// True if a topic has tiering turned on.
-pub fn is_tiered(settings: &TopicSettings) -> bool {
-    is_set(settings, TIERED)
-}
 
 /// The amount of each partition that the units keep; `None` if they keep all that is not deleted.
 pub fn local_retention(settings: &TopicSettings) -> Option<Retention> {
@@ -94,14 +89,11 @@ fn limits(settings: &TopicSettings, local: &str, total: &str) -> (i64, i64) {
     (if local == AS_TOTAL { total } else { local }, total)
 }
 
-fn is_set(settings: &TopicSettings, name: &str) -> bool {
-    settings.get(name).is_some_and(|it| it == "true")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topics::settings::{SettingChange, apply_changes};
+    use crate::topics::setting_changes::apply_changes;
+    use crate::topics::settings::SettingChange;
 
     /// Applies `NAME=VALUE` or `NAME`, which resets it, to a tiered topic.
     fn changed(changes: &str) -> Result<TopicSettings, String> {

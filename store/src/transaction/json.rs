@@ -11,9 +11,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::branches::StoreTransaction;
 use super::error::{StoreError, shown};
 use super::outcome::StoreOutcome;
-use super::request::StoreTransaction;
 use crate::keys::messages::{KeyValue, Operation, PutRequest};
 use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::GroupPartition;

@@ -8,10 +8,11 @@ use milonga_objects::users::Operation::Write;
 use milonga_objects::users::Resource;
 use milonga_wire::Position;
 
+use super::branches::{BranchCondition, BranchStep, SendStep, StoreTransaction};
 use super::error::{StoreError, shown};
 use super::outcome::{SentRecord, StoreOutcome};
 use super::records::{check_takes_records, pack, refused_by};
-use super::request::{AccessCheck, BranchCondition, BranchStep, SendStep, StoreTransaction};
+use super::request::AccessCheck;
 use super::steps::offset_as_key;
 use crate::keys::check;
 use crate::keys::keyspace::{KeyCondition, Keyspace, StoredReceipt, TransactionReceipt, is_met};

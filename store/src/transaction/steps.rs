@@ -8,8 +8,8 @@
 
 use bytes::Bytes;
 
+use super::branches::{BranchCondition, BranchStep, SendStep, StoreTransaction};
 use super::error::{StoreError, shown};
-use super::request::{BranchCondition, BranchStep, SendStep, StoreTransaction};
 use crate::keys::check::{self, is_step};
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::Keyspace;

@@ -13,11 +13,12 @@ use milonga_objects::users::{Resource, ResourceKind};
 use milonga_objects::{DecideError, Objects, PlayError, Transaction, TransactionBuilder, View};
 
 use self::partitions::PartitionTable;
+use super::branches::StoreTransaction;
 use super::error::{StoreError, shown};
 use super::outcome::StoreOutcome;
 use super::plan::{self, PlanInputs, PlannedBatch, TransactionPlan};
 use super::records::confirm_copies;
-use super::request::{AccessCheck, StoreTransaction, require};
+use super::request::{AccessCheck, require};
 use crate::keys::error::EtcdError;
 use crate::keys::keyspace::{
     CompactedBytes, KeyCondition, Keyspace, KeyspaceUpdate, UpdateEffect, has_put,

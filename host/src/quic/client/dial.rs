@@ -10,11 +10,12 @@ use quinn::crypto::rustls::QuicClientConfig;
 use tokio::task::JoinSet;
 
 use super::connection::{ClientConnection, QuicStream};
+use super::dial_error::DialError;
 use super::pool::ConnectionPool;
+use crate::Peer;
 use crate::quic::close::{distrust_in, explain_close, is_crypto};
 use crate::quic::levels::protocol_names;
 use crate::quic::options::is_loopback;
-use crate::{CallError, Distrust, Peer};
 
 /// Delay before the next address of a name is tried, in parallel with the ones before.
 const STAGGER: Duration = Duration::from_millis(200);
@@ -25,39 +26,6 @@ const PORT_CHECK_AFTER: Duration = Duration::from_millis(5);
 /// Placeholder, since QUIC needs a server name. Certificates are checked for role and name instead
 /// (TLS-2). The path of an address goes before it.
 const SERVER_NAME: &str = "milonga";
-
-/// Reason why there is no connection.
-#[derive(Clone, Debug)]
-pub(crate) enum DialError {
-    /// A certificate was refused.
-    Untrusted(Arc<str>, Option<Distrust>),
-    /// No process has the port, at any address of the peer (QUIC-5).
-    PortClosed,
-    Other(Arc<str>),
-}
-
-impl<S: Into<Arc<str>>> From<S> for DialError {
-    fn from(why: S) -> Self {
-        Self::Other(why.into())
-    }
-}
-
-impl DialError {
-    /// Error of a call to `peer`.
-    pub(crate) fn to_call_error(&self, peer: &Peer) -> CallError {
-        match self {
-            Self::Untrusted(why, distrust) => CallError::Untrusted {
-                peer: peer.to_string(),
-                why: why.to_string(),
-                distrust: *distrust,
-            },
-            Self::PortClosed => CallError::PortClosed {
-                peer: peer.to_string(),
-            },
-            Self::Other(why) => CallError::not_sent(peer, why),
-        }
-    }
-}
 
 impl ConnectionPool {
     pub(crate) async fn dial(

@@ -9,7 +9,7 @@ use milonga_wire::FeatureLevel;
 use tokio::sync::{Semaphore, broadcast};
 
 use super::connection::ClientConnection;
-use super::dial::DialError;
+use super::dial_error::DialError;
 use super::pending::{CallOutcome, PendingCall};
 use super::port_check::PortCheck;
 use crate::net::{NetworkRequest, NetworkResponse, timeout_min};

@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use milonga_wire::{DEFAULT_LISTENER, Listener, Position};
 use serde::{Deserialize, Serialize};
 
-use super::division::WorkDivision;
 use super::{Catalog, CatalogOutcome, CatalogResult};
 use crate::topics::error::KafkaError;
 
@@ -125,16 +123,6 @@ impl Catalog {
             .zip(&self.brokers)
             .filter(|(_, it)| it.renewed.is_some());
         live.filter_map(|(id, it)| Some((id, list(it)?))).collect()
-    }
-
-    /// The division of the work among the live front ends.
-    pub fn division(&self) -> &Arc<WorkDivision> {
-        &self.division
-    }
-
-    /// Call it after each change of the front ends.
-    pub(super) fn divide_work(&mut self) {
-        self.division = Arc::new(WorkDivision::of(&self.brokers));
     }
 
     /// Live front ends, by broker id.

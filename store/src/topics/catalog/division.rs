@@ -7,7 +7,9 @@
 //! - KAFKA-92 The front ends with work lead equally many partitions of a topic, give or take one.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
+use super::Catalog;
 use super::brokers::{BrokerDescription, BrokerEntry};
 use crate::topics::partitioner::murmur2;
 
@@ -104,6 +106,18 @@ impl TopicLeaders<'_> {
         let in_this_round = earlier.iter().filter(|it| !is_worker(it)).count();
         let turn = (in_earlier_rounds + in_this_round) % workers.len();
         self.order.iter().rev().filter(is_worker).nth(turn).copied()
+    }
+}
+
+impl Catalog {
+    /// The division of the work among the live front ends.
+    pub fn division(&self) -> &Arc<WorkDivision> {
+        &self.division
+    }
+
+    /// Call it after each change of the front ends.
+    pub(super) fn divide_work(&mut self) {
+        self.division = Arc::new(WorkDivision::of(&self.brokers));
     }
 }
 

@@ -9,11 +9,11 @@ use std::ops::Range;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::topics::catalog::{PartitionName, TopicEntry};
 use crate::topics::consumer_group::{JOINING, LEAVING};
 use crate::topics::error::KafkaError;
 use crate::topics::group_state::GroupState;
 use crate::topics::partitioner::murmur2;
+use crate::topics::topic_entry::{PartitionName, TopicEntry};
 
 const MEMBERS_MAX: usize = 1_000;
 /// Limit of [`ShareGroup::bytes`].

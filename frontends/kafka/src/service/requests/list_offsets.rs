@@ -11,7 +11,7 @@ use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
 use milonga_store::topics::partition_handle::PartitionHandle;
 use milonga_store::topics::partition_handle::search::TimedOffset;
-use milonga_store::topics::tiering::is_tiered;
+use milonga_store::topics::settings::is_tiered;
 use milonga_wire::{ArchiverRequest, Position};
 use tokio::sync::OnceCell;
 
