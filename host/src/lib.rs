@@ -18,6 +18,7 @@ pub mod polling;
 pub mod quic;
 pub mod random;
 pub mod rate_limit;
+pub mod restart;
 pub mod runtime;
 pub mod sched;
 mod server_metrics;

@@ -6,11 +6,11 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use milonga_admin::archive::ArchiveError;
-use milonga_admin::backup::{BackupError, OfflineBackupError, OpenBackupError, StoreError};
-use milonga_admin::mirror::PromotionError;
-use milonga_admin::restore::RestoreBackupError;
-use milonga_admin::stopped_cluster::StoppedClusterError;
+use milonga_archive::archive::ArchiveError;
+use milonga_archive::backup::{BackupError, OfflineBackupError, OpenBackupError, StoreError};
+use milonga_archive::mirror::PromotionError;
+use milonga_archive::restore::RestoreBackupError;
+use milonga_archive::stopped_cluster::StoppedClusterError;
 use milonga_client::control::archive::ArchiveChangeError;
 use milonga_client::control::caretaking::{ReappendError, ResetError};
 use milonga_client::control::membership::MembershipError;
@@ -520,7 +520,7 @@ macro_rules! refused {
 }
 
 refused!(
-    milonga_admin::caretaker::CaretakerRoleError,
+    milonga_node::caretaker::CaretakerRoleError,
     milonga_client::ConfigError,
     milonga_client::ConnectError,
     milonga_certs::IssueError,

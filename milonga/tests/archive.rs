@@ -7,9 +7,9 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
-use milonga_admin::Observer;
-use milonga_admin::backup::RestoreTarget;
-use milonga_admin::restore::{PendingRestore, RestoreOptions};
+use milonga_archive::Observer;
+use milonga_archive::backup::RestoreTarget;
+use milonga_archive::restore::{PendingRestore, RestoreOptions};
 use milonga_buckets::BackupLocation;
 use milonga_client::ClusterConfig;
 use milonga_client::control::membership::prepare_first_machine;

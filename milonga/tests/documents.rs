@@ -143,10 +143,10 @@ fn certificates() {
 fn every_code_that_the_status_may_print_has_a_section() {
     let page = read(&root().join("docs/failures.md"));
     let status = concat!(
-        include_str!("../../admin/src/status.rs"),
-        include_str!("../../admin/src/status/front_ends.rs"),
-        include_str!("../../admin/src/status/issues.rs"),
-        include_str!("../../admin/src/status/machines.rs")
+        include_str!("../../node/src/status.rs"),
+        include_str!("../../node/src/status/front_ends.rs"),
+        include_str!("../../node/src/status/issues.rs"),
+        include_str!("../../node/src/status/machines.rs")
     );
     let codes = status.split("issue(").skip(1).filter_map(|call| {
         let code = call.trim_start().strip_prefix('"')?;

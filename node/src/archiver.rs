@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_admin::archive::Archiver;
+use milonga_archive::archive::Archiver;
 use milonga_client::{Log, Options};
 use milonga_host::Clock;
 use milonga_layout::ReportList;

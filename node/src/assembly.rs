@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
+use crate::caretaker::{Caretaker, CaretakerHealth};
 use milonga_client::{Log, Options};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{DiskThreads, Host, Service};

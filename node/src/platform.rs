@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use milonga_admin::archive::{Archiver, StoreOpener};
-use milonga_admin::caretaker::{Caretaker, CaretakerRoleError};
+use crate::caretaker::{Caretaker, CaretakerRoleError};
+use milonga_archive::archive::{Archiver, StoreOpener};
 use milonga_certs::CertificatePair;
 use milonga_host::{BoxFuture, Credentials, Disk, DiskThreads, Host, Service};
 use milonga_wire::{

@@ -1,11 +1,11 @@
-//! A real archiver on a store in memory, for the tests of front ends. Those do not know `admin`.
+//! A real archiver on a store in memory, for the tests of front ends. Those do not know `archive`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use milonga_admin::archive::{self, ArchiveOptions, Archiver};
-use milonga_admin::backup::{self, CHUNKS, MemoryStore, StoreFault, VerifyDepth};
+use milonga_archive::archive::{self, ArchiveOptions, Archiver};
+use milonga_archive::backup::{self, CHUNKS, MemoryStore, StoreFault, VerifyDepth};
 use milonga_client::Log;
 use milonga_host::BoxFuture;
 use milonga_layout::ReportList;

@@ -29,11 +29,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "frontends/console",
         &[
-            "milonga-admin",
+            "milonga-archive",
             "milonga-client",
             "milonga-explorer",
             "milonga-frontend-server",
             "milonga-host",
+            "milonga-node",
             "milonga-objects",
             "milonga-schemas",
             "milonga-store",
@@ -42,17 +43,17 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     // The client is for tests.
     (
-        "admin/buckets",
+        "archive/buckets",
         &[
             "miniature",
-            "milonga-admin",
+            "milonga-archive",
             "milonga-client",
             "milonga-host",
         ],
     ),
-    ("admin/schemas", &["milonga-host"]),
+    ("frontends/console/schemas", &["milonga-host"]),
     (
-        "admin/explorer",
+        "frontends/console/explorer",
         &[
             "milonga-client",
             "milonga-etcd",
@@ -65,11 +66,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
-    ("admin/certs", &["milonga-host", "milonga-wire"]),
-    // Without the front ends, since the simulator builds it.
+    ("certs", &["milonga-host", "milonga-wire"]),
+    // Without the front ends, since the simulator builds it. The node is for tests.
     (
-        "admin",
+        "archive",
         &[
+            "milonga-node",
             "milonga-client",
             "milonga-host",
             "milonga-layout",
@@ -153,12 +155,13 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "node",
         &[
-            "milonga-admin",
+            "milonga-archive",
             "milonga-certs",
             "milonga-client",
             "milonga-host",
             "milonga-layout",
             "milonga-logunit",
+            "milonga-objects",
             "milonga-sequencer",
             "milonga-wire",
         ],
@@ -167,7 +170,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "milonga",
         &[
             "milonga-bench",
-            "milonga-admin",
+            "milonga-archive",
             "milonga-buckets",
             "milonga-certs",
             "milonga-client",
@@ -192,7 +195,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "tests",
         &[
-            "milonga-admin",
+            "milonga-archive",
             "milonga-certs",
             "milonga-client",
             "milonga-host",
@@ -254,7 +257,7 @@ const PURE: [&str; 3] = [
 ];
 
 /// Code that runs on simulated machines as well as on real ones.
-const SIMULATED: [&str; 14] = [
+const SIMULATED: [&str; 9] = [
     "node/src/",
     "wire/src/",
     "sequencer/src/",
@@ -262,13 +265,8 @@ const SIMULATED: [&str; 14] = [
     "layout/src/",
     "client/src/",
     "objects/src/",
-    "admin/src/archive.rs",
-    "admin/src/archive/",
-    "admin/src/caretaker.rs",
-    "admin/src/caretaker/",
-    "admin/src/probe.rs",
-    "admin/src/status.rs",
-    "admin/src/status/",
+    "archive/src/archive.rs",
+    "archive/src/archive/",
 ];
 
 /// The only code that names quinn.
@@ -635,8 +633,8 @@ fn things_have_one_name(file: &File) -> Vec<String> {
         "frontends/kafka/src/",
         "store/src/topics/",
         "store/src/topics.rs",
-        "admin/explorer/src/api/kafka.rs",
-        "admin/explorer/src/kafka/",
+        "frontends/console/explorer/src/api/kafka.rs",
+        "frontends/console/explorer/src/kafka/",
     ]);
     let mut findings = vec![];
     for (index, line) in code.lines().enumerate().filter(|_| !is_foreign) {
@@ -1077,7 +1075,7 @@ fn libraries_have_the_same_features_whatever_is_selected() {
     // Without `wire`, whose few libraries are built in seconds.
     for package in [
         "milonga",
-        "milonga-admin",
+        "milonga-archive",
         "milonga-certs",
         "milonga-client",
         "milonga-etcd",

@@ -1,6 +1,6 @@
 //! Changes of the archive's settings in the layout, and requests to the archivers.
 //!
-//! For `milonga-admin` and the command line; it may change in any release.
+//! For `milonga-archive` and the command line; it may change in any release.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -84,7 +84,7 @@ pub mod membership {
     pub use crate::append::trouble::find_broken_link;
 }
 
-/// Copies of a whole log, for backups, restores and mirrors. For `milonga-admin`; they may change
+/// Copies of a whole log, for backups, restores and mirrors. For `milonga-archive`; they may change
 /// in any release.
 pub mod transfer {
     pub use super::copy::backup::{

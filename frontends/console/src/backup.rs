@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_admin::backup::{BackupProgress, SharedStore, StoreError, read_progress};
+use milonga_archive::backup::{BackupProgress, SharedStore, StoreError, read_progress};
 use milonga_host::{Clock, Moment};
 use milonga_wire::ClusterId;
 use serde::Serialize;

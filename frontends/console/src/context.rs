@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use milonga_admin::status::ClusterHealth;
 use milonga_client::Log;
 use milonga_explorer::Explorer;
 use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_host::Clock;
 use milonga_host::sync::{Mutex, watch};
+use milonga_node::status::ClusterHealth;
 use milonga_objects::Objects;
 use tokio::sync::Semaphore;
 

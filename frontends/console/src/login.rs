@@ -8,8 +8,8 @@ use axum::extract::{Request, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use milonga_admin::status::ClusterHealth;
 use milonga_frontend_server::unauthenticated::UnauthenticatedCalls;
+use milonga_node::status::ClusterHealth;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

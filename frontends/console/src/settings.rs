@@ -1,6 +1,6 @@
 //! The settings of a console, beside those of its port.
 
-use milonga_admin::backup::SharedStore;
+use milonga_archive::backup::SharedStore;
 use milonga_schemas::SchemaDecoder;
 
 use crate::changes::ChangePolicy;

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use milonga_admin::history::{self, PastLayout};
-use milonga_admin::probe::ServerMetrics;
-use milonga_admin::status::{ClusterHealth, ClusterIssue, ClusterStatus};
 use milonga_client::Log;
 use milonga_frontend_server::login::Rights;
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow};
 use milonga_host::Moment;
+use milonga_node::history::{self, PastLayout};
+use milonga_node::probe::ServerMetrics;
+use milonga_node::status::{ClusterHealth, ClusterIssue, ClusterStatus};
 use milonga_objects::users::{Operation, Resource, ResourceKind};
 use milonga_objects::{Cursors, Objects};
 use serde::Serialize;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_admin::archive::{
+use milonga_archive::archive::{
     self, ArchiveError, ArchiveOptions, ArchiveReport, BaseArchiveReport,
 };
-use milonga_admin::backup::release_hold;
+use milonga_archive::backup::release_hold;
 use milonga_buckets::BackupLocation;
 use milonga_client::Log;
 use milonga_wire::limits::TEXT_BYTES_MAX;

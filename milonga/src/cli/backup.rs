@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use milonga_admin::Observer;
-use milonga_admin::backup::{
+use milonga_archive::Observer;
+use milonga_archive::backup::{
     self, BackupOptions, BackupReport, BackupSummary, BackupWriter, SharedStore, VerifyDepth,
 };
-use milonga_admin::stopped_cluster::StoppedCluster;
+use milonga_archive::stopped_cluster::StoppedCluster;
 use milonga_buckets::BackupLocation;
 use milonga_client::Log;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use indicatif::BinaryBytes;
-use milonga_admin::status::{crowded_chains, segments};
 use milonga_client::Log;
 use milonga_client::control::{ChangePreview, ChangeRequest};
+use milonga_node::status::{crowded_chains, segments};
 use milonga_wire::{Layout, Position, ServerEntry, Span, WriteMode};
 
 use super::context::CommandContext;
@@ -581,7 +581,7 @@ fn with_end(end: Option<u64>, request: ChangeRequest) -> ChangeRequest {
 async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> Outcome<Layout> {
     let decided = log.control().apply(request, &options.why).await?;
     if matches!(request, ChangeRequest::Heal) {
-        return match milonga_admin::status::missing_copies(&decided.layout).first() {
+        return match milonga_node::status::missing_copies(&decided.layout).first() {
             None => Ok(decided.layout.clone()),
             Some(issue) => Err(Failure::conflict(format!(
                 "still under-replicated: {issue}"
@@ -602,7 +602,7 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
     }
     log.control().heal(&options.why).await?;
     let layout = log.newest_layout().await?.layout.clone();
-    if let Some(issue) = milonga_admin::status::missing_copies(&layout).first() {
+    if let Some(issue) = milonga_node::status::missing_copies(&layout).first() {
         notice(format_args!("warning: still under-replicated: {issue}"));
     }
     Ok(layout)

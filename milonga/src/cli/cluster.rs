@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use milonga_admin::history;
-use milonga_admin::restore::give_up_unrestored;
+use milonga_archive::restore::give_up_unrestored;
 use milonga_client::control::InitError;
 use milonga_client::control::caretaking::{self, relocate};
+use milonga_node::history;
 use milonga_objects::is_bound_to_position;
 use milonga_wire::Address;
 

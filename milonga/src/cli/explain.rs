@@ -1,11 +1,12 @@
 //! `milonga explain`: causes of terms, junk, aborts and server states, from the cluster's records.
 
 use clap::Subcommand;
-use milonga_admin::history::{self, format_millis, format_seconds};
-use milonga_admin::status::{ClusterStatus, segments};
+use milonga_archive::times::{format_millis, format_seconds};
 use milonga_client::control::caretaking;
 use milonga_client::{Entry, EntryKind, Log};
 use milonga_explorer::{Event, Explorer, RequestDecoder};
+use milonga_node::history::{self};
+use milonga_node::status::{ClusterStatus, segments};
 use milonga_objects::{AbortReason, ObjectPart, TransactionOutcome, kind_of_record};
 use milonga_store::Store;
 use milonga_wire::{Layout, Position, ServerName, StreamId, Term, TokenHolder};

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use indicatif::BinaryBytes;
-use milonga_admin::backup::{CHUNKS, MANIFESTS, VerifyDepth};
+use milonga_archive::backup::{CHUNKS, MANIFESTS, VerifyDepth};
 use milonga_buckets::BackupLocation;
 use milonga_host::fs::FsDisk;
 use milonga_layout::{Acceptor, LayoutStore, OpenError as LayoutError, StoreOwner};

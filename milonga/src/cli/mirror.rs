@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use milonga_admin::history::format_seconds;
-use milonga_admin::mirror::{MirrorProcess, Promotion, PromotionError, PromotionNotice, promote};
+use milonga_archive::mirror::{MirrorProcess, Promotion, PromotionError, PromotionNotice, promote};
+use milonga_archive::times::format_seconds;
 use milonga_client::Log;
 use milonga_client::control::transfer::MirrorCopier;
 

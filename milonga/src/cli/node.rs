@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_admin::status::{MachineRow, machine_rows};
 use milonga_client::control::membership::{MembershipError, MembershipPreview};
 use milonga_client::control::transfer::{is_restored, pending_restore};
 use milonga_client::control::{caretaking, membership};
 use milonga_client::{Log, ServerFailure};
 use milonga_host::join_all;
 use milonga_node::JoinToken;
+use milonga_node::status::{MachineRow, machine_rows};
 use milonga_wire::limits::TOKEN_SECONDS_MAX;
 use milonga_wire::{
     Address, Layout, MachineEntry, MachineReply, MachineRequest, MachineState, Refusal, ServerName,

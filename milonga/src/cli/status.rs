@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_admin::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
 use milonga_client::Log;
 use milonga_frontend_server::registry::{FrontEndList, FrontEndRow, total_lag};
+use milonga_node::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
 use milonga_objects::Objects;
 use serde::Serialize;
 

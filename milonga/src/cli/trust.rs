@@ -9,12 +9,12 @@ mod survey;
 use std::path::Path;
 use std::time::Duration;
 
-use milonga_admin::status::describe_overflow;
 use milonga_client::Log;
 use milonga_client::control::trust::change_trust;
 use milonga_host::certificates::{
     Certificate, CertificateSubject, first_certificate, key_of, moment_text, revocation_of,
 };
+use milonga_node::status::describe_overflow;
 use milonga_wire::{Layout, Revocation, Role, ServerName, TrustRecord};
 
 pub(super) use self::issued::{MachineClients, RevokedCertificates};

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use milonga_admin::repair::repair_units;
-use milonga_admin::stopped_cluster::StoppedCluster;
+use milonga_archive::stopped_cluster::StoppedCluster;
 use milonga_client::verify::{self, VerificationResult, VerifyOptions};
+use milonga_node::repair::repair_units;
 use milonga_wire::{ServerName, Span};
 
 use super::context::CommandContext;

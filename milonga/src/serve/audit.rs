@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 
-use milonga_admin::history::format_seconds;
+use milonga_archive::times::format_seconds;
 use milonga_frontend_server::login::audit::{AuditEvent, AuditSink};
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Clock, Responder, Service, Tasks};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use milonga_admin::backup::{SharedStore, StoreError};
+use milonga_archive::backup::{SharedStore, StoreError};
 use milonga_buckets::BackupLocation;
 use milonga_frontend_server::login::Auditor;
 use milonga_host::fs::FsDisk;

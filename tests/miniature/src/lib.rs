@@ -14,6 +14,7 @@ mod directory;
 mod gate;
 mod genesis;
 mod network;
+mod sample_layout;
 mod servers;
 mod units;
 
@@ -29,6 +30,7 @@ pub use self::gate::Gate;
 use self::network::Links;
 pub use self::network::{Fault, Rule, Seen, is_write, once};
 use self::servers::Server;
+pub use crate::sample_layout::sample_layout;
 
 /// The cluster. Clones share it; it ends with the last of them and of its clients.
 #[derive(Clone)]

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_admin::archive::Archiver;
-use milonga_admin::backup::{BackupOptions, SharedStore};
+use milonga_archive::archive::Archiver;
+use milonga_archive::backup::{BackupOptions, SharedStore};
 use milonga_client::Log;
 use milonga_client::control::archive::change_archive;
 use milonga_host::Random;

@@ -8,12 +8,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_admin::Observer;
-use milonga_admin::backup::{
+use milonga_archive::Observer;
+use milonga_archive::backup::{
     self, BackupError, BackupOptions, BackupSummary, MemoryStore, OpenBackupError, RestoreTarget,
     SharedStore, StoreError, StoreFault, VerifyDepth,
 };
-use milonga_admin::restore::{PendingRestore, RestoreOptions};
+use milonga_archive::restore::{PendingRestore, RestoreOptions};
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamTrim, Unavailable,
 };

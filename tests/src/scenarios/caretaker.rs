@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
 use milonga_client::control::{ChangeError, PlanError};
 use milonga_client::{Log, Options};
 use milonga_host::sync::watch;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_layout::{LayoutConfig, ReceivedReport, ReportList};
+use milonga_node::caretaker::{Caretaker, CaretakerHealth};
 use milonga_wire::{Caller, Role, ServerName};
 
 use super::cluster::{Cluster, LayoutProcess};

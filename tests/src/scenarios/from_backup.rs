@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use milonga_admin::restore::RestoreBackupError;
+use milonga_archive::restore::RestoreBackupError;
 use milonga_client::control::transfer::{RestoreError, SavedEntries, SavedLog, init_from_backup};
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamId, Term, TrimTable,

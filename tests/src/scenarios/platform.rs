@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use milonga_admin::backup::SharedStore;
+use milonga_archive::backup::SharedStore;
 use milonga_host::sync::Mutex;
 use milonga_host::{Credentials, Disk, DiskThreads, Host, Random, Service, Tasks};
 use milonga_node::{

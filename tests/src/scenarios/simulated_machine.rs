@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use milonga_admin::backup::SharedStore;
+use milonga_archive::backup::SharedStore;
 use milonga_certs::CertificatePair;
 use milonga_client::control::membership::{self, MembershipError};
 use milonga_client::{Log, Options};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_admin::backup::SharedStore;
+use milonga_archive::backup::SharedStore;
 use milonga_client::control::membership;
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use milonga_admin::Observer;
-use milonga_admin::backup::{
+use milonga_archive::Observer;
+use milonga_archive::backup::{
     self, BackupOptions, MemoryStore, SharedStore, StoreFault, VerifyDepth,
 };
 use milonga_client::{EntryKind, Log, Options, Position, Span, StreamId, Unavailable};

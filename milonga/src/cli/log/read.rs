@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, maybe_done};
-use milonga_admin::history::format_millis;
+use milonga_archive::times::format_millis;
 use milonga_client::{End, Entry, EntryKind, Follower, Log};
 use milonga_explorer::{Event, Outcome as ChangeOutcome, RequestDecoder};
 use milonga_frontend_server::entries::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_admin::mirror::is_mirror_cursor;
+use milonga_archive::mirror::is_mirror_cursor;
 use milonga_client::agreed_time;
 use milonga_host::clock::millis;
 use milonga_objects::cursors::{CursorsState, is_feed_cursor};

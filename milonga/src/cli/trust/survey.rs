@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_admin::status::describe_overflow;
 use milonga_client::Log;
 use milonga_client::control::trust::{change_trust, distrust_in, fetch_trust};
 use milonga_host::{Distrust, join_all};
+use milonga_node::status::describe_overflow;
 use milonga_wire::{Layout, PinnedKey, ServerName, TrustRecord};
 
 use crate::failure::{Failure, Outcome};

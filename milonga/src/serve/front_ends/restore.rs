@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use milonga_admin::Observer;
-use milonga_admin::archive::BaseArchiveReport;
-use milonga_admin::backup::{RestoreTarget, read_progress};
-use milonga_admin::history::format_millis;
-use milonga_admin::restore::{PendingRestore, RestoreBackupError, RestoreOptions, admit_machines};
+use milonga_archive::Observer;
+use milonga_archive::archive::BaseArchiveReport;
+use milonga_archive::backup::{RestoreTarget, read_progress};
+use milonga_archive::restore::{
+    PendingRestore, RestoreBackupError, RestoreOptions, admit_machines,
+};
+use milonga_archive::times::format_millis;
 use milonga_buckets::BackupLocation;
 use milonga_client::control::transfer::RestoreError;
 use milonga_client::control::{Genesis, membership};

@@ -4,10 +4,10 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use milonga_admin::Observer;
-use milonga_admin::archive::Archiver;
-use milonga_admin::backup::{HOLDS, MemoryStore, RestoreTarget, SharedStore};
-use milonga_admin::restore::{PendingRestore, RestoreOptions};
+use milonga_archive::Observer;
+use milonga_archive::archive::Archiver;
+use milonga_archive::backup::{HOLDS, MemoryStore, RestoreTarget, SharedStore};
+use milonga_archive::restore::{PendingRestore, RestoreOptions};
 use milonga_client::{Log, Options, StreamId};
 use milonga_wire::Role;
 
