@@ -11,7 +11,7 @@ use futures_util::stream::BoxStream;
 use milonga_objects::users::Operation::{self, All, Read};
 use milonga_objects::users::{NamePattern, Resource, ResourceKind};
 
-use crate::topics::batch::TopicRecord;
+use crate::topics::records::batch::TopicRecord;
 
 /// Partitions of a change feed: a record of the log belongs to 64 streams at most.
 pub const PARTITIONS_MAX: i32 = 60;

@@ -13,9 +13,9 @@ use milonga_objects::Objects;
 use milonga_store::namespace::OtherSettings;
 use milonga_store::settings::{Configurable, StoreSetting};
 use milonga_store::topics::catalog::folder_of;
+use milonga_store::topics::config::settings::{CHANGES, SettingChange};
 use milonga_store::topics::namespace_admin;
 use milonga_store::topics::new_names::check_new_name;
-use milonga_store::topics::settings::{CHANGES, SettingChange};
 
 use self::consume::ConsumeArguments;
 use self::produce::ProduceArguments;

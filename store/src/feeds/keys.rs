@@ -13,7 +13,7 @@ use crate::keys::DEFAULT_KEYSPACE;
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate, LATER_FEEDS};
 use crate::keys::loss::has_loss_alarm;
 use crate::keys::messages::EventType;
-use crate::topics::batch::TopicRecord;
+use crate::topics::records::batch::TopicRecord;
 
 /// Bytes of events that are read at a time.
 const READ_BYTES: usize = 256 << 10;

@@ -10,7 +10,7 @@ use milonga_objects::map::{KeyChange, Watch};
 use milonga_objects::{Cursors, Keys, Map, Objects, RetentionPolicy};
 
 use super::ChangeStream;
-use crate::topics::batch::TopicRecord;
+use crate::topics::records::batch::TopicRecord;
 
 /// Changes that are read at a time.
 const RECORDS_MAX: usize = 1_000;

@@ -11,9 +11,9 @@ use super::offsets::{OffsetChoice, find_with};
 use crate::topics::browse::CatalogReader;
 use crate::topics::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
 use crate::topics::error::KafkaError;
+use crate::topics::groups::share::group::ShareGroupChange;
 use crate::topics::open::CONCURRENT_PARTITIONS_MAX;
-use crate::topics::partition::Partition;
-use crate::topics::share::group::ShareGroupChange;
+use crate::topics::partitions::partition::Partition;
 use crate::transaction::error::StoreError;
 use crate::transaction::plan::GROUP_BYTES_MAX;
 

@@ -5,10 +5,10 @@ use std::ops::Range;
 use milonga_wire::Position;
 
 use super::Namespace;
-use crate::topics::cache::SharedCache;
 use crate::topics::catalog::{Catalog, TopicEntry, object_of};
-use crate::topics::partition::Partition;
-use crate::topics::partition_handle::PartitionHandle;
+use crate::topics::partitions::cache::SharedCache;
+use crate::topics::partitions::partition::Partition;
+use crate::topics::partitions::partition_handle::PartitionHandle;
 use crate::transaction::error::StoreError;
 use crate::transaction::plan::find_topic;
 use crate::transaction::records::unreadable_topic;

@@ -8,9 +8,9 @@ use milonga_wire::Position;
 
 use super::Namespace;
 use super::offsets::OffsetChoice;
-use crate::topics::batch::TopicRecord;
 use crate::topics::open::CONCURRENT_PARTITIONS_MAX;
-use crate::topics::partition_handle::PartitionHandle;
+use crate::topics::partitions::partition_handle::PartitionHandle;
+use crate::topics::records::batch::TopicRecord;
 use crate::transaction::error::StoreError;
 use crate::transaction::records::read_committed;
 

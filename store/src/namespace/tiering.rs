@@ -8,10 +8,10 @@ use milonga_wire::Position;
 
 use super::Namespace;
 use crate::topics::catalog::{Catalog, TopicEntry, folder_of};
+use crate::topics::config::settings::{TIERED, is_tiered};
+use crate::topics::config::settings::{TopicSettings, refuse};
+use crate::topics::config::tiering::{deletes_offloaded, local_retention};
 use crate::topics::error::{AdminError, KafkaError};
-use crate::topics::settings::{TIERED, is_tiered};
-use crate::topics::settings::{TopicSettings, refuse};
-use crate::topics::tiering::{deletes_offloaded, local_retention};
 
 impl Namespace {
     /// Makes the local retention of `topic` that of its settings. Any number of processes may call

@@ -13,12 +13,12 @@ use crate::feeds::{self, ChangeStream};
 use crate::topics::catalog::{
     Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, TopicEntry, object_of,
 };
+use crate::topics::config::setting_changes::apply_changes;
+use crate::topics::config::settings::{CHANGES, SettingChange, TopicSettings, refuse};
+use crate::topics::config::tiering::local_retention;
 use crate::topics::error::{AdminError, KafkaError};
 use crate::topics::new_names::{check_collision, check_new_name};
 use crate::topics::open::open_partition;
-use crate::topics::setting_changes::apply_changes;
-use crate::topics::settings::{CHANGES, SettingChange, TopicSettings, refuse};
-use crate::topics::tiering::local_retention;
 
 /// The fate of the settings that a change does not name.
 #[derive(Clone, Copy, Eq, PartialEq)]

@@ -9,13 +9,13 @@ use milonga_objects::DecideError;
 use milonga_wire::Position;
 
 use super::Namespace;
-use crate::topics::batch::{HEADER_BYTES, TopicRecord};
 use crate::topics::catalog::TopicEntry;
+use crate::topics::config::settings::batch_limits;
 use crate::topics::open::{CONCURRENT_PARTITIONS_MAX, open_partition};
-use crate::topics::partition::PartitionUpdate;
-use crate::topics::partitioner::partition_of;
-use crate::topics::producers::SendOrder;
-use crate::topics::settings::batch_limits;
+use crate::topics::partitions::partition::PartitionUpdate;
+use crate::topics::partitions::producers::SendOrder;
+use crate::topics::records::batch::{HEADER_BYTES, TopicRecord};
+use crate::topics::records::partitioner::partition_of;
 use crate::transaction::error::StoreError;
 use crate::transaction::records::{check_takes_records, confirm_copies, pack, unreadable_topic};
 

@@ -15,8 +15,8 @@ pub use self::catalog::{
 };
 pub use self::effects::{PRODUCE, committing_producer, feeds_records};
 use crate::topics::catalog::Catalog;
-use crate::topics::partition::Partition;
-use crate::topics::share::partition::SharePartition;
+use crate::topics::groups::share::partition::SharePartition;
+use crate::topics::partitions::partition::Partition;
 use crate::topics::transaction_table::TransactionTable;
 
 /// The inspectors of all objects of a namespace.

@@ -44,12 +44,12 @@ pub use self::topics::{
 pub use self::usage::ENTRY_BYTES;
 pub(crate) use self::usage::offset_bytes;
 use crate::settings::{Configurable, SettingTable, SettingUpdate};
-use crate::topics::consumer_group::GroupChange;
+use crate::topics::config::group_settings::GivenSettings;
+use crate::topics::config::settings::is_retention;
 use crate::topics::error::KafkaError;
-use crate::topics::group_settings::GivenSettings;
+use crate::topics::groups::consumer_group::GroupChange;
+use crate::topics::groups::share::group::ShareGroupChange;
 use crate::topics::names::TopicId;
-use crate::topics::settings::is_retention;
-use crate::topics::share::group::ShareGroupChange;
 use crate::topics::time_marks::{TimeMark, TimeMarks};
 pub use crate::topics::topic_entry::{PartitionName, TopicEntry, topic_id};
 

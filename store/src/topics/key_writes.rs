@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::check;
 use crate::keys::limits::REQUEST_BYTES_MAX;
-use crate::topics::batch::{self, BatchHeader, KeyedRecord};
-use crate::topics::compaction::digest;
 use crate::topics::error::KafkaError;
-use crate::topics::producers::SendOrder;
+use crate::topics::partitions::compaction::digest;
+use crate::topics::partitions::producers::SendOrder;
+use crate::topics::records::batch::{self, BatchHeader, KeyedRecord};
 
 /// The header that makes a write depend on the revision of its key's last change. Its value is a
 /// decimal number, and 0 stands for a key that does not exist.

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::topics::codec::{Malformed, Reader};
+use crate::topics::records::codec::{Malformed, Reader};
 
 /// Bytes of a topic's name in a message, as in Kafka. Each partition gets a copy of the name.
 const TOPIC_BYTES_MAX: usize = 249;

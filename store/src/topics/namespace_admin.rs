@@ -14,15 +14,15 @@ use milonga_objects::{Cursors, Object, Objects, OpenError, PlayError, View};
 use milonga_wire::{FeatureLevel, Position};
 
 use crate::keys::keyspace::Keyspace;
-use crate::topics::cache::SharedCache;
 use crate::topics::catalog::{
     Catalog, CatalogUpdate, GroupExpiry, TopicEntry, folder_of, object_of,
 };
+use crate::topics::config::settings;
+use crate::topics::groups::share::partition::SharePartition;
 use crate::topics::open::CONCURRENT_PARTITIONS_MAX;
-use crate::topics::partition::{Partition, PartitionUpdate};
-use crate::topics::partition_handle::PartitionHandle;
-use crate::topics::settings;
-use crate::topics::share::partition::SharePartition;
+use crate::topics::partitions::cache::SharedCache;
+use crate::topics::partitions::partition::{Partition, PartitionUpdate};
+use crate::topics::partitions::partition_handle::PartitionHandle;
 use crate::topics::transaction_table::{TransactionTable, TransactionUpdate};
 
 /// Makes the types of keyspaces, catalogues, transactions and share partitions known to `objects`,

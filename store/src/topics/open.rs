@@ -5,7 +5,7 @@ use milonga_objects::{Object, OpenError, View};
 use milonga_wire::Position;
 
 use crate::topics::catalog::{Catalog, folder_of, object_of};
-use crate::topics::partition::Partition;
+use crate::topics::partitions::partition::Partition;
 
 /// Partitions that are opened, or cleaned up, at the same time.
 pub const CONCURRENT_PARTITIONS_MAX: usize = 100;

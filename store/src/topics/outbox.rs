@@ -4,14 +4,14 @@
 use milonga_objects::{Objects, OpenError, PlayError, Transaction, View};
 use milonga_wire::Position;
 
-use crate::topics::batch::{TopicRecord, of_records};
 use crate::topics::catalog::Catalog;
+use crate::topics::config::settings::CHANGES;
 use crate::topics::namespace_admin;
 use crate::topics::open::open_partition;
-use crate::topics::partition::{Partition, PartitionUpdate};
-use crate::topics::partitioner::partition_of;
-use crate::topics::producers::SendOrder;
-use crate::topics::settings::CHANGES;
+use crate::topics::partitions::partition::{Partition, PartitionUpdate};
+use crate::topics::partitions::producers::SendOrder;
+use crate::topics::records::batch::{TopicRecord, of_records};
+use crate::topics::records::partitioner::partition_of;
 
 /// A topic that transactions write to. Consumers get its records from any front end.
 ///

@@ -7,26 +7,28 @@ use bytes::Bytes;
 use milonga_objects::{ImageReader, ImageWriter, Object};
 use milonga_wire::{ClusterId, Listener, ListenerSecurity, Position};
 
-use super::catalog::{
+use crate::settings::{SettingSource, SettingUpdate, StoreSetting};
+use crate::topics::catalog::{
     BrokerAddress, BrokerDescription, Catalog, CatalogUpdate, CommittedOffset, GroupExpiry,
     PartitionName, PendingOffset, SavedGeneration, SavedMember,
 };
-use super::cleanup_rules::CompactionRules;
-use super::consumer_group::ConsumerGroup;
-use super::consumer_group::assignors::Assignor;
-use super::consumer_group::heartbeat::{Heartbeat, KnownTopics};
-use super::index::{LoadedPages, PageRef};
-use super::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use super::partition::{ChangeId, Partition, PartitionUpdate};
-use super::producers::SendOrder;
-use super::share::group::{ShareGroupChange, ShareHeartbeat};
-use super::share::partition::{Delivery, DeliveryOutcome, SharePartition, ShareUpdate};
-use super::time_marks::TimeMark;
-use super::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
-use crate::settings::{SettingSource, SettingUpdate, StoreSetting};
-use crate::topics::batch::BatchHeader;
-use crate::topics::batch::testing::{batch, transactional};
+use crate::topics::config::cleanup_rules::CompactionRules;
+use crate::topics::groups::consumer_group::ConsumerGroup;
+use crate::topics::groups::consumer_group::assignors::Assignor;
+use crate::topics::groups::consumer_group::heartbeat::{Heartbeat, KnownTopics};
+use crate::topics::groups::share::group::{ShareGroupChange, ShareHeartbeat};
+use crate::topics::groups::share::partition::{
+    Delivery, DeliveryOutcome, SharePartition, ShareUpdate,
+};
 use crate::topics::names::TopicId;
+use crate::topics::partitions::index::{LoadedPages, PageRef};
+use crate::topics::partitions::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
+use crate::topics::partitions::partition::{ChangeId, Partition, PartitionUpdate};
+use crate::topics::partitions::producers::SendOrder;
+use crate::topics::records::batch::BatchHeader;
+use crate::topics::records::batch::testing::{batch, transactional};
+use crate::topics::time_marks::TimeMark;
+use crate::topics::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
 
 const FIRST: Position = Position(100);
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
+use crate::topics::config::settings::CHANGES;
 use crate::topics::error::KafkaError;
 use crate::topics::names::TopicId;
-use crate::topics::partitioner::murmur2;
-use crate::topics::settings::CHANGES;
+use crate::topics::records::partitioner::murmur2;
 
 /// Topic and number of a partition.
 pub type PartitionName = (String, i32);

@@ -9,9 +9,9 @@ use std::iter::Sum;
 use milonga_host::sync::Mutex;
 use milonga_objects::View;
 
-use crate::topics::batch::BatchHeader;
 use crate::topics::catalog::Catalog;
 use crate::topics::error::KafkaError;
+use crate::topics::records::batch::BatchHeader;
 
 /// The label of a series that sums up all that has none of its own. No topic can have this name.
 pub const OTHER_LABEL: &str = "(other)";

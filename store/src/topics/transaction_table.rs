@@ -30,8 +30,8 @@ use crate::topics::catalog::{
 };
 use crate::topics::error::KafkaError;
 use crate::topics::key_writes::{BatchSequence, KeyWriteError, KeyWrites, WRITES_BYTES_MAX};
-use crate::topics::partition::PartitionUpdate;
-use crate::topics::producers::ProducerTable;
+use crate::topics::partitions::partition::PartitionUpdate;
+use crate::topics::partitions::producers::ProducerTable;
 
 /// Limit of the staged writes of all transactions together. Replay depends on it.
 const STAGED_BYTES_MAX: usize = 128 << 20;
@@ -259,7 +259,7 @@ pub enum TransactionUpdate {
         partitions: Vec<PartitionName>,
         /// The name of a group, and the offsets to add for it.
         group: Option<(String, Vec<(PartitionName, CommittedOffset)>)>,
-        /// [`newest_topic`](super::catalog::Catalog::newest_topic) for the offsets.
+        /// [`newest_topic`](crate::topics::catalog::Catalog::newest_topic) for the offsets.
         newest_topic: Option<Position>,
         /// The front end's clock, in milliseconds since 1970.
         time_ms: i64,

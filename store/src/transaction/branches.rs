@@ -6,8 +6,8 @@ use crate::keys::keyspace::protobuf;
 use crate::keys::messages::{
     Compare, CompareResult, CompareTarget, Operation, RangeRequest, RequestOp, TxnRequest,
 };
-use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::GroupPartition;
+use crate::topics::records::batch::TopicRecord;
 
 /// Conditions on keys and offsets, and the steps that take place together if all of them hold.
 /// [`Store::transact`](crate::Store::transact) runs it.

@@ -15,8 +15,8 @@ use super::branches::StoreTransaction;
 use super::error::{StoreError, shown};
 use super::outcome::StoreOutcome;
 use crate::keys::messages::{KeyValue, Operation, PutRequest};
-use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::GroupPartition;
+use crate::topics::records::batch::TopicRecord;
 
 /// Bytes of the largest text. The largest transaction fits, in base64.
 pub const TEXT_BYTES_MAX: usize = 5 << 19;

@@ -20,9 +20,9 @@ use crate::keys::messages::{
     CompareTarget, KeyValue, OperationResult, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::{Catalog, CatalogCondition, GroupPartition, TopicEntry};
-use crate::topics::partitioner::partition_of;
+use crate::topics::records::batch::TopicRecord;
+use crate::topics::records::partitioner::partition_of;
 use crate::topics::replicas::AssuredCopies;
 
 /// Bytes of the longest name of a group that Kafka's protocol can carry.

@@ -5,12 +5,12 @@ use milonga_objects::View;
 use milonga_wire::Position;
 
 use super::error::StoreError;
-use crate::topics::batch::{self, BatchHeader, BatchRules, TopicRecord, of_records};
 use crate::topics::catalog::{Catalog, TopicEntry};
+use crate::topics::config::settings::{CHANGES, batch_limits, replicas_min};
 use crate::topics::error::KafkaError;
-use crate::topics::partition_handle::PartitionHandle;
+use crate::topics::partitions::partition_handle::PartitionHandle;
+use crate::topics::records::batch::{self, BatchHeader, BatchRules, TopicRecord, of_records};
 use crate::topics::replicas::AssuredCopies;
-use crate::topics::settings::{CHANGES, batch_limits, replicas_min};
 
 /// Bytes of the batches that one read takes, unless the first is larger.
 const READ_BYTES: usize = 1 << 20;

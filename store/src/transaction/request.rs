@@ -16,9 +16,9 @@ use crate::keys::messages::{
     Compare, CompareResult, CompareTarget, Operand, Operation, RangeRequest, RequestOp,
 };
 use crate::limits::Demand;
-use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::{GroupPartition, offset_bytes};
-use crate::topics::compaction::digest;
+use crate::topics::partitions::compaction::digest;
+use crate::topics::records::batch::TopicRecord;
 
 /// Conditions, and steps of a branch, in a transaction from Rust or JSON. It is etcd's default.
 pub(super) const STEPS_MAX: usize = 128;

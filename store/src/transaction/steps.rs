@@ -18,8 +18,8 @@ use crate::keys::messages::{
     Compare, CompareTarget, KeyValue, Operand, Operation, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
-use crate::topics::batch::TopicRecord;
 use crate::topics::catalog::GroupPartition;
+use crate::topics::records::batch::TopicRecord;
 
 const SEND: &str = "milonga:send/";
 const OFFSET: &str = "milonga:offset/";

@@ -7,11 +7,11 @@ use milonga_wire::{Position, StreamId};
 use super::plan::{PlanInputs, TransactionPlan};
 use crate::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use crate::settings::{SettingSource, SettingUpdate, StoreSetting};
-use crate::topics::batch::BatchHeader;
-use crate::topics::batch::testing::keyed;
 use crate::topics::catalog::{Catalog, CatalogUpdate};
 use crate::topics::key_writes::{BatchSequence, KeyWrites, REVISION_HEADER};
-use crate::topics::producers::SendOrder;
+use crate::topics::partitions::producers::SendOrder;
+use crate::topics::records::batch::BatchHeader;
+use crate::topics::records::batch::testing::keyed;
 use crate::topics::stored_tests::check_bytes;
 use crate::topics::transaction_table::{
     ProducerName, StagedBatch, TransactionTable, TransactionUpdate,

@@ -9,7 +9,7 @@ use milonga_objects::users::ResourceKind::{Group, Topic};
 use milonga_objects::users::{Operation, Resource, ResourceKind};
 use milonga_store::feeds::may_read_source;
 use milonga_store::namespace::OffsetChoice;
-use milonga_store::topics::settings::CHANGES;
+use milonga_store::topics::config::settings::CHANGES;
 use milonga_store::{StoreTransaction, TopicRecord};
 use serde::Deserialize;
 

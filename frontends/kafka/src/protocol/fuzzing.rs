@@ -4,9 +4,9 @@
 //! input causes a panic or takes more memory than its decoder declares (KAFKA-1).
 
 use bytes::Bytes;
-use milonga_store::topics::batch::{self, BatchHeader, BatchLimits, BatchRules};
-use milonga_store::topics::compression;
-use milonga_store::topics::consumer_protocol::ConsumerSubscription;
+use milonga_store::topics::groups::consumer_protocol::ConsumerSubscription;
+use milonga_store::topics::records::batch::{self, BatchHeader, BatchLimits, BatchRules};
+use milonga_store::topics::records::compression;
 
 use crate::protocol::request::RequestFrame;
 
@@ -134,8 +134,8 @@ fn read_compressed(input: &[u8]) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use milonga_host::Random;
-    use milonga_store::topics::batch::testing::compress_in_all_ways;
-    use milonga_store::topics::batch::{HEADER_BYTES, TopicRecord, UNCHECKED_BYTES};
+    use milonga_store::topics::records::batch::testing::compress_in_all_ways;
+    use milonga_store::topics::records::batch::{HEADER_BYTES, TopicRecord, UNCHECKED_BYTES};
 
     use super::*;
     use crate::protocol::request::tests::exchanges;

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use milonga_store::topics::codec::{EncodedParts, Malformed, Reader, Writer};
+use milonga_store::topics::records::codec::{EncodedParts, Malformed, Reader, Writer};
 
 use crate::protocol::messages::{
     cluster, consumer_groups, groups, offsets, placement, producers, quorum, records, security,

@@ -19,8 +19,8 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use milonga_store::topics::codec::{Malformed, Reader, Writer};
 use milonga_store::topics::names::{TopicPartitions, read_topic_name};
+use milonga_store::topics::records::codec::{Malformed, Reader, Writer};
 
 /// A message, or the value of one of its fields.
 pub(crate) trait Field: Sized + Debug + PartialEq {
@@ -55,9 +55,9 @@ macro_rules! messages {
         #[allow(unused_mut, unused_variables, reason = "not all have fields, or tagged ones")]
         impl $crate::protocol::schema::Field for $name {
             fn read(
-                from: &mut milonga_store::topics::codec::Reader,
+                from: &mut milonga_store::topics::records::codec::Reader,
                 version: i16,
-            ) -> Result<Self, milonga_store::topics::codec::Malformed> {
+            ) -> Result<Self, milonga_store::topics::records::codec::Malformed> {
                 let mut message = Self::default();
                 $(if messages!(@is_inline version $(, $versions $(, $tag)?)?) {
                     message.$field = <$type>::read(from, version)?;
@@ -71,13 +71,13 @@ macro_rules! messages {
                 Ok(message)
             }
 
-            fn write(&self, to: &mut milonga_store::topics::codec::Writer, version: i16) {
+            fn write(&self, to: &mut milonga_store::topics::records::codec::Writer, version: i16) {
                 $(if messages!(@is_inline version $(, $versions $(, $tag)?)?) {
                     self.$field.write(to, version);
                 })*
                 let mut tagged = Vec::new();
                 $($($(if matches!(version, $versions) && self.$field != Self::default().$field {
-                    let mut value = milonga_store::topics::codec::Writer::new(true);
+                    let mut value = milonga_store::topics::records::codec::Writer::new(true);
                     self.$field.write(&mut value, version);
                     tagged.push(($tag, value.finish()));
                 })?)?)*

@@ -2,8 +2,8 @@
 //!
 //! Source: KIP-516.
 
-use milonga_store::topics::codec::{Malformed, Reader, Writer};
 use milonga_store::topics::names::{TopicId, TopicKey, TopicPartitions};
+use milonga_store::topics::records::codec::{Malformed, Reader, Writer};
 
 use crate::protocol::schema::Field;
 

@@ -7,11 +7,11 @@ use std::fmt::Display;
 
 use milonga_store::settings::StoreSetting;
 use milonga_store::topics::catalog::METADATA_BYTES_MAX;
-use milonga_store::topics::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
-use milonga_store::topics::setting_codes::{
+use milonga_store::topics::config::setting_codes::{
     SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT, TYPE_STRING,
 };
-use milonga_store::topics::shown_settings::{ShownSetting, show_defaults};
+use milonga_store::topics::config::shown_settings::{ShownSetting, show_defaults};
+use milonga_store::topics::groups::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
 
 use crate::service::cleaner::UNUSED_ID_MS;
 use crate::service::options::IDLE_TIMEOUT;

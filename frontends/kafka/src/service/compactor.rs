@@ -12,16 +12,16 @@ use milonga_client::control::caretaking::{ProbedServer, probe_all};
 use milonga_client::{EntryKind, Log};
 use milonga_host::sync::Mutex;
 use milonga_objects::{Object, PlayError};
-use milonga_store::topics::batch::{self, BatchHeader};
-use milonga_store::topics::cleanup_rules::CompactionRules;
-use milonga_store::topics::compaction::{CompactedBatch, Compaction};
-use milonga_store::topics::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
+use milonga_store::topics::config::cleanup_rules::CompactionRules;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::index::PageRef;
-use milonga_store::topics::lost_page::PageBuilder;
-use milonga_store::topics::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use milonga_store::topics::partition::{DueCompaction, Partition, PartitionUpdate};
-use milonga_store::topics::partition_handle::{BATCHES_MAX, PartitionHandle};
+use milonga_store::topics::partitions::compaction::{CompactedBatch, Compaction};
+use milonga_store::topics::partitions::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
+use milonga_store::topics::partitions::index::PageRef;
+use milonga_store::topics::partitions::lost_page::PageBuilder;
+use milonga_store::topics::partitions::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
+use milonga_store::topics::partitions::partition::{DueCompaction, Partition, PartitionUpdate};
+use milonga_store::topics::partitions::partition_handle::{BATCHES_MAX, PartitionHandle};
+use milonga_store::topics::records::batch::{self, BatchHeader};
 use milonga_wire::{Position, ServerKind, Span};
 
 /// Bytes of the batches that are read in one step.

@@ -16,7 +16,7 @@ use milonga_host::clock::DeadlineElapsed;
 use milonga_host::{BoxFuture, Clock};
 use milonga_objects::PlayError;
 use milonga_objects::limits::PoolError;
-use milonga_store::topics::codec::Malformed;
+use milonga_store::topics::records::codec::Malformed;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use self::failover::FailoverNotice;

@@ -11,11 +11,15 @@ use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, CatalogUpdate, SavedGeneration};
-use milonga_store::topics::consumer_group::deadlines::MemberDeadlines;
-use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
-use milonga_store::topics::consumer_group::patterns::{PatternMatches, compile_pattern};
-use milonga_store::topics::consumer_group::{AWAY, ConsumerGroup, GroupChange, JOINING, LEAVING};
 use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::groups::consumer_group::deadlines::MemberDeadlines;
+use milonga_store::topics::groups::consumer_group::heartbeat::{
+    Heartbeat, HeartbeatAnswer, KnownTopics,
+};
+use milonga_store::topics::groups::consumer_group::patterns::{PatternMatches, compile_pattern};
+use milonga_store::topics::groups::consumer_group::{
+    AWAY, ConsumerGroup, GroupChange, JOINING, LEAVING,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::service::access::Access;

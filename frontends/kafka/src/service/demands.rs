@@ -7,9 +7,9 @@ use milonga_objects::limits::{Limit, LimitError};
 use milonga_store::limits::Demand;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, ENTRY_BYTES};
-use milonga_store::topics::codec::Malformed;
-use milonga_store::topics::consumer_group::JOINING;
 use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::groups::consumer_group::JOINING;
+use milonga_store::topics::records::codec::Malformed;
 
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
 use crate::protocol::messages::groups::{JoinGroupRequest, SyncGroupRequest};

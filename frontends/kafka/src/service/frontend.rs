@@ -10,8 +10,8 @@ use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::users::UsersState;
 use milonga_store::topics::catalog::Catalog;
-use milonga_store::topics::settings::replicas_min;
-use milonga_store::topics::share::partition::SharePartition;
+use milonga_store::topics::config::settings::replicas_min;
+use milonga_store::topics::groups::share::partition::SharePartition;
 use milonga_store::topics::transaction_table::TransactionTable;
 use tokio::io::{AsyncRead, AsyncWrite};
 

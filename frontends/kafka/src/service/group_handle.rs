@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use milonga_host::sync::{Mutex, watch};
 use milonga_host::{Clock, Moment};
 use milonga_store::topics::catalog::SavedGeneration;
-use milonga_store::topics::classic_group::ClassicGroup;
+use milonga_store::topics::groups::classic_group::ClassicGroup;
 use milonga_wire::Position;
 
 /// A group that this front end coordinates.

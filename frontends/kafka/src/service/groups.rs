@@ -15,11 +15,11 @@ use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
 };
-use milonga_store::topics::classic_group::{Admission, ClassicGroup, JoinAnswer};
-use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
-use milonga_store::topics::consumer_group::{ConsumerGroup, ConsumerMember};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::group_state::GroupState;
+use milonga_store::topics::groups::classic_group::{Admission, ClassicGroup, JoinAnswer};
+use milonga_store::topics::groups::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
+use milonga_store::topics::groups::consumer_group::{ConsumerGroup, ConsumerMember};
+use milonga_store::topics::groups::group_state::GroupState;
 
 use crate::service::access::Access;
 use crate::service::consumer_groups::{ConsumerGroups, coordinator_key};

@@ -10,10 +10,10 @@ use milonga_objects::users::Operation::{self, AlterConfigs, Create, Read, Write}
 use milonga_objects::users::{Resource, ResourceKind};
 use milonga_store::feeds::may_read_source;
 use milonga_store::namespace::Namespace;
-use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::config::settings::CHANGES;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::settings::CHANGES;
+use milonga_store::topics::records::batch::BatchHeader;
 use milonga_wire::Position;
 
 use crate::protocol::messages::settings::{RESOURCE_GROUP, RESOURCE_TOPIC};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use milonga_store::topics::browse::CatalogReader;
 use milonga_store::topics::catalog::PartitionName;
-use milonga_store::topics::partition::Partition;
+use milonga_store::topics::partitions::partition::Partition;
 
 use crate::protocol::request::ApiKey;
 use crate::service::services::Services;

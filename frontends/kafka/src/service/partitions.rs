@@ -12,13 +12,13 @@ use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
 use milonga_objects::{OpenError, View};
 use milonga_store::namespace::Namespace;
-use milonga_store::topics::cache::SharedCache;
 use milonga_store::topics::catalog::{Catalog, PartitionName};
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::open::{CONCURRENT_PARTITIONS_MAX, open_partition};
-use milonga_store::topics::partition::{Partition, PartitionUpdate};
-use milonga_store::topics::partition_handle::{AppendResult, PartitionHandle};
-use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::partitions::cache::SharedCache;
+use milonga_store::topics::partitions::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partitions::partition_handle::{AppendResult, PartitionHandle};
+use milonga_store::topics::partitions::producers::SendOrder;
 use milonga_wire::{Position, SpaceClass, StreamId};
 use tokio::sync::{Semaphore, oneshot};
 

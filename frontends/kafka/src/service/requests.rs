@@ -34,7 +34,7 @@ mod versions;
 use std::sync::OnceLock;
 
 use milonga_objects::limits::Hold;
-use milonga_store::topics::codec::Malformed;
+use milonga_store::topics::records::codec::Malformed;
 
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};

@@ -8,7 +8,7 @@ use milonga_host::sync::Mutex;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, CatalogUpdate};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::share::group::{ShareGroup, ShareGroupChange, ShareHeartbeat};
+use milonga_store::topics::groups::share::group::{ShareGroup, ShareGroupChange, ShareHeartbeat};
 
 use crate::service::consumer_groups::coordinator_key;
 use crate::service::membership::Membership;

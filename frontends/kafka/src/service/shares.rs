@@ -13,12 +13,12 @@ use milonga_objects::directory::{DirectoryEntry, Folder};
 use milonga_objects::{Object, View};
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{ShareName, topic_id};
-use milonga_store::topics::consumer_group::PartitionId;
 use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::groups::consumer_group::PartitionId;
+use milonga_store::topics::groups::share::partition::SharePartition;
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::open::{CONCURRENT_PARTITIONS_MAX, open_in_topic};
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::share::partition::SharePartition;
+use milonga_store::topics::partitions::partition::Partition;
 use milonga_wire::Position;
 
 use self::handle::ShareHandle;

@@ -9,9 +9,9 @@ use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::partition_handle::PartitionHandle;
-use milonga_store::topics::snapshot_plan::{SnapshotBalance, choose, stored_bytes};
+use milonga_store::topics::partitions::partition::Partition;
+use milonga_store::topics::partitions::partition_handle::PartitionHandle;
+use milonga_store::topics::partitions::snapshot_plan::{SnapshotBalance, choose, stored_bytes};
 
 use crate::service::partitions::Partitions;
 

@@ -8,11 +8,11 @@ use milonga_objects::retention::Retention;
 use milonga_objects::{PlayError, RetentionPolicy};
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::{Catalog, folder_of};
+use milonga_store::topics::config::settings::TopicSettings;
+use milonga_store::topics::config::tiering::{deletes_offloaded, local_retention};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::partition_handle::PartitionHandle;
-use milonga_store::topics::settings::TopicSettings;
-use milonga_store::topics::tiering::{deletes_offloaded, local_retention};
+use milonga_store::topics::partitions::partition::Partition;
+use milonga_store::topics::partitions::partition_handle::PartitionHandle;
 use milonga_wire::Position;
 
 pub(crate) struct Tiering {

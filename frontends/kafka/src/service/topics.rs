@@ -9,10 +9,10 @@ use milonga_store::settings::{Configurable, GivenFlags, SettingFlags, StoreSetti
 use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, PartitionName, TopicEntry, folder_of,
 };
+use milonga_store::topics::config::settings::{CHANGES, TopicSettings};
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::new_names::check_new_name;
-use milonga_store::topics::settings::{CHANGES, TopicSettings};
 
 use crate::service::access::Access;
 use crate::service::feeds::Feeds;

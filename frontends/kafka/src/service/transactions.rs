@@ -22,7 +22,7 @@ use milonga_store::topics::catalog::{
     CatalogUpdate, CommittedOffset, PartitionName, check_metadata,
 };
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partitions::partition::{Partition, PartitionUpdate};
 use milonga_store::topics::transaction_table::{
     PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
 };

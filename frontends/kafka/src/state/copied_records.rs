@@ -13,9 +13,9 @@ use milonga_frontend_server::login::Rights;
 use milonga_objects::users::Operation::{Read, Write};
 use milonga_objects::users::{AccessPolicy, Resource, ResourceKind};
 use milonga_store::feeds::may_read_source;
+use milonga_store::topics::config::group_settings::{GivenSettings, check_changes};
+use milonga_store::topics::config::setting_values::SettingChange;
 use milonga_store::topics::error::{AdminError, KafkaError};
-use milonga_store::topics::group_settings::{GivenSettings, check_changes};
-use milonga_store::topics::setting_values::SettingChange;
 
 const LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 const TOPIC_AUTHOR: &str = "author.of.topic";

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use milonga_store::topics::batch::BatchHeader;
 use milonga_store::topics::catalog::{PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name};
-use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::partitions::producers::SendOrder;
+use milonga_store::topics::records::batch::BatchHeader;
 
 /// Epoch and sequence number of the last batch that each producer sent to each partition over one
 /// connection.
@@ -42,7 +42,7 @@ fn is_at_most(sequence: i32, other: i32) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use milonga_store::topics::batch::testing::batch;
+    use milonga_store::topics::records::batch::testing::batch;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use milonga_store::topics::consumer_group::patterns::compile_within;
 use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::groups::consumer_group::patterns::compile_within;
 use milonga_store::topics::transaction_table::ProducerTransaction;
 use regex_lite::Regex;
 

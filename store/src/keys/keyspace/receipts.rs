@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::topics::compaction::digest;
+use crate::topics::partitions::compaction::digest;
 
 /// Receipts that a keyspace keeps. Replay depends on it, so it must never change.
 pub(super) const RECEIPTS_MAX: usize = 100_000;

@@ -10,11 +10,11 @@ use milonga_objects::PlayError;
 use milonga_objects::inspect::{ObjectCopy, read_updates};
 use milonga_wire::{Position, StreamId};
 
-use crate::topics::batch::{self, BatchHeader, KeyedRecord};
-use crate::topics::index::{LoadedPages, Lookup, MissingPage};
-use crate::topics::page::{AbortedTransaction, BatchEntry, IndexPage, UpdatePlace};
-use crate::topics::partition::{Partition, PartitionUpdate};
-use crate::topics::share::partition::SharePartition;
+use crate::topics::groups::share::partition::SharePartition;
+use crate::topics::partitions::index::{LoadedPages, Lookup, MissingPage};
+use crate::topics::partitions::page::{AbortedTransaction, BatchEntry, IndexPage, UpdatePlace};
+use crate::topics::partitions::partition::{Partition, PartitionUpdate};
+use crate::topics::records::batch::{self, BatchHeader, KeyedRecord};
 
 /// Pages of the index that a search for positions reads.
 const SEARCHED_PAGES_MAX: usize = 8;

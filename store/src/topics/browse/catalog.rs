@@ -10,13 +10,13 @@ use milonga_wire::Position;
 
 use crate::feeds::may_read_source;
 use crate::topics::catalog::{Catalog, SavedGeneration, ShareName, folder_of, object_of};
-use crate::topics::consumer_group::ConsumerMember;
-use crate::topics::consumer_protocol::ConsumerAssignment;
-use crate::topics::group_state::GroupState;
+use crate::topics::config::settings::CHANGES;
+use crate::topics::config::shown_settings::show_topic;
+use crate::topics::groups::consumer_group::ConsumerMember;
+use crate::topics::groups::consumer_protocol::ConsumerAssignment;
+use crate::topics::groups::group_state::GroupState;
+use crate::topics::groups::share::group::ShareGroup;
 use crate::topics::names::TopicKey;
-use crate::topics::settings::CHANGES;
-use crate::topics::share::group::ShareGroup;
-use crate::topics::shown_settings::show_topic;
 
 /// Reads the copy of the catalogue of a namespace.
 pub fn read_catalog<T>(copy: &ObjectCopy, read: impl FnOnce(CatalogReader<'_>) -> T) -> T {

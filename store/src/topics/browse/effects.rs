@@ -6,9 +6,9 @@ use milonga_wire::Position;
 
 use crate::topics::catalog::{Catalog, CatalogUpdate, PartitionName};
 use crate::topics::error::KafkaError;
-use crate::topics::partition::{Partition, PartitionUpdate};
-use crate::topics::share::group::ShareGroupChange;
-use crate::topics::share::partition::{DeliveryOutcome, SharePartition, ShareUpdate};
+use crate::topics::groups::share::group::ShareGroupChange;
+use crate::topics::groups::share::partition::{DeliveryOutcome, SharePartition, ShareUpdate};
+use crate::topics::partitions::partition::{Partition, PartitionUpdate};
 use crate::topics::transaction_table::{TransactionTable, TransactionUpdate};
 
 /// The action of an effect whose value is a batch of records.

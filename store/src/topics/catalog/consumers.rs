@@ -11,8 +11,8 @@ use std::sync::Arc;
 use milonga_wire::Position;
 
 use super::{Catalog, PartitionName, SavedGeneration};
-use crate::topics::consumer_group::{ConsumerGroup, GroupChange};
 use crate::topics::error::KafkaError;
+use crate::topics::groups::consumer_group::{ConsumerGroup, GroupChange};
 use crate::topics::names::TopicId;
 
 /// Limit of [`ConsumerGroup::bytes`] for all groups together. Only growth is refused.
@@ -135,8 +135,8 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topics::consumer_group::heartbeat::{Heartbeat, KnownTopics};
-    use crate::topics::consumer_group::{JOINING, LEAVING};
+    use crate::topics::groups::consumer_group::heartbeat::{Heartbeat, KnownTopics};
+    use crate::topics::groups::consumer_group::{JOINING, LEAVING};
 
     fn send(catalog: &mut Catalog, name: &str, id: &str, epoch: i32) -> Result<(), KafkaError> {
         let beat = Heartbeat {

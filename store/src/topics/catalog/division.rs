@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::Catalog;
 use super::brokers::{BrokerDescription, BrokerEntry};
-use crate::topics::partitioner::murmur2;
+use crate::topics::records::partitioner::murmur2;
 
 /// Stopped front ends that keep their places. Each look-up of a leader sorts all places.
 const STOPPED_PLACES_MAX: usize = 8;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::Catalog;
+use crate::topics::config::group_settings::{GivenSettings, GroupSettings};
 use crate::topics::error::KafkaError;
-use crate::topics::group_settings::{GivenSettings, GroupSettings};
 
 /// Limit of [`bytes_of`] for all groups together.
 const ALL_SETTINGS_BYTES_MAX: usize = 16 << 20;

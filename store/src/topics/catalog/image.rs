@@ -16,7 +16,7 @@ use super::{
     BrokerDescription, BrokerEntry, Catalog, OwningCluster, SavedGroup, TopicEntry, WorkDivision,
 };
 use crate::settings::SettingTable;
-use crate::topics::consumer_group::ConsumerGroup;
+use crate::topics::groups::consumer_group::ConsumerGroup;
 use crate::topics::time_marks::TimeMarks;
 
 #[derive(Serialize, Deserialize)]

@@ -9,9 +9,9 @@ use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
 use super::PartitionName;
-use crate::topics::consumer_group::ConsumerGroup;
-use crate::topics::consumer_protocol::ConsumerSubscription;
 use crate::topics::error::KafkaError;
+use crate::topics::groups::consumer_group::ConsumerGroup;
+use crate::topics::groups::consumer_protocol::ConsumerSubscription;
 
 /// A member of a group, as its coordinator saves it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use milonga_wire::Position;
 
 use super::Catalog;
+use crate::topics::config::settings;
 use crate::topics::error::{AdminError, KafkaError};
+use crate::topics::groups::share::group::{ShareGroup, ShareGroupChange, ShareOrigin};
 use crate::topics::names::TopicKey;
-use crate::topics::settings;
-use crate::topics::share::group::{ShareGroup, ShareGroupChange, ShareOrigin};
 
 /// Limit of [`ShareGroup::bytes`] for all groups together, with their names.
 const ALL_GROUPS_BYTES_MAX: usize = 128 << 20;
@@ -230,7 +230,7 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topics::share::group::ShareHeartbeat;
+    use crate::topics::groups::share::group::ShareHeartbeat;
 
     #[test]
     fn a_group_takes_members_after_new_groups_are_refused() {

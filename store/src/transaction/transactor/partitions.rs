@@ -13,12 +13,12 @@ use milonga_wire::Position;
 
 use super::Transactor;
 use crate::topics::DEFAULT_NAMESPACE;
-use crate::topics::batch::TopicRecord;
-use crate::topics::cache::SharedCache;
 use crate::topics::catalog::Catalog;
 use crate::topics::open::open_partition;
-use crate::topics::partition::Partition;
-use crate::topics::partition_handle::PartitionHandle;
+use crate::topics::partitions::cache::SharedCache;
+use crate::topics::partitions::partition::Partition;
+use crate::topics::partitions::partition_handle::PartitionHandle;
+use crate::topics::records::batch::TopicRecord;
 use crate::transaction::error::StoreError;
 use crate::transaction::outcome::StoreOutcome;
 use crate::transaction::plan::find_topic;

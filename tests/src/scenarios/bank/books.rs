@@ -7,7 +7,7 @@ use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::keys::messages::RangeRequest;
 use milonga_store::topics::catalog::{Catalog, CatalogUpdate};
 use milonga_store::topics::open::open_partition;
-use milonga_store::topics::partition::Partition;
+use milonga_store::topics::partitions::partition::Partition;
 use milonga_store::{DEFAULT_KEYSPACE, DEFAULT_NAMESPACE, GroupPartition, Store, StoreError};
 use milonga_wire::Position;
 

@@ -3,11 +3,11 @@
 //! middle of a transaction, as after a rebalance.
 
 use milonga_objects::{Transaction, View};
-use milonga_store::topics::batch::{BatchHeader, of_records};
 use milonga_store::topics::catalog::PartitionName;
 use milonga_store::topics::key_writes::{BatchSequence, KeyWrites};
-use milonga_store::topics::partition::PartitionUpdate;
-use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::partitions::partition::PartitionUpdate;
+use milonga_store::topics::partitions::producers::SendOrder;
+use milonga_store::topics::records::batch::{BatchHeader, of_records};
 use milonga_store::topics::transaction_table::{
     ProducerName, StagedBatch, TransactionTable, TransactionUpdate, part_of,
 };

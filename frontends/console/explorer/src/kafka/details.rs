@@ -3,7 +3,7 @@
 use milonga_objects::users::Operation::DescribeConfigs;
 use milonga_objects::users::ResourceKind;
 use milonga_store::topics::browse::{CatalogReader, TopicInfo};
-use milonga_store::topics::settings::CHANGES;
+use milonga_store::topics::config::settings::CHANGES;
 
 use super::topics::OpenNamespace;
 use crate::api::error::Answer;

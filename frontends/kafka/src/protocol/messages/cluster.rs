@@ -1,7 +1,7 @@
 //! Messages with which clients find versions, front ends and topics. Pure.
 
-use milonga_store::topics::codec::{Malformed, Reader, Writer};
 use milonga_store::topics::names::TopicId;
+use milonga_store::topics::records::codec::{Malformed, Reader, Writer};
 
 use super::OPERATIONS_OMITTED;
 use crate::protocol::schema::{Field, Implied, messages};

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use milonga_host::Moment;
 use milonga_host::sync::watch;
-use milonga_store::topics::batch::BatchHeader;
 use milonga_store::topics::catalog::BrokerListener;
-use milonga_store::topics::leader_epoch::LEADER_EPOCH;
+use milonga_store::topics::partitions::leader_epoch::LEADER_EPOCH;
+use milonga_store::topics::records::batch::BatchHeader;
 
 use crate::protocol::messages::cluster::ClientLibrary;
 use crate::protocol::messages::records::{LeaderEndpoint, LeaderHint, ProduceRequest};

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use milonga_store::topics::catalog::SavedMember;
-use milonga_store::topics::classic_group::JoinAnswer;
 use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::groups::classic_group::JoinAnswer;
 
 use super::ConsumerGroups;
 use crate::service::groups::MemberName;

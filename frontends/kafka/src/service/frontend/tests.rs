@@ -16,19 +16,19 @@ use milonga_objects::{Cursors, Map, Object, Objects};
 use milonga_store::feeds::maps::open_map;
 use milonga_store::namespace::Namespace;
 use milonga_store::settings::StoreSetting;
-use milonga_store::topics::batch::testing::{batch, transactional, values};
-use milonga_store::topics::batch::{BatchHeader, TopicRecord, of_records};
 use milonga_store::topics::catalog::{BrokerAddress, BrokerListener, CatalogUpdate};
 use milonga_store::topics::catalog::{CommittedOffset, SavedMember, name_of, object_of};
-use milonga_store::topics::codec::Malformed;
-use milonga_store::topics::codec::{Reader, Writer};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::group_state::GroupState;
+use milonga_store::topics::groups::group_state::GroupState;
 use milonga_store::topics::namespace_admin;
 use milonga_store::topics::outbox::Topic;
-use milonga_store::topics::page::{AbortedTransaction, BatchEntry, IndexPage};
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::producers::SendOrder;
+use milonga_store::topics::partitions::page::{AbortedTransaction, BatchEntry, IndexPage};
+use milonga_store::topics::partitions::partition::Partition;
+use milonga_store::topics::partitions::producers::SendOrder;
+use milonga_store::topics::records::batch::testing::{batch, transactional, values};
+use milonga_store::topics::records::batch::{BatchHeader, TopicRecord, of_records};
+use milonga_store::topics::records::codec::Malformed;
+use milonga_store::topics::records::codec::{Reader, Writer};
 use milonga_wire::{Caller, Position, Role, Span};
 use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -1448,7 +1448,7 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     };
     let front = Frontend::open(&connect(&cluster), options).await.unwrap();
     let settings = [(
-        milonga_store::topics::settings::CHANGES.to_owned(),
+        milonga_store::topics::config::settings::CHANGES.to_owned(),
         "map:m".to_owned(),
     )];
     let created = front.topics().create("feed", None, settings.into()).await;
@@ -1461,7 +1461,10 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
 async fn a_change_feed_of_an_internal_object_is_refused() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
     let source = format!("map:{}", milonga_objects::retention::SNAPSHOT_LOCK);
-    let settings = [(milonga_store::topics::settings::CHANGES.to_owned(), source)];
+    let settings = [(
+        milonga_store::topics::config::settings::CHANGES.to_owned(),
+        source,
+    )];
     let created = front.topics().create("feed", None, settings.into()).await;
     assert_eq!(created.unwrap_err().error, KafkaError::InvalidConfig);
 }

@@ -7,7 +7,7 @@ use milonga_store::topics::catalog::{
     Catalog, CatalogUpdate, CommittedOffset, PartitionName, check_metadata,
 };
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::group_state::GroupState;
+use milonga_store::topics::groups::group_state::GroupState;
 use milonga_wire::Position;
 
 use super::{Groups, MemberName};

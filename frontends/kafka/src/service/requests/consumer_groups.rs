@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_store::topics::catalog::Catalog;
-use milonga_store::topics::consumer_group::assignors::Assignor;
-use milonga_store::topics::consumer_group::heartbeat::Heartbeat;
-use milonga_store::topics::consumer_group::patterns::escape_quoted;
-use milonga_store::topics::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
 use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::groups::consumer_group::assignors::Assignor;
+use milonga_store::topics::groups::consumer_group::heartbeat::Heartbeat;
+use milonga_store::topics::groups::consumer_group::patterns::escape_quoted;
+use milonga_store::topics::groups::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
 use milonga_store::topics::names::{TopicId, TopicKey};
 
 use crate::protocol::messages::consumer_groups::{

@@ -14,15 +14,15 @@ use futures_util::{FutureExt, StreamExt};
 use milonga_host::Moment;
 use milonga_objects::limits::Hold;
 use milonga_objects::users::Operation;
-use milonga_store::topics::batch;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::index::{LoadedPages, Lookup};
-use milonga_store::topics::leader_epoch::{LEADER_EPOCH, check_leader_epoch};
 use milonga_store::topics::names::{ByTopic, TopicKey, TopicPartitions};
-use milonga_store::topics::page::{BatchEntry, IndexPage};
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::partition_handle::PartitionHandle;
-use milonga_store::topics::partition_handle::batches::BatchRead;
+use milonga_store::topics::partitions::index::{LoadedPages, Lookup};
+use milonga_store::topics::partitions::leader_epoch::{LEADER_EPOCH, check_leader_epoch};
+use milonga_store::topics::partitions::page::{BatchEntry, IndexPage};
+use milonga_store::topics::partitions::partition::Partition;
+use milonga_store::topics::partitions::partition_handle::PartitionHandle;
+use milonga_store::topics::partitions::partition_handle::batches::BatchRead;
+use milonga_store::topics::records::batch;
 use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 
 use crate::protocol::messages::records::{

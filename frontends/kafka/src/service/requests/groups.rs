@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use milonga_store::topics::catalog::{SavedGeneration, SavedMember};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::group_state::GroupState;
+use milonga_store::topics::groups::group_state::GroupState;
 
 use crate::protocol::messages::groups::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest,

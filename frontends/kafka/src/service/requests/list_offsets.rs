@@ -7,11 +7,13 @@ use futures_util::future::try_join_all;
 use milonga_client::control::archive::ask_archivers;
 use milonga_objects::PlayError;
 use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::config::settings::is_tiered;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
-use milonga_store::topics::partition_handle::PartitionHandle;
-use milonga_store::topics::partition_handle::search::TimedOffset;
-use milonga_store::topics::settings::is_tiered;
+use milonga_store::topics::partitions::leader_epoch::{
+    LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch,
+};
+use milonga_store::topics::partitions::partition_handle::PartitionHandle;
+use milonga_store::topics::partitions::partition_handle::search::TimedOffset;
 use milonga_wire::{ArchiverRequest, Position};
 use tokio::sync::OnceCell;
 

@@ -9,8 +9,8 @@ use milonga_store::topics::catalog::{
     Catalog, ListedBroker, TopicEntry, TopicLeaders, WorkDivision,
 };
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::leader_epoch::LEADER_EPOCH;
 use milonga_store::topics::names::{TopicId, TopicKey};
+use milonga_store::topics::partitions::leader_epoch::LEADER_EPOCH;
 use milonga_store::topics::replicas::ReplicaCounts;
 
 use crate::protocol::messages::cluster::{

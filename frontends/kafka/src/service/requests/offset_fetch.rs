@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_store::topics::catalog::{Catalog, PartitionName};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::leader_epoch::usable_leader_epoch;
 use milonga_store::topics::names::TopicKey;
+use milonga_store::topics::partitions::leader_epoch::usable_leader_epoch;
 
 use crate::protocol::messages::offsets::{
     ByTopicKey, FetchedGroup, FetchedOffset, OffsetFetchGroup, OffsetFetchRequest,

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use milonga_store::topics::catalog::{Catalog, PartitionName};
+use milonga_store::topics::config::settings::is_tiered;
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::{ByTopic, TopicPartitions};
 use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
-use milonga_store::topics::settings::is_tiered;
 
 use crate::protocol::messages::placement::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,

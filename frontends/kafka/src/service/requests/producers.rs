@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::{ByTopic, TopicPartitions};
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::producers::ProducerSummary;
+use milonga_store::topics::partitions::partition::Partition;
+use milonga_store::topics::partitions::producers::ProducerSummary;
 use milonga_store::topics::transaction_table::{ProducerTransaction, TransactionTable};
 
 use crate::protocol::messages::producers::{

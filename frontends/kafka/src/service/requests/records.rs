@@ -1,9 +1,9 @@
 //! The request that deletes records by their offset.
 
 use milonga_store::topics::catalog::PartitionName;
+use milonga_store::topics::config::settings::is_only_compacted;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partition::{Partition, PartitionUpdate};
-use milonga_store::topics::settings::is_only_compacted;
+use milonga_store::topics::partitions::partition::{Partition, PartitionUpdate};
 
 use crate::protocol::messages::records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeletedRecords,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use milonga_store::namespace::OtherSettings;
 use milonga_store::topics::catalog::CatalogUpdate;
+use milonga_store::topics::config::settings::SettingChange;
 use milonga_store::topics::error::{AdminError, KafkaError};
-use milonga_store::topics::settings::SettingChange;
 
 use crate::protocol::messages::settings::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResponse, AlteredResource, ConfigChange,

@@ -9,12 +9,12 @@ use futures_util::{StreamExt, stream};
 use milonga_objects::limits::Hold;
 use milonga_objects::users::Operation;
 use milonga_store::namespace::Namespace;
-use milonga_store::topics::batch;
-use milonga_store::topics::consumer_group::PartitionId;
 use milonga_store::topics::error::{AdminError, KafkaError};
+use milonga_store::topics::groups::consumer_group::PartitionId;
+use milonga_store::topics::groups::share::partition::length;
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::open::CONCURRENT_PARTITIONS_MAX;
-use milonga_store::topics::share::partition::length;
+use milonga_store::topics::records::batch;
 use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 
 use crate::protocol::messages::share_groups::{

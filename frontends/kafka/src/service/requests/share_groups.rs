@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use milonga_store::topics::catalog::topic_id;
-use milonga_store::topics::consumer_group::{JOINING, LEAVING};
 use milonga_store::topics::error::{AdminError, KafkaError};
-use milonga_store::topics::share::group::{ShareAssignment, ShareGroup, ShareHeartbeat};
+use milonga_store::topics::groups::consumer_group::{JOINING, LEAVING};
+use milonga_store::topics::groups::share::group::{ShareAssignment, ShareGroup, ShareHeartbeat};
 
 use crate::protocol::messages::consumer_groups::{
     AssignedTopic, ConsumerGroupHeartbeatResponse, DescribedAssignment, HeartbeatAssignment,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use milonga_store::topics::catalog::topic_id;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::leader_epoch::LEADER_EPOCH;
+use milonga_store::topics::groups::share::group::ShareGroupChange;
 use milonga_store::topics::names::{ByTopic, TopicId, TopicPartitions};
-use milonga_store::topics::share::group::ShareGroupChange;
+use milonga_store::topics::partitions::leader_epoch::LEADER_EPOCH;
 use milonga_wire::Position;
 
 use crate::protocol::messages::share_groups::{

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use milonga_store::topics::catalog::Catalog;
+use milonga_store::topics::config::setting_codes::SOURCE_DEFAULT;
+use milonga_store::topics::config::shown_settings::{ShownSetting, show_group, show_topic};
 use milonga_store::topics::error::{AdminError, KafkaError};
-use milonga_store::topics::setting_codes::SOURCE_DEFAULT;
-use milonga_store::topics::shown_settings::{ShownSetting, show_group, show_topic};
 
 use crate::protocol::messages::settings::{
     ConfigSynonym, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use milonga_store::topics::catalog::Catalog;
 use milonga_store::topics::error::KafkaError;
 use milonga_store::topics::names::{ByTopic, TopicKey, TopicPartitions};
-use milonga_store::topics::partition_handle::PartitionHandle;
+use milonga_store::topics::partitions::partition_handle::PartitionHandle;
 use milonga_wire::Position;
 
 use crate::protocol::topic_id::KeyedPartitions;

@@ -1,10 +1,10 @@
 //! Requests that create, enlarge and delete topics.
 
 use milonga_store::limits::Demand;
+use milonga_store::topics::config::settings::{TopicSettings, refuse};
+use milonga_store::topics::config::shown_settings::{ShownSetting, show_topic};
 use milonga_store::topics::error::{AdminError, KafkaError};
 use milonga_store::topics::names::{TopicId, TopicKey};
-use milonga_store::topics::settings::{TopicSettings, refuse};
-use milonga_store::topics::shown_settings::{ShownSetting, show_topic};
 
 use crate::protocol::messages::settings::ConfigValue;
 use crate::protocol::messages::topics::{

@@ -2,8 +2,8 @@
 
 use milonga_objects::users::Operation::{Alter, ClusterAction, Delete, Describe, DescribeConfigs};
 use milonga_objects::users::Resource;
+use milonga_store::topics::config::settings::CHANGES;
 use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::settings::CHANGES;
 
 use super::{AccessRule, Verdict, amend, take, take_topics};
 use crate::protocol::messages::cluster::{DescribeTopicPartitionsRequest, MetadataRequest};

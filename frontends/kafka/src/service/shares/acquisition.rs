@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use milonga_store::topics::config::group_settings::{OffsetReset, ShareSettings};
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::group_settings::{OffsetReset, ShareSettings};
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::share::partition::{SharePartition, ShareUpdate};
+use milonga_store::topics::groups::share::partition::{SharePartition, ShareUpdate};
+use milonga_store::topics::partitions::partition::Partition;
 
 use super::handle::ShareHandle;
 use crate::state::share::locks::{Acquisition, FetchRoom, OfferedBatches};

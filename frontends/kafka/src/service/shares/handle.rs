@@ -6,11 +6,11 @@ use milonga_host::sync::Mutex;
 use milonga_objects::View;
 use milonga_store::namespace::Namespace;
 use milonga_store::topics::catalog::ShareName;
+use milonga_store::topics::config::group_settings::ShareSettings;
 use milonga_store::topics::error::{AdminError, KafkaError};
-use milonga_store::topics::group_settings::ShareSettings;
-use milonga_store::topics::partition::Partition;
-use milonga_store::topics::partition_handle::PartitionHandle;
-use milonga_store::topics::share::partition::{SharePartition, ShareUpdate};
+use milonga_store::topics::groups::share::partition::{SharePartition, ShareUpdate};
+use milonga_store::topics::partitions::partition::Partition;
+use milonga_store::topics::partitions::partition_handle::PartitionHandle;
 
 use crate::state::share::locks::{CurrentLocks, RecordLocks};
 

@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use milonga_objects::users::Users;
-use milonga_store::topics::batch::of_records;
+use milonga_store::topics::config::group_settings::ShareSettings;
+use milonga_store::topics::config::settings::CHANGES;
 use milonga_store::topics::error::{AdminError, KafkaError};
-use milonga_store::topics::group_settings::ShareSettings;
+use milonga_store::topics::groups::share::dead_letters::{DeadLetters, Letterhead};
+use milonga_store::topics::groups::share::partition::{EndedDelivery, ShareUpdate};
 use milonga_store::topics::open::open_partition;
-use milonga_store::topics::partition::{Partition, PartitionUpdate};
-use milonga_store::topics::producers::SendOrder;
-use milonga_store::topics::settings::CHANGES;
-use milonga_store::topics::share::dead_letters::{DeadLetters, Letterhead};
-use milonga_store::topics::share::partition::{EndedDelivery, ShareUpdate};
+use milonga_store::topics::partitions::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partitions::producers::SendOrder;
+use milonga_store::topics::records::batch::of_records;
 use milonga_store::topics::traffic::{RecordVolume, TrafficDirection};
 use milonga_wire::StreamId;
 

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use milonga_store::topics::batch::BatchHeader;
 use milonga_store::topics::catalog::PartitionName;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::partition::{Partition, PartitionUpdate};
-use milonga_store::topics::partition_handle::AppendResult;
+use milonga_store::topics::partitions::partition::{Partition, PartitionUpdate};
+use milonga_store::topics::partitions::partition_handle::AppendResult;
+use milonga_store::topics::records::batch::BatchHeader;
 use milonga_store::topics::transaction_table::{
     EpochEnd, ProducerName, TransactionTable, TransactionUpdate,
 };

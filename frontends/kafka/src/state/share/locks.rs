@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::Moment;
-use milonga_store::topics::batch::BatchHeader;
+use milonga_store::topics::config::group_settings::ShareSettings;
 use milonga_store::topics::error::KafkaError;
-use milonga_store::topics::group_settings::ShareSettings;
-use milonga_store::topics::page::{AbortedTransaction, BatchEntry};
-use milonga_store::topics::share::partition::{
+use milonga_store::topics::groups::share::partition::{
     Delivery, DeliveryOutcome, EndedDelivery, SharePartition, clipped, length,
 };
+use milonga_store::topics::partitions::page::{AbortedTransaction, BatchEntry};
+use milonga_store::topics::records::batch::BatchHeader;
 use rangemap::RangeMap;
 
 use super::acknowledgements::{Acknowledgement, Acknowledgements};

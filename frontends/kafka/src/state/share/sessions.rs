@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use milonga_objects::limits::{LimitValue, Room};
-use milonga_store::topics::consumer_group::{PartitionId, PartitionSet};
 use milonga_store::topics::error::KafkaError;
+use milonga_store::topics::groups::consumer_group::{PartitionId, PartitionSet};
 
 /// The epochs of the requests that open and close a session.
 pub(crate) const OPENING: i32 = 0;

@@ -116,7 +116,7 @@ async fn an_offset_that_was_committed_with_a_key_stays_while_its_records_do() {
     assert_eq!(group_names(&front).await, ["orders"]);
 
     let partition = front.partitions().open("t", 0).await.unwrap();
-    let trim = milonga_store::topics::partition::PartitionUpdate::Trim { below: 2 };
+    let trim = milonga_store::topics::partitions::partition::PartitionUpdate::Trim { below: 2 };
     partition.update(&trim).await.unwrap();
     clock.sleep(MINUTE).await;
     assert_eq!(group_names(&front).await, [""; 0]);

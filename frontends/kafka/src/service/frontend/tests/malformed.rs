@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::sync::Once;
 
 use milonga_host::Random;
-use milonga_store::topics::shown_settings::show_topic;
+use milonga_store::topics::config::shown_settings::show_topic;
 use tokio::runtime::Runtime;
 
 use self::requests::{Changes, all_changes, generate};

@@ -3,8 +3,8 @@
 mod seeded;
 
 use milonga_store::topics::catalog::Catalog;
-use milonga_store::topics::consumer_group::heartbeat::{Heartbeat, KnownTopics};
-use milonga_store::topics::consumer_protocol::{ConsumerAssignment, ConsumerMetadata};
+use milonga_store::topics::groups::consumer_group::heartbeat::{Heartbeat, KnownTopics};
+use milonga_store::topics::groups::consumer_protocol::{ConsumerAssignment, ConsumerMetadata};
 use milonga_store::topics::names::{ByTopic, TopicPartitions};
 
 use super::consumer_groups::{beat, send};

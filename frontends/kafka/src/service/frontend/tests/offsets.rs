@@ -1,6 +1,6 @@
 //! Requests that write, find or delete records.
 
-use milonga_store::topics::batch::with_latest_ms;
+use milonga_store::topics::records::batch::with_latest_ms;
 
 use super::*;
 use crate::service::connection::ConnectionError;

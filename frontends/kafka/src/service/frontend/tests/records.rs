@@ -1,9 +1,9 @@
 //! Writes, reads and searches in the newest versions. The expected answers are those of Kafka 4.4.
 
-use milonga_store::topics::batch::testing::gzipped;
-use milonga_store::topics::batch::{keyed_records, retain, unpack};
 use milonga_store::topics::names::TopicKey;
 use milonga_store::topics::names::{ByTopic, TopicPartitions};
+use milonga_store::topics::records::batch::testing::gzipped;
+use milonga_store::topics::records::batch::{keyed_records, retain, unpack};
 use miniature::{Gate, once};
 
 use super::*;

@@ -7,9 +7,9 @@ use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Network, Peer};
 use milonga_objects::{ImageWriter, View};
 use milonga_store::namespace::OtherSettings;
-use milonga_store::topics::batch::{BatchHeader, keyed_records, unpack};
-use milonga_store::topics::settings::SettingChange;
-use milonga_store::topics::share::group::ShareGroupChange;
+use milonga_store::topics::config::settings::SettingChange;
+use milonga_store::topics::groups::share::group::ShareGroupChange;
+use milonga_store::topics::records::batch::{BatchHeader, keyed_records, unpack};
 use milonga_store::topics::transaction_table::TransactionUpdate;
 
 use super::interrupted::offset_of;

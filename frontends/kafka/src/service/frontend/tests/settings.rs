@@ -1,6 +1,6 @@
 //! Requests of admin tools, and the effects of the settings of topics.
 
-use milonga_store::topics::batch::testing::gzipped;
+use milonga_store::topics::records::batch::testing::gzipped;
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! Share groups, through their requests.
 
+use milonga_store::topics::groups::share::group::ShareGroupChange;
+use milonga_store::topics::groups::share::partition::SharePartition;
 use milonga_store::topics::names::TopicId;
 use milonga_store::topics::names::TopicPartitions;
-use milonga_store::topics::share::group::ShareGroupChange;
-use milonga_store::topics::share::partition::SharePartition;
 use miniature::Gate;
 
 use super::client::{ask, decode, encode, send_frame};
@@ -483,7 +483,7 @@ async fn deleted_records_and_markers_are_passed_and_aborted_records_on_request()
             .await
             .unwrap();
         produce(&front, &["yes"]).await;
-        let trim = milonga_store::topics::partition::PartitionUpdate::Trim { below: 1 };
+        let trim = milonga_store::topics::partitions::partition::PartitionUpdate::Trim { below: 1 };
         front
             .partitions()
             .open("t", 0)
@@ -676,7 +676,7 @@ async fn a_letter_omits_a_record_that_was_deleted_from_its_batch() {
     create_letterbox(&front).await;
     let mut worker = Worker::join(&front, "w").await;
     worker.fetch(1).await;
-    let trim = milonga_store::topics::partition::PartitionUpdate::Trim { below: 1 };
+    let trim = milonga_store::topics::partitions::partition::PartitionUpdate::Trim { below: 1 };
     let source = front.partitions().open("t", 0).await.unwrap();
     source.update(&trim).await.unwrap();
 

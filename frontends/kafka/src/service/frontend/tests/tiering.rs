@@ -3,8 +3,8 @@
 
 use milonga_objects::retention::RetentionTask;
 use milonga_store::namespace::OtherSettings;
+use milonga_store::topics::config::settings::SettingChange;
 use milonga_store::topics::error::AdminError;
-use milonga_store::topics::settings::SettingChange;
 use milonga_wire::{ArchiveQuery, LayoutRequest, Request};
 use miniature::{Fault, Gate};
 use simulator::test_archive::TestArchive;

@@ -1,7 +1,7 @@
 //! Offsets and batches that must not count, and clients that may not change a transaction.
 
 use milonga_store::topics::names::TopicKey;
-use milonga_store::topics::producers::ProducerTable;
+use milonga_store::topics::partitions::producers::ProducerTable;
 
 use super::transactions::{add_offset, begin, offset_for, two_front_ends};
 use super::*;

@@ -1,7 +1,7 @@
 //! Transactions over more partitions than a record has streams, and batches larger than a record.
 
 use milonga_store::topics::catalog::PartitionName;
-use milonga_store::topics::partition::BATCH_BYTES_MAX;
+use milonga_store::topics::partitions::partition::BATCH_BYTES_MAX;
 use milonga_store::topics::transaction_table::ProducerName;
 use milonga_wire::{Request, SequencerRequest, StreamTrim};
 

@@ -2,9 +2,9 @@
 
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate};
 use milonga_store::settings::{SettingSource, SettingUpdate, StoreSetting};
-use milonga_store::topics::batch::testing::keyed;
+use milonga_store::topics::config::settings::{CHANGES, WRITABLE};
 use milonga_store::topics::key_writes::REVISION_HEADER;
-use milonga_store::topics::settings::{CHANGES, WRITABLE};
+use milonga_store::topics::records::batch::testing::keyed;
 use milonga_store::topics::transaction_table::ProducerName;
 use milonga_store::{GroupPartition, Store};
 

@@ -1,6 +1,6 @@
 //! Members of `consumer` groups that read the topic `t`. They come, go and outlive their sessions.
 
-use milonga_store::topics::consumer_group::{JOINING, LEAVING};
+use milonga_store::topics::groups::consumer_group::{JOINING, LEAVING};
 use milonga_store::topics::names::TopicId;
 
 use super::super::client::only;

@@ -1,6 +1,6 @@
 //! The topics, groups and producers that generated requests name.
 
-use milonga_store::topics::consumer_group::{JOINING, LEAVING};
+use milonga_store::topics::groups::consumer_group::{JOINING, LEAVING};
 use milonga_store::topics::names::TopicId;
 use milonga_store::topics::transaction_table::ProducerName;
 
