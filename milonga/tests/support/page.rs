@@ -280,6 +280,7 @@ pub(crate) fn run(path: &str, section: Option<&str>, first: &str, machines: &Mac
         let is_missing = |program: &&str| Command::new(program).arg("-h").output().is_err();
         if let Some(program) = programs.and_then(|it| it.split(' ').find(is_missing)) {
             skip(&format!("there is no {program} here"));
+            count += block.steps.len();
             continue;
         }
         let on = match block.on.as_str() {
