@@ -251,13 +251,15 @@ fn a_trimmed_value_is_reported_and_blocks_nothing() {
 #[test]
 fn a_forced_trim_with_snapshots_passes_a_roll_back() {
     let cluster = Cluster::machines();
-    for (map, value) in [("default", "red"), ("other", "green"), ("default", "blue")] {
+    let first = cluster.run(&["kv", "put", "colour", "red"]).done().out;
+    let red = first.trim().strip_prefix("colour at ").unwrap();
+    for (map, value) in [("other", "green"), ("default", "blue")] {
         cluster
             .run(&["kv", "put", "colour", value, "--map", map])
             .done();
     }
     cluster
-        .run(&["object", "roll-back", "default", "--to", "1"])
+        .run(&["object", "roll-back", "default", "--to", red])
         .done();
     let end = cluster.run(&["log", "end"]).done().out;
     let trim = ["log", "trim", end.trim(), "--snapshots"];
