@@ -39,7 +39,8 @@ fn sources(folder: &Path, found: &mut String) {
 fn alerts_and_boards_ask_for_metrics_that_there_are() {
     let mut code = String::new();
     for package in [
-        "admin",
+        "archive",
+        "node",
         "host",
         "sequencer",
         "logunit",

@@ -346,7 +346,7 @@ impl MirrorCopier {
             if restore == layout.restore || layout.level < FeatureLevel::PROTECTIONS {
                 return Ok(());
             }
-            if !layout.settings.is_mirror() {
+            if !decided.layout.settings.is_mirror() {
                 return Err(MirrorError::Promoted);
             }
 

@@ -35,7 +35,7 @@ const OFFSET_RESETS: ValueKind = Text(
 
 /// `docs/kafka.md` says why the harmless ones are so.
 #[rustfmt::skip] // One row for each.
-pub(in crate::topics) const SETTINGS: [SettingRow; 27] = [
+pub(crate) const SETTINGS: [SettingRow; 27] = [
     ("consumer.assignment.interval.ms", "1000", ASSIGNMENT_INTERVALS, Harmless),
     ("consumer.assignor.offload.enable", "true", Boolean, Harmless),
     ("consumer.heartbeat.interval.ms", "5000", HEARTBEAT_INTERVALS, Works),
@@ -67,7 +67,7 @@ pub(in crate::topics) const SETTINGS: [SettingRow; 27] = [
 ];
 
 /// The settings that Kafka calls internal. They are shown only if they were given.
-pub(in crate::topics) const INTERNAL: [&str; 6] = [
+pub(crate) const INTERNAL: [&str; 6] = [
     "consumer.assignor.offload.enable",
     "share.assignor.offload.enable",
     "streams.acceptable.recovery.lag",

@@ -9,15 +9,15 @@ use crate::topics::config::setting_codes::{
 };
 use crate::topics::error::{AdminError, KafkaError};
 
-pub(in crate::topics) const INT: i64 = i32::MAX as i64;
-pub(in crate::topics) const LONG: i64 = i64::MAX;
+pub(crate) const INT: i64 = i32::MAX as i64;
+pub(crate) const LONG: i64 = i64::MAX;
 
 /// Name, default, valid values and support of a setting.
-pub(in crate::topics) type SettingRow = (&'static str, &'static str, ValueKind, Support);
+pub(crate) type SettingRow = (&'static str, &'static str, ValueKind, Support);
 
 /// The meaning of a setting here.
 #[derive(Clone, Copy)]
-pub(in crate::topics) enum Support {
+pub(crate) enum Support {
     Works,
     /// It is stored and shown, and has no effect.
     Harmless,
@@ -27,7 +27,7 @@ pub(in crate::topics) enum Support {
 
 /// A set of valid values.
 #[derive(Clone, Copy)]
-pub(in crate::topics) enum ValueKind {
+pub(crate) enum ValueKind {
     /// Whole numbers from the first to the second, inclusive.
     Number(i64, i64),
     GzipLevel,
@@ -57,7 +57,7 @@ pub enum SettingChange {
 
 impl SettingChange {
     /// The value, not yet checked, of a setting that had `own`. `None` stands for the default.
-    pub(in crate::topics) fn applied_to(
+    pub(crate) fn applied_to(
         self,
         table: &[SettingRow],
         name: &str,
@@ -87,12 +87,12 @@ impl SettingChange {
     }
 }
 
-pub(in crate::topics) fn find_row(table: &[SettingRow], name: &str) -> Option<SettingRow> {
+pub(crate) fn find_row(table: &[SettingRow], name: &str) -> Option<SettingRow> {
     table.iter().find(|(known, ..)| *known == name).copied()
 }
 
 /// Checks one value, and returns it in the form in which Kafka shows it.
-pub(in crate::topics) fn check_row(
+pub(crate) fn check_row(
     (name, _, kind, support): SettingRow,
     value: &str,
 ) -> Result<String, AdminError> {
@@ -109,7 +109,7 @@ pub(in crate::topics) fn check_row(
 }
 
 /// The type of a setting, and sentences about its values and its effect.
-pub(in crate::topics) fn explain_row((.., kind, support): SettingRow) -> (i8, String) {
+pub(crate) fn explain_row((.., kind, support): SettingRow) -> (i8, String) {
     let (valid, effect) = match support {
         Works => (kind, "It works as in Kafka.".to_owned()),
         Harmless => (kind, "It has no effect here.".to_owned()),
@@ -134,7 +134,7 @@ pub fn refuse(name: &str, why: &str) -> AdminError {
 }
 
 /// The items of a list with commas. An empty text has none.
-pub(in crate::topics) fn items(list: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|_| !list.is_empty())
 }
 

@@ -28,7 +28,7 @@ pub const CHANGES: &str = "milonga.changes";
 pub const WRITABLE: &str = "milonga.writable";
 /// The setting that turns tiering on.
 pub const TIERED: &str = "remote.storage.enable";
-pub(in crate::topics) const WRITABLE_ROW: SettingRow = (WRITABLE, "false", Boolean, Works);
+pub(crate) const WRITABLE_ROW: SettingRow = (WRITABLE, "false", Boolean, Works);
 
 const UNLIMITED: &str = "9223372036854775807";
 const WEEK_MS: &str = "604800000";
@@ -39,7 +39,7 @@ const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "
 /// Name, default, valid values and support of each setting. `docs/kafka.md` says why the harmless
 /// ones are so.
 #[rustfmt::skip] // One row for each.
-pub(in crate::topics) const SETTINGS: [SettingRow; 37] = [
+pub(crate) const SETTINGS: [SettingRow; 37] = [
     ("cleanup.policy", "delete", ListOf(&["compact", "delete"]), Works),
     ("compression.gzip.level", "-1", GzipLevel, Harmless),
     ("compression.lz4.level", "9", Number(1, 17), Harmless),
@@ -88,7 +88,7 @@ pub fn is_tiered(settings: &TopicSettings) -> bool {
     is_set(settings, TIERED)
 }
 
-pub(in crate::topics) fn is_set(settings: &TopicSettings, name: &str) -> bool {
+pub(crate) fn is_set(settings: &TopicSettings, name: &str) -> bool {
     settings.get(name).is_some_and(|it| it == "true")
 }
 
@@ -98,7 +98,7 @@ pub fn writable_prefix(settings: &TopicSettings) -> Option<&str> {
     prefix.filter(|_| is_writable(settings))
 }
 
-pub(in crate::topics) fn is_writable(settings: &TopicSettings) -> bool {
+pub(crate) fn is_writable(settings: &TopicSettings) -> bool {
     settings.get(WRITABLE).is_some_and(|it| it == "true")
 }
 
@@ -172,12 +172,12 @@ pub(crate) fn check_takes_dead_letters(settings: &TopicSettings) -> Result<(), &
     }
 }
 
-pub(in crate::topics) fn has_policy(settings: &TopicSettings, policy: &str) -> bool {
+pub(crate) fn has_policy(settings: &TopicSettings, policy: &str) -> bool {
     let own = settings.get("cleanup.policy").map(String::as_str);
     items(own.unwrap_or_else(|| default_of(settings, "cleanup.policy"))).any(|it| it == policy)
 }
 
-pub(in crate::topics) fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> T {
+pub(crate) fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> T {
     let own = settings.get(name).and_then(|value| value.parse().ok());
     let value = own.or_else(|| default_of(settings, name).parse().ok());
     value.expect("the table has a number for it")
@@ -188,7 +188,7 @@ pub(in crate::topics) fn number<T: FromStr>(settings: &TopicSettings, name: &str
 /// A change feed keeps every change for Kafka's usual week, and then the last one of each key,
 /// unless its own settings say how long records stay. It takes a value of any size that its source
 /// does.
-pub(in crate::topics) fn default_of(settings: &TopicSettings, name: &str) -> &'static str {
+pub(crate) fn default_of(settings: &TopicSettings, name: &str) -> &'static str {
     let is_compacted_feed = || {
         settings.contains_key(CHANGES)
             && !settings.keys().any(|own| is_retention(own))
@@ -210,7 +210,7 @@ pub(in crate::topics) fn default_of(settings: &TopicSettings, name: &str) -> &'s
 }
 
 /// Checks one value, and returns it in the form in which Kafka shows it.
-pub(in crate::topics) fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
+pub(crate) fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
     if name == CHANGES {
         return check_source(value).map(|()| value.to_owned());
     }

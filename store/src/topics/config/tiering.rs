@@ -50,10 +50,7 @@ pub fn deletes_offloaded(settings: &TopicSettings) -> bool {
 }
 
 /// Checks the new `settings` of a topic, which `was_tiered` or not.
-pub(in crate::topics) fn check(
-    settings: &TopicSettings,
-    was_tiered: bool,
-) -> Result<(), AdminError> {
+pub(crate) fn check(settings: &TopicSettings, was_tiered: bool) -> Result<(), AdminError> {
     if !is_tiered(settings) {
         if was_tiered && !is_set(settings, DELETE_ON_DISABLE) {
             return Err(refuse(

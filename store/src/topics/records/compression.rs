@@ -11,7 +11,7 @@ pub const BYTES_MAX: u64 = 16 << 20;
 /// small it is.
 const FRAMES_MAX: usize = 16;
 /// Magic of the snappy framing of Java's clients: blocks, each prefixed with its length.
-pub(in crate::topics) const SNAPPY_BLOCKS: &[u8] = b"\x82SNAPPY\0";
+pub(crate) const SNAPPY_BLOCKS: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_HEADER_BYTES: usize = 16;
 
 /// Number of gzip in the attributes of a batch: the one method that every client has.
