@@ -87,7 +87,7 @@ pub(crate) async fn add_partial_copies(
 ) -> Result<(), PlanError> {
     // Other units may hold entries that were decided otherwise since (H7).
     let serving = old.units.iter().filter(|unit| !is_closed_only(old, unit));
-    let joining = change.chains.iter().flatten();
+    let joining = change.successors();
     let targets = serving
         .chain(&old.spares)
         .chain(joining)

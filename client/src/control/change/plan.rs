@@ -176,6 +176,11 @@ impl LayoutEdit {
             .chain(&self.spares)
     }
 
+    /// Those of them that take the place of others: they form new chains, or replace single units.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = &ServerEntry> + Clone {
+        self.chains.iter().flatten().chain(self.replace.values())
+    }
+
     /// All new servers, with their kinds.
     pub(crate) fn new_servers(&self) -> impl Iterator<Item = (&ServerEntry, ServerKind)> {
         let layout_servers = self

@@ -54,7 +54,7 @@ pub(crate) fn salvage<'a>(
             .filter(|unit| is_closed_only(layout, unit) && !layout.spares.contains(unit));
         let sources = layout.removed.iter().chain(leaving).chain(retired);
 
-        let arrivals: Vec<&ServerEntry> = change.chains.iter().flatten().collect();
+        let arrivals: Vec<&ServerEntry> = change.successors().collect();
         let mut salvage = Salvage {
             log,
             layout,
@@ -136,7 +136,7 @@ struct Salvage<'a> {
     layout: &'a Layout,
     /// The units and spares that answer, and are in the next layout.
     staying: Vec<ReadableUnit>,
-    /// Those of these that form new chains there.
+    /// Those of these that are new there.
     arrivals: BTreeSet<Identity>,
     /// For each term, the position from which on the next one has issued positions.
     term_ends: BTreeMap<Term, Position>,

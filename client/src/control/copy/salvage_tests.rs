@@ -164,7 +164,7 @@ async fn nothing_is_given_up_while_a_unit_answers_and_cannot_be_read() {
 
 #[tokio::test(start_paused = true)]
 async fn the_units_that_replace_a_whole_chain_take_the_records_of_a_removed_one() {
-    for chains in [1, 2] {
+    for (chains, is_single) in [(1, false), (2, false), (2, true)] {
         let (cluster, log) = filled(Cluster::new(chains, 2, 4)).await;
         dead(&cluster, "u-01");
         reconfigure(&log, "a test", None).await.unwrap();
@@ -172,9 +172,18 @@ async fn the_units_that_replace_a_whole_chain_take_the_records_of_a_removed_one(
         dead(&cluster, "u-00");
         let instead = ["s-0", "s-1"].map(|name| address(&cluster.add_unit(name)));
 
-        let request = ChangeRequest::LoseChains {
-            chains: vec![0],
-            instead: instead.into(),
+        let request = if is_single {
+            let [new, _] = instead;
+            ChangeRequest::Replace {
+                old: "u-00".to_owned(),
+                new,
+                force: true,
+            }
+        } else {
+            ChangeRequest::LoseChains {
+                chains: vec![0],
+                instead: instead.into(),
+            }
         };
         done(&log, request).await;
 
