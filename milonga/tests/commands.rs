@@ -594,18 +594,19 @@ fn a_wait_for_copies_warns_if_no_unit_can_take_them() {
 #[test]
 fn a_map_outlives_the_trim_of_what_its_snapshot_holds() {
     let cluster = Cluster::machines();
-    cluster.run(&["kv", "put", "k", "v"]).done();
-    cluster.run(&["kv", "put", "l", "v"]).done();
-    cluster.run(&["kv", "put", "l", "w"]).done();
+    let [first, _, last] = [("k", "v"), ("l", "v"), ("l", "w")].map(|(key, value)| {
+        let put = cluster.run(&["kv", "put", key, value]).done().out;
+        put.split_whitespace().next_back().unwrap().to_owned()
+    });
     let snapshot = cluster.run(&["kv", "snapshot", "-o", "json"]).done().json();
     let export = cluster.run(&["kv", "export"]).done().out;
     cluster
         .run(&["kv", "snapshot", "--map", "none"])
         .refused(5, &["no map `none`"]);
-    assert_eq!(snapshot["as_of"], 4);
-    let at = ["kv", "export", "--at", "3"];
+    assert!(snapshot["as_of"].as_u64().unwrap() > last.parse().unwrap());
+    let at = ["kv", "export", "--at", &last];
     assert_eq!(cluster.run(&at).done().out, export);
-    cluster.run(&["kv", "get", "k", "--at", "1"]).done();
+    cluster.run(&["kv", "get", "k", "--at", &first]).done();
 }
 
 /// Operators begin a diagnosis with these endpoints.

@@ -141,6 +141,11 @@ impl Machines {
         let mut first = vec!["--new-cluster"];
         first.extend(founding.iter().map(String::as_str));
         self.launch(1, 1, &first)?.await_ready()?;
+        // Before the joins: the term that lists these certificates must not void the positions of
+        // a test's first append.
+        for role in CLIENT_ROLES {
+            self.add_client(role)?;
+        }
 
         for number in 2..=self.flags.len() {
             let token = self.operate(&["node", "token"])?;
@@ -150,10 +155,7 @@ impl Machines {
         self.processes
             .values_mut()
             .try_for_each(Process::await_ready)?;
-        self.operate(&["cluster", "status", "--wait"])?;
-        CLIENT_ROLES
-            .into_iter()
-            .try_for_each(|role| self.add_client(role))
+        self.operate(&["cluster", "status", "--wait"]).map(drop)
     }
 
     /// Runs an admin's command, and returns its output.
