@@ -90,7 +90,6 @@ fn the_archive_outlasts_the_machine_that_copies_and_then_the_cluster() {
 }
 
 #[tokio::test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_tiered_stream_is_read_from_the_archive_after_the_death_of_its_archiver() {
     let mut fleet = Fleet::of(3);
     let (place, away) = (fleet.path("archive"), fleet.path("away"));

@@ -603,7 +603,7 @@ fn a_map_outlives_the_trim_of_what_its_snapshot_holds() {
     cluster
         .run(&["kv", "snapshot", "--map", "none"])
         .refused(5, &["no map `none`"]);
-    assert!(snapshot["as_of"].as_u64().unwrap() > last.parse().unwrap());
+    assert_eq!(snapshot["as_of"], last.parse::<u64>().unwrap() + 1);
     let at = ["kv", "export", "--at", &last];
     assert_eq!(cluster.run(&at).done().out, export);
     cluster.run(&["kv", "get", "k", "--at", &first]).done();

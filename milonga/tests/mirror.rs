@@ -183,7 +183,6 @@ fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
 /// Regression: its source had become a mirror, so the cursor never moved, and silently blocked
 /// trims.
 #[test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 fn a_promotion_names_the_cursors_of_other_mirrors() {
     let source = Cluster::machines();
     let mirror = Cluster::machines();
@@ -214,7 +213,6 @@ fn a_promotion_names_the_cursors_of_other_mirrors() {
 
 /// Regression: the cursor never moved there, so the restored log was never trimmed.
 #[test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 fn a_restored_log_has_no_cursors_of_mirrors() {
     let source = Cluster::machines();
     let mirror = Cluster::machines();

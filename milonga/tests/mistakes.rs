@@ -106,7 +106,6 @@ fn advice_in(error: &str) -> &str {
 
 /// Regression: the advised command appended the remaining lines without their stream.
 #[test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 fn the_advised_resume_continues_in_the_same_stream() {
     let dev = without_caretaker();
     let read = r#"milonga log read 0.. --raw --stream "ann's orders""#;

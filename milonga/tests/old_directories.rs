@@ -15,7 +15,6 @@ use crate::support::{golden, run};
 
 /// HISTORY-1, HISTORY-3. Regression: its records replaced those of the cluster on all machines.
 #[tokio::test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_machine_that_went_on_from_an_old_copy_is_set_aside() {
     let mut fleet = Fleet::new();
     start(&mut fleet, 1, &["--new-cluster"]);

@@ -188,7 +188,6 @@ async fn commands_that_would_stop_all_appends_are_refused() {
 
 /// 6.8b: the unit is killed under load, and stays away until it has been removed.
 #[tokio::test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_unit_that_was_away_keeps_its_records() {
     for writes in ["writes=parallel", "writes=chain"] {
         let field = Field::new(&ONE_CHAIN);

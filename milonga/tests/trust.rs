@@ -108,7 +108,6 @@ async fn the_directory_of_a_removed_machine_gives_no_access() {
 /// TRUST-3, TRUST-11. Its removal cannot finish before a successor has joined, and that must serve
 /// clients that know only the first authority.
 #[tokio::test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_dead_machine_of_three_loses_its_access_at_once() {
     let mut fleet = three_machines();
     let app = Holder::issue(
@@ -197,7 +196,6 @@ async fn the_authority_is_replaced_under_load_while_a_machine_is_down() {
 /// TRUST-4. The record names an authority whose key no running machine has, as after the death of
 /// its maker.
 #[tokio::test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 async fn a_replacement_whose_new_key_is_lost_can_be_ended_at_once() {
     let mut fleet = three_machines();
     fleet.stop(3, Signal::KILL);
@@ -220,7 +218,6 @@ async fn a_replacement_whose_new_key_is_lost_can_be_ended_at_once() {
 
 /// TRUST-10. The copy knows neither the first authority nor the current one as trusted.
 #[test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 fn an_older_copy_of_a_directory_returns_after_replacements() {
     let mut fleet = three_machines();
     fleet.run(1, &["certs", "replace"]).done();
@@ -242,7 +239,6 @@ fn an_older_copy_of_a_directory_returns_after_replacements() {
 
 /// TRUST-4
 #[test]
-#[ignore = "slow: `.ci/nightly` runs it"]
 fn a_removal_that_cannot_keep_all_certificates_says_so_and_can_be_finished() {
     let fleet = three_machines();
     let servers = addresses(&fleet, &[1, 2]);
