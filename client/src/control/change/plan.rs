@@ -21,7 +21,8 @@
 //!   issued twice.
 //! - P8 A unit that joins the open segment is empty, or was rewound since a layout last listed it
 //!   (REWIND-1). What it held while its chain continued without it may differ from the log, and a
-//!   copy would not replace it.
+//!   copy would not replace it. A new unit may also hold what the same request has salvaged
+//!   (SALVAGE-1), which lies in closed segments.
 //! - P9 No change request removes a unit that answers in favour of units with damaged records: it
 //!   may hold the last good copy.
 //! - P10 Trimmed segments go to the chains of the open segment only if all their units have the
@@ -71,7 +72,7 @@ pub struct LayoutEdit {
     /// Units that join the end of a chain of the open segment, with its number.
     pub join: Vec<(usize, ServerEntry)>,
     /// Those of these that were rewound, and need not be empty (P8). Set it only for the term after
-    /// the one in which they were compared with the log.
+    /// the one in which they were compared with the log, or have taken salvaged entries.
     pub rewound: BTreeSet<Identity>,
     /// New chains of the open segment.
     pub chains: Vec<Vec<ServerEntry>>,
