@@ -37,7 +37,7 @@ impl ArchiveSettings {
     }
 }
 
-/// What a layout knows of the cluster from which its log was restored or mirrored.
+/// The facts in a layout about the cluster from which its log was restored or mirrored.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct RestoreState {
     /// Set in a cluster of machines until the last step of the restore. No machine enters the

@@ -50,7 +50,8 @@ impl Peer {
     /// The connections, calls and unsent answers of a user at this connection's listener.
     pub fn usage(&self, account: &Account) -> Vec<LimitUsage> {
         let pools = self.seat.iter();
-        let pools = pools.flat_map(|it| [&it.connections, &it.pools.requests, &it.pools.answers]);
+        let pools =
+            pools.flat_map(|seat| [&seat.connections, &seat.pools.requests, &seat.pools.answers]);
         pools.map(|pool| pool.usage(account)).collect()
     }
 }

@@ -89,7 +89,7 @@ pub fn is_tiered(settings: &TopicSettings) -> bool {
 }
 
 pub(crate) fn is_set(settings: &TopicSettings, name: &str) -> bool {
-    settings.get(name).is_some_and(|it| it == "true")
+    settings.get(name).is_some_and(|value| value == "true")
 }
 
 /// The prefix of the keys that producers may write; `None` unless this is a writable change feed.
