@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_wire::{Position, Role, Span};
+use milonga_wire::{LayoutRequest, Position, Request, Role, Span};
 
 use crate::control::ChangeRequest;
 use crate::control::change::drive::reconfigure;
@@ -203,4 +203,33 @@ async fn a_unit_that_answers_is_not_forced_out_with_the_last_copies_of_new_recor
 
     assert!(error.contains("u-00 answers, and has records"), "{error}");
     assert_eq!(cluster.layout().lost, []);
+}
+
+/// SALVAGE-2. The first command copies the records, and ends before its term.
+#[tokio::test(start_paused = true)]
+async fn a_request_that_ends_after_its_copies_loses_nothing_and_works_with_another_unit() {
+    let (cluster, log) = filled(Cluster::new(1, 2, 4)).await;
+    dead(&cluster, "u-01");
+    reconfigure(&log, "a test", None).await.unwrap();
+    cluster.heal();
+    dead(&cluster, "u-00");
+    cluster.rule(|_, request| {
+        let is_prepare = matches!(request, Request::Layout(LayoutRequest::Prepare { .. }));
+        is_prepare.then_some(Fault::Down)
+    });
+    let [first, second] = ["s-0", "s-1"].map(|name| ChangeRequest::LoseChains {
+        chains: vec![0],
+        instead: vec![address(&cluster.add_unit(name))],
+    });
+
+    apply_request(&log, &first, "a test").await.unwrap_err();
+
+    assert!(cluster.slot("s-0", 9).is_some());
+    assert_eq!(cluster.layout().lost, []);
+    cluster.heal();
+    dead(&cluster, "u-00");
+    let repeated = refused(&log, first).await.to_string();
+    assert!(repeated.contains("give it a new directory"), "{repeated}");
+    done(&log, second).await;
+    assert_eq!(payloads(&log).await, ten_and(&[]));
 }
