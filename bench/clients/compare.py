@@ -1,6 +1,6 @@
 """Compares Milonga with Apache Kafka, etcd and PostgreSQL: the same clients, three nodes each, in turns.
 
-bench/README.md describes the workloads and the method. For the Rust client, see `compare.sh native --help`.
+bench/README.md describes the workloads and the method.
 """
 
 import argparse

@@ -10,7 +10,6 @@ use std::process::Command;
 
 /// Packages of the workspace that each package may name, in any section of dependencies.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
-    ("bench/compare", &["milonga-client", "milonga-objects"]),
     (
         "bench/load",
         &[
@@ -931,10 +930,7 @@ fn home_of<'a>(modules: &'a BTreeMap<String, Module>, path: &str) -> Option<&'a 
 fn imports_form_no_circles(files: &[File]) -> Vec<String> {
     let mut crates: BTreeMap<&str, BTreeMap<String, Module>> = BTreeMap::new();
     for file in files.iter().filter(|file| file.is_rust()) {
-        // The comparison with other systems is no part of the workspace.
-        if let Some((package, path)) = file.path.split_once("/src/")
-            && package != "bench/compare"
-        {
+        if let Some((package, path)) = file.path.split_once("/src/") {
             let name = format!("/{}", path.trim_end_matches(".rs"));
             let name = ["/mod", "/lib", "/main"]
                 .iter()
