@@ -27,7 +27,7 @@ use milonga_wire::{Caller, ClusterId, KeyDigest, ServerKind, TrustRecord};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::cipher_suite;
+use rustls::crypto::ring::{cipher_suite, kx_group};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -466,6 +466,7 @@ impl Credentials {
         ];
         let mut provider = CryptoProvider::clone(&provider());
         provider.cipher_suites.extend(older);
+        provider.kx_groups = ring_provider().kx_groups;
         let versions = [&version::TLS13, &version::TLS12];
         self.config_for(
             Arc::new(provider),
@@ -766,6 +767,8 @@ fn provider() -> Arc<CryptoProvider> {
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
+        // A server of rustls insists on P-384 if both sides have it, which is much slower.
+        kx_groups: vec![kx_group::X25519],
         ..ring_provider()
     })
 }
@@ -1061,14 +1064,13 @@ mod tests {
         assert_ne!(shown(), first);
     }
 
-    /// W3: a peer of format 1 is refused in the handshake, before any frame is read.
-    #[tokio::test(start_paused = true)]
-    async fn a_peer_of_another_format_is_refused_in_the_handshake() {
-        let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
-        let credentials =
-            Credentials::from_pem(texts(&leaf(&ca, "a"), &ca), &clock(NOW_MS)).unwrap();
+    /// Lets a new server read the first message of a client that offers `protocol`.
+    fn answer_hello(
+        credentials: &Credentials,
+        protocol: &str,
+    ) -> (rustls::ServerConnection, Result<(), rustls::Error>) {
         let peer = Peer::at("a:1".parse().unwrap(), None);
-        let config = credentials.client_config(&peer, vec!["milonga/1".into()]);
+        let config = credentials.client_config(&peer, vec![protocol.into()]);
         let mut client =
             rustls::ClientConnection::new(config.into(), "a".try_into().unwrap()).unwrap();
         let config = credentials.server_config(vec!["milonga/5".into()]);
@@ -1077,12 +1079,37 @@ mod tests {
         let mut hello = vec![];
         client.write_tls(&mut hello).unwrap();
         server.read_tls(&mut hello.as_slice()).unwrap();
-        let refused = server.process_new_packets().unwrap_err();
+        let answered = server.process_new_packets().map(drop);
+        (server, answered)
+    }
+
+    /// W3: a peer of format 1 is refused in the handshake, before any frame is read.
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_of_another_format_is_refused_in_the_handshake() {
+        let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
+        let credentials =
+            Credentials::from_pem(texts(&leaf(&ca, "a"), &ca), &clock(NOW_MS)).unwrap();
+
+        let refused = answer_hello(&credentials, "milonga/1").1.unwrap_err();
 
         assert!(
             explain(&refused.to_string(), CertificateOwner::Ours)
                 .contains("different versions of the protocol")
         );
+    }
+
+    /// Regression: a release of rustls chose P-384, which made each handshake slow.
+    #[tokio::test(start_paused = true)]
+    async fn peers_exchange_their_keys_on_the_cheapest_curve() {
+        let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
+        let credentials =
+            Credentials::from_pem(texts(&leaf(&ca, "a"), &ca), &clock(NOW_MS)).unwrap();
+
+        let (server, answered) = answer_hello(&credentials, "milonga/5");
+
+        answered.unwrap();
+        let group = server.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), rustls::NamedGroup::X25519);
     }
 
     /// The reasons come from two libraries and the network. These are real examples.
