@@ -65,12 +65,12 @@ use pending::{
     RequestRecipient, RunningRead,
 };
 use posted::{PostedBatches, PostedRecords};
-use queue::CommandQueue;
+use queue::{CommandQueue, is_urgent};
 use vouched::{UncheckedWrite, VoucherChecks};
 
-/// Queue space for probes beyond `queue-bytes-max`: a busy unit must not be taken for one that
-/// cannot write (H29).
-const PROBE_BYTES_MAX: usize = 64 << 10;
+/// Queue space for seals and probes beyond `queue-bytes-max`: a busy unit must not be taken for one
+/// that cannot write (H29).
+const URGENT_BYTES_MAX: usize = 64 << 10;
 /// Interval of housekeeping steps while there is more to do, and otherwise.
 const HOUSEKEEPING_BUSY: Duration = Duration::from_millis(20);
 const HOUSEKEEPING_IDLE: Duration = Duration::from_secs(1);
@@ -535,10 +535,10 @@ impl UnitService {
     }
 
     fn enqueue(&self, waiting: QueuedCommand) {
-        let bytes_max = match waiting.asked.command {
-            UnitRequest::Probe => self.config.queue_bytes_max + PROBE_BYTES_MAX,
-            _ => self.config.queue_bytes_max,
-        };
+        let mut bytes_max = self.config.queue_bytes_max;
+        if is_urgent(&waiting) {
+            bytes_max += URGENT_BYTES_MAX;
+        }
         let mut queue = self.queue.lock();
         let refusal = if queue.draining {
             Some(Refusal::Draining)

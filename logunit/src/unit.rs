@@ -11,8 +11,8 @@
 //! ```
 //!
 //! - U1 One queue: writes, fills, seals, announcements, trims and probes are decided in the order
-//!   of arrival, except that small writes may overtake others that do not fit a batch. They are
-//!   answered once their batch is durable. If the commit fails, all of them are
+//!   of arrival, except that small writes, seals and probes may overtake others that do not fit a
+//!   batch. They are answered once their batch is durable. If the commit fails, all of them are
 //!   refused and nothing has changed.
 //! - U2 The term never falls. A command needs exactly the unit's term; a seal raises it, by more
 //!   than one only if the layout servers confirm.

@@ -1,8 +1,9 @@
 //! The commands that wait for a commit, and the choice of those for the next one. Pure.
 //!
 //! A commit of bulk writes takes many times as long as one of small writes. So while there are
-//! both, they take turns, and the bulk is committed in smaller parts. Like the network, this
-//! changes the order only of writes that are not decided yet.
+//! both, they take turns, and the bulk is committed in smaller parts. Seals and probes always join
+//! the next commit. Like the network, this changes the order only of commands that are not decided
+//! yet: a write that a seal overtakes is refused, and its client repeats it in the next term.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -69,7 +70,8 @@ impl CommandQueue {
             } else {
                 bytes < bytes_max
             };
-            if is_front || is_small_write(&next) && bytes < 2 * COMMIT_BYTES_MAX {
+            let fits_beside = is_small_write(&next) && bytes < 2 * COMMIT_BYTES_MAX;
+            if is_front || fits_beside || is_urgent(&next) {
                 has_large |= next.bytes > SMALL_WRITE_BYTES;
                 bytes += next.bytes;
                 taken.push(next);
@@ -136,6 +138,14 @@ impl CommandQueue {
     }
 }
 
+/// True for a command whose delay would make a busy unit look failed, or hold up a term.
+pub(super) fn is_urgent(command: &QueuedCommand) -> bool {
+    matches!(
+        command.asked.command,
+        UnitRequest::Seal | UnitRequest::Probe
+    )
+}
+
 fn is_small_write(command: &QueuedCommand) -> bool {
     command.bytes <= SMALL_WRITE_BYTES && matches!(command.asked.command, UnitRequest::Write { .. })
 }
@@ -153,19 +163,23 @@ mod tests {
 
     fn add(queue: &mut CommandQueue, sizes: &[usize]) {
         for &bytes in sizes {
-            let recipient = RequestRecipient {
-                identity: Identity([1; 16]),
-                incarnation: Incarnation(1),
-            };
             let write = UnitRequest::Write {
                 kind: WriteKind::Decide,
                 slices: vec![],
             };
-            let respond = Responder::new(0, |_, _| {});
-            let command = QueuedCommand::new(Term(0), write, Payload::new(), recipient, respond);
-            queue.waiting.push_back(QueuedCommand { bytes, ..command });
-            queue.bytes += bytes;
+            add_command(queue, write, bytes);
         }
+    }
+
+    fn add_command(queue: &mut CommandQueue, request: UnitRequest, bytes: usize) {
+        let recipient = RequestRecipient {
+            identity: Identity([1; 16]),
+            incarnation: Incarnation(1),
+        };
+        let respond = Responder::new(0, |_, _| {});
+        let command = QueuedCommand::new(Term(0), request, Payload::new(), recipient, respond);
+        queue.waiting.push_back(QueuedCommand { bytes, ..command });
+        queue.bytes += bytes;
     }
 
     /// Adds writes, and commits once, on a disk that takes `sync` and 10 ms for each MiB.
@@ -201,6 +215,26 @@ mod tests {
             assert_eq!(commit(queue, &[], MS), [MIB]);
         }
         assert_eq!(commit(queue, &[], MS), [MIB; 3]);
+    }
+
+    /// Regression: behind a full queue they missed their timeouts, and a busy unit was removed.
+    #[test]
+    fn seals_and_probes_join_the_next_commit_however_much_waits() {
+        for bytes in [MIB, SMALL_WRITE_BYTES] {
+            let queue = &mut CommandQueue::default();
+            add(queue, &vec![bytes; 64 * MIB / bytes]);
+            add_command(queue, UnitRequest::Seal, 100);
+            add_command(queue, UnitRequest::Probe, 100);
+
+            let taken = queue.take();
+
+            let [.., seal, probe] = &taken[..] else {
+                panic!("too few commands");
+            };
+            assert_eq!(seal.asked.command, UnitRequest::Seal);
+            assert_eq!(probe.asked.command, UnitRequest::Probe);
+            assert!(queue.bytes >= 64 * MIB - 2 * COMMIT_BYTES_MAX);
+        }
     }
 
     #[test]

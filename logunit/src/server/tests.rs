@@ -670,7 +670,7 @@ async fn a_probe_is_answered_by_a_restarted_or_busy_unit_and_by_no_broken_one() 
     }
     let busy = |answer: &Answered| matches!(answer, Err(Refusal::Busy { .. }));
     let (too_many, answered): (Vec<_>, Vec<_>) = answers.into_iter().partition(busy);
-    assert!(!too_many.is_empty() && answered.len() >= PROBE_BYTES_MAX / 1_000);
+    assert!(!too_many.is_empty() && answered.len() >= URGENT_BYTES_MAX / 1_000);
     assert!(
         answered
             .iter()
