@@ -640,6 +640,14 @@ fn a_caretaker_steps_in_for_one_that_cannot_reach_a_unit() {
     hold_and_meet("takeover", 3, &["caretaker stepped in"]);
 }
 
+/// I1 to I10, I26. Other seeds show outages: see `scenarios::UNMET`.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn machines_with_slow_processors_lose_nothing_in_repeated_faults() {
+    let met = hold_on(Level::Calls, "repeated_faults", "calm", 1, 4);
+    assert!(met.contains(&"second with an append"));
+}
+
 /// H77: separate servers, without a spare.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

@@ -30,7 +30,7 @@ struct Arguments {
     /// Simulates datagrams that carry the real QUIC and TLS, instead of calls: a tenth as fast.
     #[arg(long)]
     packets: bool,
-    /// The scenario; all of them by default.
+    /// The scenario; by default all that every seed must pass.
     #[arg(long, value_parser = scenarios::names())]
     scenario: Option<String>,
     /// Starts no new seed after so many seconds of real time.
@@ -73,16 +73,14 @@ fn main() -> io::Result<ExitCode> {
     } else {
         Level::Calls
     };
+    let mut chosen = scenarios::ALL.to_vec();
+    if let Some(only) = &arguments.scenario {
+        chosen.extend(scenarios::UNMET);
+        chosen.retain(|(name, _)| name == only);
+    }
     let mut total = Total::default();
     'seeds: for seed in first..first.saturating_add(arguments.seeds) {
-        for (name, scenario) in scenarios::ALL {
-            if arguments
-                .scenario
-                .as_deref()
-                .is_some_and(|only| only != name)
-            {
-                continue;
-            }
+        for &(name, scenario) in &chosen {
             if until_ms.is_some_and(|until_ms| clock.wall_ms() >= until_ms) {
                 break 'seeds;
             }

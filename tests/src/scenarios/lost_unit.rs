@@ -335,7 +335,7 @@ impl UnitKiller {
             let solid = nodes.filter(|(node, identity)| {
                 self.world.is_up(*node)
                     && self.world.has_been_within_reach(*node, CHANGE_MAX)
-                    && !self.world.has_restarted(*node)
+                    && self.world.crashes(*node) == 0
                     && !self.cluster.drive(*node).is_powerless()
                     && !self.unsure.contains(identity)
             });

@@ -7,6 +7,7 @@
 pub mod illness;
 pub mod majority;
 pub mod old_directories;
+pub mod repeated_faults;
 pub mod second_fault;
 pub mod takeover;
 

@@ -22,6 +22,7 @@ pub mod nemesis;
 pub mod network;
 pub mod node;
 mod packets;
+mod processor;
 pub mod run;
 mod state;
 pub mod trace;

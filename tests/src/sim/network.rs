@@ -263,8 +263,10 @@ fn schedule_request(
     let last = state.lanes.entry((from, to, server, lane)).or_default();
     *last = soonest.max(*last + 1);
     let at_us = *last;
-    state.schedule(
+    state.schedule_arrival(
         at_us,
+        to,
+        bytes.len(),
         Event::Request(FrameInFlight {
             from,
             from_boot,
@@ -419,8 +421,10 @@ fn serve(
         }
         let leaves = now.max(state.node(server).frozen_until_us);
         let at_us = leaves + latency(state) + way_us(state, server, client);
-        state.schedule(
+        state.schedule_arrival(
             at_us,
+            client,
+            frame.wire_bytes(),
             Event::Reply(FrameInFlight {
                 from: server,
                 from_boot: boot,

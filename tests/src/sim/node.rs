@@ -7,6 +7,7 @@ use milonga_host::{BoxFuture, Clock, Host, Random, ServerHandle, Service, Tasks,
 use milonga_wire::{Address, Caller, ServerName};
 
 use super::inbox::Inbox;
+use super::processor::Processor;
 
 /// A node of a [`crate::sim::World`].
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -45,6 +46,8 @@ pub(super) struct Node {
     pub(super) requests_left: Option<u64>,
     /// End of the current freeze. Until then the node neither sends nor receives.
     pub(super) frozen_until_us: u64,
+    /// `None` while messages cost it no time.
+    pub(super) processor: Option<Processor>,
     /// End of the last freeze or partition.
     pub(super) away_until_us: Option<u64>,
     /// Number of its region, and the way of a message from there to the centre, in microseconds.

@@ -95,7 +95,7 @@ impl DatagramSocket for Socket {
                 to,
                 bytes: datagram.to_vec(),
             };
-            state.schedule(at_us, Event::Datagram(datagram));
+            state.schedule_arrival(at_us, to, datagram.bytes.len(), Event::Datagram(datagram));
         }
         self.shared.rescheduled();
     }

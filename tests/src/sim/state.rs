@@ -107,6 +107,15 @@ impl State {
         }));
     }
 
+    /// Schedules a request, reply or datagram that reaches the node `to` at `at_us`.
+    pub(super) fn schedule_arrival(&mut self, at_us: u64, to: NodeId, bytes: usize, what: Event) {
+        if self.node(to).processor.is_none() {
+            return self.schedule(at_us, what);
+        }
+        let (bytes, message) = (bytes as u64, Box::new(what));
+        self.schedule(at_us, Event::Arrival { to, bytes, message });
+    }
+
     /// Reports a violated invariant.
     pub(super) fn add_violation(&mut self, text: String) {
         self.violations.push(text);
@@ -177,6 +186,12 @@ pub(super) enum CallFailure {
 
 /// An event of the network.
 pub(super) enum Event {
+    /// A message begins to wait for the processor of its receiver.
+    Arrival {
+        to: NodeId,
+        bytes: u64,
+        message: Box<Event>,
+    },
     Request(FrameInFlight),
     Reply(FrameInFlight),
     /// A call fails.

@@ -21,6 +21,7 @@ use super::inbox::Inbox;
 use super::network::{SimNetwork, deliver_reply, deliver_request};
 use super::node::{Machine, Node, NodeId};
 use super::packets::{TracedService, deliver_datagram, packet_network};
+use super::processor::Processor;
 use super::state::{Event, RequestWaiter, Shared, State};
 use super::trace::Trace;
 
@@ -209,6 +210,7 @@ impl World {
             region: (0, 0),
             requests_left: None,
             frozen_until_us: 0,
+            processor: None,
             away_until_us: None,
             inbox: Inbox::default(),
             transport: None,
@@ -305,9 +307,9 @@ impl World {
         self.0.lock().node(id).up
     }
 
-    /// True if node `id` has crashed before.
-    pub fn has_restarted(&self, id: NodeId) -> bool {
-        self.0.lock().node(id).boot > 0
+    /// The number of times that node `id` has crashed.
+    pub fn crashes(&self, id: NodeId) -> u64 {
+        self.0.lock().node(id).boot
     }
 
     /// True if node `id` was neither frozen nor cut off for `time`, so that no other node suspects
@@ -364,6 +366,9 @@ impl World {
             node.boot += 1;
             (node.up, node.starting) = (false, false);
             node.inbox = Inbox::default();
+            if let Some(processor) = &mut node.processor {
+                processor.clear();
+            }
             let service = (node.service.take(), node.transport.take());
             let tasks = std::mem::take(&mut node.tasks);
             let machine = node.machine.clone();
@@ -497,6 +502,14 @@ impl World {
         let text = format!("{} freezes for {} ms", node.name, time.as_millis());
         state.trace.line(now, &text, &[]);
         state.trace.count("freeze");
+    }
+
+    /// From now on node `id` takes `message_cost` for each message that it receives, and more for
+    /// a large one. Only the first call has an effect: messages must keep their order.
+    pub fn limit_processor(&self, id: NodeId, message_cost: Duration) {
+        let mut state = self.0.lock();
+        let processor = &mut state.node_mut(id).processor;
+        processor.get_or_insert(Processor::new(message_cost));
     }
 
     /// Sets the wall clock of node `id` to true time plus `ahead_ms`.
@@ -640,6 +653,14 @@ async fn deliver_events(shared: Arc<Shared>) {
 /// Delivers an event that was due at `due_us`. The runtime's time may be up to a millisecond later.
 fn deliver(shared: &Arc<Shared>, due_us: u64, what: Event) {
     match what {
+        Event::Arrival { to, bytes, message } => {
+            let mut state = shared.lock();
+            let node = state.node_mut(to);
+            let from_us = due_us.max(node.frozen_until_us);
+            let processor = node.processor.as_mut().expect("it is never taken away");
+            let handled_us = processor.queue(from_us, bytes);
+            state.schedule(handled_us, *message);
+        }
         Event::Request(in_flight) => deliver_request(shared, due_us, in_flight),
         Event::Reply(in_flight) => deliver_reply(shared, due_us, in_flight),
         Event::Failure(call, failure) => {
