@@ -25,7 +25,7 @@ This page lists the keys of [a machine's file](#a-machine), of [separate servers
 
 A machine or a server reads a TOML file with `--config FILE`. Each key is also a flag, and flags override the file. Paths in a file are relative to its
 folder. A process with an unknown key or an invalid value does not start. Certificates are reloaded while it runs, and other changes need a restart.
-A machine's table for a front end takes all flags of that command except `admin`, `min-revision`, and those for an import.
+A machine's table for a front end takes all flags of that command except `admin`, `min-revision`, and those for an import. There, `listen` has no default.
 [Machines](machines.md#a-configuration-file) and [`deploy/config/`](../deploy/config/) have examples.
 ";
 
