@@ -25,7 +25,7 @@ from harness.network import Machine, Network, require_namespaces
 
 ETCD_PEER_PORT = 2380
 # An open port does not mean that the members have found each other.
-SETTLING_SECONDS = 4
+ELECTION_SECONDS = 4
 
 
 @dataclasses.dataclass(frozen=True)
@@ -169,7 +169,7 @@ def measure(options: argparse.Namespace, name: str, row: Row, faults: list[fault
         else:
             system = Milonga(options.program, folder, machines, cleanup)
         trial = Trial(system, machines, quotas)
-        time.sleep(SETTLING_SECONDS)
+        time.sleep(ELECTION_SECONDS)
         terms_before = system.count_terms()
 
         addresses = ",".join(address(machine, "etcd") for machine in machines)
