@@ -109,6 +109,8 @@ pub enum Guard {
     /// 6.3 With `trust-restarted=never` no restarted unit is complete: the whole chain must answer.
     /// (The main model has this as the setting `trust_restarted`.)
     RestartedWaitForAll,
+    /// 6.3 With `trust-restarted=same-boot`, one unit that has rebooted voids the trust in all.
+    RebootVoidsTrust,
     /// 6.2b A proposer checks that the change can succeed before it prepares or seals anything.
     CheckPrecedesPrepare,
     /// 6.2b It makes its checks even if it only finishes a layout that a server has accepted.
@@ -343,6 +345,7 @@ impl Guard {
         Guard::FreedForShortChain,
         Guard::FreedUntilFull,
         Guard::RestartedWaitForAll,
+        Guard::RebootVoidsTrust,
         Guard::CheckPrecedesPrepare,
         Guard::CheckPrecedesFinishing,
         Guard::LaterTermNeedsPromise,

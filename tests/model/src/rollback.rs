@@ -36,6 +36,9 @@ pub struct RollbackScope {
     pub copy_during_change: bool,
     /// One machine may keep running while the others restart.
     pub survivor: bool,
+    /// `trust-restarted=same-boot`: all processes restart, and any of the machines reboot. The one
+    /// that returns older is among those. Otherwise each restart is a reboot.
+    pub same_boot: bool,
     /// The first case of 6.2b: without a complete unit, all layout servers must answer.
     pub waits_for_all_servers: bool,
 }
@@ -56,6 +59,8 @@ pub struct Machines {
     copy: Option<(UnitId, Disk)>,
     /// Machines in their second incarnation.
     restarted: Bits,
+    /// Those of them that are in their second boot.
+    rebooted: Bits,
     /// The layout of the sequencer that was bootstrapped last, until the restart.
     serving: Option<ChainLayout>,
     /// Attempts so far, and thus the rank of the next one.
@@ -99,8 +104,10 @@ pub enum RollbackAction {
     Write(UnitId),
     /// The directories of a machine are copied.
     TakeCopy(UnitId),
-    /// These machines restart, and the copy is put back.
+    /// These machines reboot, and the copy is put back.
     Restart(Bits),
+    /// The same, while the processes of the others restart, too.
+    RestartAll(Bits),
     /// A proposer tries to make a term.
     Propose(Attempt),
 }
@@ -161,6 +168,7 @@ impl Model for RollbackModel {
             disks: [disk; MACHINES as usize],
             copy: None,
             restarted: Bits::EMPTY,
+            rebooted: Bits::EMPTY,
             serving: Some(layout),
             attempts: 0,
             decided: vec![layout],
@@ -178,6 +186,10 @@ impl Model for RollbackModel {
         actions.extend(all.iter().map(RollbackAction::Write));
         if let Some((copied, _)) = state.copy {
             actions.push(RollbackAction::Restart(all));
+            if self.scope.same_boot {
+                let rebooting = all.subsets().filter(|some| some.contains(copied));
+                actions.extend(rebooting.map(RollbackAction::RestartAll));
+            }
             if self.scope.survivor {
                 let survivors = all.without(copied).iter();
                 actions.extend(survivors.map(|it| RollbackAction::Restart(all.without(it))));
@@ -203,6 +215,10 @@ impl Model for RollbackModel {
             RollbackAction::Write(unit) => self.write(&mut next, unit)?,
             RollbackAction::TakeCopy(machine) => next.copy = Some((machine, last.disk(machine))),
             RollbackAction::Restart(machines) => self.restart(&mut next, machines)?,
+            RollbackAction::RestartAll(machines) => {
+                self.restart(&mut next, machines)?;
+                next.restarted = all_machines();
+            }
             RollbackAction::Propose(attempt) => self.propose(&mut next, attempt)?,
         }
         Some(next)
@@ -262,6 +278,7 @@ impl RollbackModel {
         let (machine, older) = state.copy.take()?;
         state.disks[usize::from(machine)] = older;
         state.restarted = machines;
+        state.rebooted = machines;
         state.serving = None;
         let newest = state.decided.last()?.term;
         let behind = state.disks.iter().filter(|it| it.learnt.term < newest);

@@ -20,6 +20,7 @@ const WHOLE_MACHINES: RollbackScope = RollbackScope {
     interruptions: false,
     copy_during_change: false,
     survivor: false,
+    same_boot: false,
     waits_for_all_servers: false,
 };
 const SEPARATE_SERVERS: RollbackScope = RollbackScope {
@@ -34,6 +35,11 @@ const WAIT_FOR_ALL: RollbackScope = RollbackScope {
     copy_during_change: true,
     waits_for_all_servers: true,
     ..INTERRUPTIONS
+};
+const SAME_BOOT: RollbackScope = RollbackScope {
+    same_boot: true,
+    waits_for_all_servers: true,
+    ..WHOLE_MACHINES
 };
 
 fn both_modes(scope: RollbackScope) -> [RollbackScope; 2] {
@@ -55,6 +61,15 @@ fn an_older_machine_takes_no_term_back() {
     }
     let events = [Event::QuorumForgotLayout, Event::WaitedForLayoutServer];
     for scope in both_modes(SEPARATE_SERVERS) {
+        clean(Guards::ALL, scope, &events);
+    }
+}
+
+/// 6.3: machines whose processes have only restarted go on, unless the older one is among them.
+#[test]
+fn trust_within_a_boot_takes_no_term_back() {
+    let events = [Event::QuorumForgotLayout, Event::RestartedListed];
+    for scope in both_modes(SAME_BOOT) {
         clean(Guards::ALL, scope, &events);
     }
 }
@@ -88,6 +103,15 @@ fn without_6_3_waiting_for_all_acknowledged_positions_are_issued_again() {
     for scope in both_modes(WHOLE_MACHINES) {
         caught(Guard::RestartedWaitForAll, &scope, ONE_LAYOUT, 4);
         caught(Guard::RestartedWaitForAll, &scope, END_ABOVE, 6);
+    }
+}
+
+/// 6.3: the unit that was removed has not rebooted, and vouches for the term before that.
+#[test]
+fn without_6_3_reboots_a_restarted_unit_vouches_for_an_old_term() {
+    for scope in both_modes(SAME_BOOT) {
+        caught(Guard::RebootVoidsTrust, &scope, ONE_LAYOUT, 4);
+        caught(Guard::RebootVoidsTrust, &scope, END_ABOVE, 6);
     }
 }
 

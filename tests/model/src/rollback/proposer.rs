@@ -41,9 +41,7 @@ impl RollbackModel {
 
     /// 6.2b: true if a silent layout server may know a newer layout than `base`.
     fn needs_all_servers(&self, state: &Machines, base: ChainLayout, attempt: Attempt) -> bool {
-        if self.scope.waits_for_all_servers
-            && state.complete_units(base).and(attempt.units).is_empty()
-        {
+        if self.scope.waits_for_all_servers && !self.has_complete(state, base, attempt.units) {
             return true;
         }
         let is_ahead = |disk: Disk| disk.unit_term > base.term;
@@ -53,11 +51,23 @@ impl RollbackModel {
             && !state.disks_of(attempt.servers).any(remembers)
     }
 
+    /// 6.3: true if one of `units` has kept running since `base` listed it, or is trusted.
+    fn has_complete(&self, state: &Machines, base: ChainLayout, units: Bits) -> bool {
+        let rebooted = state.rebooted.minus(base.restarted).and(units);
+        let is_voided = !rebooted.is_empty() && self.guards.hold(Guard::RebootVoidsTrust);
+        let trusted = if self.scope.same_boot && !is_voided {
+            base.chain.minus(rebooted)
+        } else {
+            state.complete_units(base)
+        };
+        !trusted.and(units).is_empty()
+    }
+
     /// 6.3, 6.3a, 6.4: the layout after `base`, if `units` suffice for one.
     fn plan(&self, state: &Machines, base: ChainLayout, units: Bits) -> Option<ChainLayout> {
         let term = base.term + 1;
         let survivors = base.chain.and(units);
-        let has_complete = !state.complete_units(base).and(units).is_empty();
+        let has_complete = self.has_complete(state, base, units);
         let is_trusted = survivors.len() >= 2 && !self.guards.hold(Guard::RestartedWaitForAll);
         let vacant = usize::from(self.scope.replicas) - survivors.len() as usize;
         let chain = survivors.or(base.spares.and(units).iter().take(vacant).collect());
