@@ -294,6 +294,22 @@ pub enum Guard {
     HeldChunksStay,
     /// A restored copy checks that the newest manifest has its chunks after it has held them.
     HoldIsConfirmed,
+    /// A return: a unit that has missed a term serves nothing at or above its watermark.
+    TailIsSetAside,
+    /// A return: it keeps those entries aside, and recovery reads them.
+    SetAsideStays,
+    /// A return: its watermark covers only what its whole chain has had.
+    WatermarkIsOfChain,
+    /// A return: it drops all from the start of the first term that it has missed.
+    ReissuedIsDropped,
+    /// A return: recovery prefers an entry that a unit still serves to any that was set aside.
+    KeptOutranksSetAside,
+    /// A return: among those, it prefers the one that was served in the latest term.
+    LatestMemberWins,
+    /// A return: closed positions, too, are resolved only on `min-replicas` units.
+    EveryChainHasTwo,
+    /// A return: the unit takes the highest trim point of the seals before it serves.
+    ReturnTakesTrims,
 }
 
 impl Guard {
@@ -437,6 +453,14 @@ impl Guard {
         Guard::FailedChunkIsSoughtAgain,
         Guard::HeldChunksStay,
         Guard::HoldIsConfirmed,
+        Guard::TailIsSetAside,
+        Guard::SetAsideStays,
+        Guard::WatermarkIsOfChain,
+        Guard::ReissuedIsDropped,
+        Guard::KeptOutranksSetAside,
+        Guard::LatestMemberWins,
+        Guard::EveryChainHasTwo,
+        Guard::ReturnTakesTrims,
     ];
 }
 

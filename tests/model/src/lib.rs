@@ -11,7 +11,8 @@
 //! liveness, [`rollback`] has layout servers that forget, [`collection`] has trims of single
 //! streams, [`replay`] has objects and mirrors under such trims, [`vouchers`] has untrusted
 //! writers, [`histories`] has machines that go on from old directories, [`trust`] has
-//! replacements of the authority, and [`archive`] has records whose only copy is in a store.
+//! replacements of the authority, [`archive`] has records whose only copy is in a store, and
+//! [`returns`] has units that come back in one term.
 //!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
@@ -45,6 +46,7 @@ mod replicas;
 mod resolvable;
 mod resolving;
 mod resuming;
+pub mod returns;
 mod rewinding;
 pub mod rollback;
 pub mod rules;
