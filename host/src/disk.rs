@@ -11,6 +11,8 @@
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use milonga_wire::Boot;
+
 /// Directory owned by one process.
 pub trait Disk: Send + Sync + 'static {
     /// Locks the directory for this process, until the disk is dropped.
@@ -68,6 +70,9 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Errors of the operating system.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    /// The boot of its host, if that is known. Within one, all writes stay, synced or not.
+    fn boot(&self) -> Option<Boot>;
 }
 
 /// Error of a change that was not made durable.

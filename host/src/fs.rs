@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use milonga_wire::Boot;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, IFlags, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
@@ -20,6 +21,8 @@ use crate::{Disk, File};
 
 /// Maximum number of parts per system call.
 const PARTS_MAX: usize = 1024;
+/// Has a UUID that Linux draws at each boot. Containers see that of their host.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Directory on the file system.
 #[derive(Debug)]
@@ -93,6 +96,11 @@ impl Drop for FsDisk {
 }
 
 impl Disk for FsDisk {
+    fn boot(&self) -> Option<Boot> {
+        let id = fs::read_to_string(BOOT_ID).ok()?;
+        u32::from_str_radix(id.get(..8)?, 16).ok().map(Boot)
+    }
+
     fn lock(&self) -> io::Result<()> {
         match rustix::fs::flock(&self.directory, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => Err(io::ErrorKind::ResourceBusy.into()),

@@ -119,6 +119,10 @@ impl Handle {
 }
 
 impl Disk for Handle {
+    fn boot(&self) -> Option<milonga_wire::Boot> {
+        None
+    }
+
     fn lock(&self) -> io::Result<()> {
         let mut state = self.0.state();
         if state.locked {

@@ -191,7 +191,7 @@ impl UnitService {
         cluster: ClusterId,
         config: UnitConfig,
     ) -> Arc<Self> {
-        let incarnation = Incarnation(host.random.next());
+        let incarnation = Incarnation::of_unit(storage.boot(), host.random.next());
         let metrics = UnitMetrics::new(&config.name);
         let latest_record_ms = AtomicU64::new(storage.durable().latest_ms);
         let unit = Unit::new(&*storage, incarnation, config.entry_bytes_max);
@@ -516,7 +516,7 @@ impl UnitService {
         unit.check_reset(term, of)?;
 
         let identity = Identity(self.random.id());
-        let incarnation = Incarnation(self.random.next());
+        let incarnation = Incarnation::of_unit(storage.boot(), self.random.next());
         let server = &self.config.name;
         let old = unit.identity();
         let reset = unit.reset(&mut **storage, kept_below, identity, incarnation);

@@ -17,7 +17,7 @@ use std::io;
 
 pub use milonga_host::disk::CommitError;
 use milonga_wire::{
-    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, SpaceClass, Span,
+    Backpointers, Boot, EntryHead, Identity, Payload, Position, PositionHolder, SpaceClass, Span,
     StreamId, StreamTrim, StreamUsage, Stripes, Term,
 };
 use serde::{Deserialize, Serialize};
@@ -261,6 +261,9 @@ pub trait RecordReader: Send {
 pub trait Storage: Send + 'static {
     /// The server's identity, written in the directory.
     fn identity(&self) -> Identity;
+
+    /// The boot of its disk's host, if that is known.
+    fn boot(&self) -> Option<Boot>;
 
     /// State that survives a restart.
     fn durable(&self) -> DurableState;

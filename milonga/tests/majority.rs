@@ -2,16 +2,18 @@
 //! has these faults in many orders, and checks how long they stop the cluster.
 
 use std::path::Path;
+use std::process::Command;
 
 use rustix::process::Signal;
 
 use crate::old_directories::replace;
 use crate::support::fleet::Fleet;
 use crate::support::load::{Load, Wait, connect};
+use crate::support::tools::skip;
 
 /// The second time, only machine 2 has the newest records.
 #[tokio::test]
-async fn any_two_machines_serve_after_a_power_cut() {
+async fn any_two_machines_serve_after_all_were_killed() {
     for writes in ["writes=parallel", "writes=chain"] {
         let mut fleet = Fleet::of(3);
         fleet.run(1, &["cluster", "set", writes]).done();
@@ -27,6 +29,35 @@ async fn any_two_machines_serve_after_a_power_cut() {
 
         load.stop().is_in(&connect(&file)).await;
     }
+}
+
+/// H64: nothing shows that machine 1 is older, and machine 2 has missed the same terms.
+#[tokio::test]
+async fn machines_that_have_rebooted_wait_for_the_one_with_the_newest_records() {
+    let probe = Command::new("unshare").args(["--mount", "true"]).output();
+    if !probe.is_ok_and(|probe| probe.status.success()) {
+        return skip("no mount namespaces; run as root");
+    }
+    let mut fleet = Fleet::of(3);
+    fleet.check(1);
+    let (first, copy) = (fleet.dir(1), fleet.path("copy"));
+    fleet.processes().clear();
+    replace(&first, Path::new(&copy));
+    restart(&mut fleet, &[1, 3]);
+    fleet.run(1, &["log", "append", "second"]).done();
+
+    fleet.processes().clear();
+    replace(Path::new(&copy), &first);
+    let boot_id = fleet.path("boot_id");
+    std::fs::write(&boot_id, "00000000-0000-4000-8000-000000000000\n").unwrap();
+    fleet.boot_id = Some(boot_id.into());
+    restart(&mut fleet, &[1, 2]);
+
+    await_issue(&fleet, "heal --trust-restarted").await;
+    fleet.start(3, &[]);
+    fleet.check(2);
+    let records = fleet.run(2, &["log", "read", "0.."]).done().out;
+    assert!(records.contains("second"), "{records}");
 }
 
 /// H54: the copy is older than the term that its layout server knows.

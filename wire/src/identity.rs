@@ -144,7 +144,8 @@ fn fnv128<'a>(bytes: impl Iterator<Item = &'a u8>) -> [u8; 16] {
         .to_be_bytes()
 }
 
-/// Incarnation of a server: a random number per process, never a counter on its disk.
+/// Incarnation of a server: a random number per process, never a counter on its disk. That of a
+/// log unit also names its [`Boot`](crate::Boot).
 ///
 /// Text in JSON: half of the numbers are larger than JSON readers keep exactly.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]

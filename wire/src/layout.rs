@@ -22,8 +22,8 @@ use crate::limits::{
 };
 use crate::{
     Address, ArchiveSettings, ClusterId, ContentDigest, Ejection, FeatureLevel, Identity,
-    Incarnation, InvalidName, MachineEntry, MachineTable, Position, ServerName, Span, Spread,
-    Stripes, Term, TrustRecord,
+    Incarnation, InvalidName, MachineEntry, MachineTable, Position, RestartTrust, ServerName, Span,
+    Spread, Stripes, Term, TrustRecord,
 };
 
 /// Server, as listed in a layout.
@@ -170,9 +170,8 @@ pub struct ClusterSettings {
     /// Units a chain must have for positions to be issued, at most 255. None: the default of
     /// [`ClusterSettings::needed`].
     pub min_replicas: Option<u16>,
-    /// True if a restarted unit that shows no sign of a loss may continue its chain without the
-    /// others. That assumes that synced data stays; otherwise the chain waits for all its units.
-    pub trust_restarted: bool,
+    /// The restarts after which a unit may continue its chain without the others.
+    pub trust_restarted: RestartTrust,
     /// Places that the units of each chain must cover.
     pub spread: Spread,
     /// The cluster's part in mirroring.
@@ -212,7 +211,7 @@ impl ClusterSettings {
         Self {
             replicas,
             min_replicas: None,
-            trust_restarted: false,
+            trust_restarted: RestartTrust::Never,
             spread: Spread::default(),
             mode: ClusterMode::Primary,
             rebuild_after_seconds: 300,

@@ -40,6 +40,8 @@ impl FeatureLevel {
     pub const ISSUED_CERTIFICATES: Self = Self(3);
     /// All log units can divide a record among its streams.
     pub const STREAM_SHARES: Self = Self(3);
+    /// The incarnations of log units name their boot, and the layout can trust only within one.
+    pub const BOOTS: Self = Self(3);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self(3);

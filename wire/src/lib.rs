@@ -27,6 +27,7 @@ mod place;
 mod position;
 mod protections;
 mod refusal;
+mod restart;
 mod role;
 pub mod space;
 mod spread;
@@ -90,6 +91,7 @@ pub use place::Place;
 pub use position::{Position, Span, Stripes, Term};
 pub use protections::Protections;
 pub use refusal::{Refusal, truncate};
+pub use restart::{Boot, RestartTrust};
 pub use role::Role;
 pub use spread::Spread;
 pub use stream::{

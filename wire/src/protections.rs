@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FeatureLevel, Layout, Revocation, Span, Spread, TrustRecord, UnrestoredProtection};
+use crate::{
+    FeatureLevel, Layout, RestartTrust, Revocation, Span, Spread, TrustRecord, UnrestoredProtection,
+};
 
 /// The copies that a cluster of machines makes by itself, once it has so many machines.
 const USUAL_REPLICAS: u16 = 3;
@@ -16,7 +18,7 @@ const USUAL_REPLICAS: u16 = 3;
 /// The protections of one layout. Backups store them from [`FeatureLevel::PROTECTIONS`] on.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Protections {
-    trust_restarted: bool,
+    trust_restarted: RestartTrust,
     min_replicas: Option<u16>,
     rebuild_after_seconds: u32,
     revoked: Vec<Revocation>,

@@ -14,9 +14,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{
     ArchiveSettings, CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, ContentDigest,
     Ejection, FeatureLevel, Identity, Incarnation, IssuedCertificate, Layout, LayoutOrigin,
-    MachineTable, Position, RestoreState, Segment, ServerDescription, ServerEntry, ServerKind,
-    ServerName, ServerState, SpaceClass, Span, Spread, Term, TokenRequests, TrustRecord,
-    UnrestoredProtection,
+    MachineTable, Position, RestartTrust, RestoreState, Segment, ServerDescription, ServerEntry,
+    ServerKind, ServerName, ServerState, SpaceClass, Span, Spread, Term, TokenRequests,
+    TrustRecord, UnrestoredProtection,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -65,7 +65,7 @@ enum VersionedSettings {
 struct SettingsV1 {
     replicas: u16,
     min_replicas: Option<u16>,
-    trust_restarted: bool,
+    trust_restarted: RestartTrust,
     spread: Spread,
     mode: ClusterMode,
     rebuild_after_seconds: u32,

@@ -15,6 +15,8 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use milonga_wire::Boot;
+
 use crate::sync::{Mutex, MutexGuard};
 use crate::{Disk, File};
 
@@ -109,6 +111,9 @@ struct StoredFiles {
     changes: Vec<NameChange>,
     /// Number of the process that owns the disk now.
     process: u64,
+    boot: Boot,
+    /// The last boot that this disk or any copy of it was given.
+    last_boot: Arc<Mutex<u32>>,
     locked: bool,
     faults: Option<DiskFaults>,
 }
@@ -199,6 +204,12 @@ impl FileContent {
 }
 
 impl StoredFiles {
+    fn reboot(&mut self) {
+        let mut last = self.last_boot.lock();
+        *last += 1;
+        self.boot = Boot(*last);
+    }
+
     fn check(&self, process: u64) -> io::Result<()> {
         if self.process == process {
             Ok(())
@@ -244,6 +255,8 @@ impl MemoryDisk {
             durable: BTreeMap::new(),
             changes: Vec::new(),
             process: 0,
+            boot: Boot(0),
+            last_boot: Arc::default(),
             locked: false,
             faults: None,
         })))
@@ -285,6 +298,7 @@ impl MemoryDisk {
     pub fn crash(&self, names_kept: usize, survives: &mut dyn FnMut(&str, u64) -> bool) {
         self.kill();
         let mut medium = self.medium();
+        medium.reboot();
         let changes = std::mem::take(&mut medium.changes);
         let mut names = medium.durable.clone();
         for change in changes.iter().take(names_kept) {
@@ -352,7 +366,7 @@ impl MemoryDisk {
     }
 
     /// Copies the disk, like a copied directory or a snapshot. All content and names of the copy
-    /// are durable.
+    /// are durable, and it is in another boot.
     pub fn snapshot(&self) -> Self {
         let medium = self.medium();
         let copy = Self::new(medium.capacity);
@@ -373,6 +387,8 @@ impl MemoryDisk {
             let mut target = copy.medium();
             target.durable.clone_from(&names);
             target.names = names;
+            target.last_boot = Arc::clone(&medium.last_boot);
+            target.reboot();
         }
         copy
     }
@@ -424,6 +440,10 @@ impl AttachedDisk {
 }
 
 impl Disk for AttachedDisk {
+    fn boot(&self) -> Option<Boot> {
+        Some(self.medium.medium().boot)
+    }
+
     fn lock(&self) -> io::Result<()> {
         let mut medium = self.medium.medium();
         medium.check(self.process)?;

@@ -66,7 +66,7 @@ use milonga_host::disk::is_full;
 use milonga_host::sync::Mutex;
 use milonga_host::{Disk, Random};
 use milonga_wire::{
-    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
+    Backpointers, Boot, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
     StreamUsage, Stripes,
 };
 
@@ -547,6 +547,10 @@ impl Drop for UnitStore {
 }
 
 impl Storage for UnitStore {
+    fn boot(&self) -> Option<Boot> {
+        self.disk.boot()
+    }
+
     fn identity(&self) -> Identity {
         self.rewind.map_or(self.owner.identity, |it| it.identity)
     }

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use milonga_host::MemoryDisk;
 use milonga_host::sync::Mutex;
-use milonga_wire::ClusterId;
+use milonga_wire::{Boot, ClusterId};
 
 use super::*;
 
@@ -182,6 +182,10 @@ impl Inner {
 }
 
 impl Storage for TestStore {
+    fn boot(&self) -> Option<Boot> {
+        self.0.lock().store.boot()
+    }
+
     fn identity(&self) -> Identity {
         self.0.lock().store.identity()
     }

@@ -8,7 +8,7 @@ use indicatif::BinaryBytes;
 use milonga_client::Log;
 use milonga_client::control::{ChangePreview, ChangeRequest};
 use milonga_node::status::{crowded_chains, segments};
-use milonga_wire::{Layout, Position, ServerEntry, Span, WriteMode};
+use milonga_wire::{Layout, Position, RestartTrust, ServerEntry, Span, WriteMode};
 
 use super::context::CommandContext;
 use super::printed_layout::printed_layout;
@@ -65,7 +65,7 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
   min-replicas=N                Copies that a record needs before it is acknowledged
   stripe-width=N                Consecutive positions that go to one chain
   spread=region=N,zone=M        Regions, and zones in each, that every chain must cover
-  trust-restarted=always|never  After a power cut, a majority serves (the default), or waits for all
+  trust-restarted=WHEN          A restarted majority serves alone: `same-boot`, `always` or `never`
   rebuild-after=TIME            Time for which a silent machine keeps its place, e.g. `10m`
   sequencer=STANDBY             Standby that becomes the sequencer
   layout-servers=A,B,C          All layout servers, those that stay and new ones, by name or address
@@ -101,9 +101,8 @@ to their successors while they run.")]
     #[command(after_help = "Example:
   milonga cluster heal --wait")]
     Heal {
-        /// Goes on once without the units that `trust-restarted=never` waits for. Loses
-        /// acknowledged records if the others came back with older data. Needs an admin
-        /// certificate.
+        /// Goes on once without the units for which the others wait after a power cut. Loses
+        /// acknowledged records if those came back with older data. Needs an admin certificate.
         #[arg(long)]
         trust_restarted: bool,
         #[command(flatten)]
@@ -285,7 +284,9 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         ("writes", "chain") => ChangeRequest::Writes(WriteMode::Chain),
         ("writes", "parallel") => ChangeRequest::Writes(WriteMode::Parallel),
         ("writes", _) => return Err(Failure::usage("`writes` must be `chain` or `parallel`")),
-        ("trust-restarted", "always" | "never") => ChangeRequest::TrustRestarted(value == "always"),
+        ("trust-restarted", "same-boot") => ChangeRequest::TrustRestarted(RestartTrust::SameBoot),
+        ("trust-restarted", "always") => ChangeRequest::TrustRestarted(RestartTrust::Always),
+        ("trust-restarted", "never") => ChangeRequest::TrustRestarted(RestartTrust::Never),
         ("rebuild-after", _) => {
             let time = humantime::parse_duration(value).ok();
             let seconds = time.and_then(|time| u32::try_from(time.as_secs()).ok());
@@ -301,7 +302,7 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         _ => {
             return Err(Failure::usage(format!(
                 "`{text}` is not a setting; expected `replicas=N`, `min-replicas=N`, \
-                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=always|never`, `spread=region=N`, `rebuild-after=TIME`, `sequencer=STANDBY`, \
+                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=same-boot|always|never`, `spread=region=N`, `rebuild-after=TIME`, `sequencer=STANDBY`, \
                  `layout-servers=A,B,C`, or one of those in `milonga cluster settings`"
             )));
         }

@@ -1,6 +1,6 @@
 //! A layout as `-o json` prints it, apart from its encoding.
 
-use milonga_wire::Layout;
+use milonga_wire::{Layout, RestartTrust};
 use serde::Serialize;
 
 use crate::output::printed;
@@ -10,7 +10,8 @@ pub(super) fn printed_layout(layout: &Layout) -> impl Serialize {
     let settings = printed! {
         replicas: layout.settings.replicas,
         min_replicas: layout.settings.needed(),
-        trust_restarted: layout.settings.trust_restarted,
+        trust_restarted: layout.settings.trust_restarted != RestartTrust::Never,
+        trust_rebooted: layout.settings.trust_restarted == RestartTrust::Always,
         spread: layout.settings.spread.to_string(),
         mode: layout.settings.mode,
         rebuild_after_seconds: layout.settings.rebuild_after_seconds,

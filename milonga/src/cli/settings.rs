@@ -65,11 +65,6 @@ impl SettingRow {
 /// The settings in `layout`, and the requirement to log in.
 fn cluster_rows(layout: &Layout, requires_login: bool) -> Vec<SettingRow> {
     let settings = &layout.settings;
-    let trust = if settings.trust_restarted {
-        "always"
-    } else {
-        "never"
-    };
     let rebuild_after = Duration::from_secs(settings.rebuild_after_seconds.into());
     let archive = layout.archive.as_ref().map(|archive| &archive.url);
     let values = [
@@ -78,7 +73,7 @@ fn cluster_rows(layout: &Layout, requires_login: bool) -> Vec<SettingRow> {
         ("min-replicas", json!(settings.needed())),
         ("stripe-width", json!(layout.open_segment().stripe_width)),
         ("spread", json!(settings.spread.to_string())),
-        ("trust-restarted", json!(trust)),
+        ("trust-restarted", json!(settings.trust_restarted)),
         (
             "rebuild-after",
             json!(humantime::format_duration(rebuild_after).to_string()),

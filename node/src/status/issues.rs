@@ -379,7 +379,7 @@ fn blocked_chains(
 
     let waiting = waiting.iter().filter_map(|(_, chain)| {
         let silent = silent_units(layout, probe, chain);
-        let (doubt, joint, which) = if layout.settings.trust_restarted {
+        let (doubt, joint, which) = if trusts_restarts(layout, probe) {
             (
                 "may have lost records, as its directory shows",
                 " or ",
@@ -413,7 +413,7 @@ fn restarted_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> 
     let issues = chains.filter_map(|(number, chain)| {
         let silent = silent_units(layout, probe, chain);
         let has_pair = chain.units.len() - silent.len() >= 2;
-        if silent.is_empty() || !has_pair || has_witness(layout, probe, chain) || layout.settings.trust_restarted {
+        if silent.is_empty() || !has_pair || has_witness(layout, probe, chain) || trusts_restarts(layout, probe) {
             return None;
         }
 
@@ -438,7 +438,7 @@ fn restarted_cluster(layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIss
         .collect();
     let waits = layout.open_segment().chains.iter().all(has_restarted)
         && !probe.sequencer.runs_as_listed()
-        && !layout.settings.trust_restarted
+        && !trusts_restarts(layout, probe)
         && !silent.is_empty();
 
     let silent = silent.join(" and ");
@@ -500,11 +500,19 @@ fn has_witness(layout: &Layout, probe: &ClusterProbe, chain: &Chain) -> bool {
         let is_intact = unit
             .answer()
             .is_some_and(|now| now.damaged == 0 && !unit.knows_loss);
-        layout.settings.trust_restarted && is_intact && !unit.is_replaced()
+        trusts_restarts(layout, probe) && is_intact && !unit.is_replaced()
     };
 
     let mut units = layout.units_of(chain).filter_map(|unit| probe.unit(unit));
     units.any(|unit| unit.runs_as_listed() || is_trusted(unit))
+}
+
+/// True if the setting, and the boots of the units that answer, let a restarted unit vouch.
+fn trusts_restarts(layout: &Layout, probe: &ClusterProbe) -> bool {
+    let answers = probe.units.iter().chain(&probe.spares);
+    let answers = answers.filter_map(ProbedServer::answer);
+    let answering = answers.map(|now| (now.identity, now.incarnation));
+    layout.settings.trust_restarted.holds(layout, answering)
 }
 
 fn give_up_advice(command: &str) -> String {
@@ -525,7 +533,7 @@ fn waiting_unit<'a>(
     let count = 1 + up.count();
 
     let waits = count < chain.units.len() && !has_witness(layout, probe, chain);
-    (waits && (count == 1 || layout.settings.trust_restarted)).then_some(first)
+    (waits && (count == 1 || trusts_restarts(layout, probe))).then_some(first)
 }
 
 /// Untrimmed closed chains without an answering unit, each with its first part of the log. No term

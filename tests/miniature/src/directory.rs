@@ -17,7 +17,7 @@ use milonga_logunit::storage::{
 };
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
-    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
+    Backpointers, Boot, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
     StreamTrim, StreamUsage, Stripes, Term,
 };
 
@@ -134,6 +134,12 @@ impl Directory {
     /// would.
     pub(crate) fn remount(&mut self) {
         self.remount_knowing(&self.damaged());
+    }
+
+    /// Opens the store again in another boot, with all that was written.
+    pub(crate) fn reboot(&mut self) {
+        self.disk.crash(usize::MAX, &mut |_, _| true);
+        self.remount();
     }
 
     /// Opens the store again. Of all damage, it finds that at `damaged`.
@@ -261,6 +267,10 @@ fn fail_reads(disk: &MemoryDisk, work: impl FnOnce()) -> Option<(String, u64)> {
 }
 
 impl Storage for SharedDirectory {
+    fn boot(&self) -> Option<Boot> {
+        self.lock().store.boot()
+    }
+
     fn identity(&self) -> Identity {
         self.lock().store.identity()
     }

@@ -76,6 +76,12 @@ impl Cluster {
         self.start_unit(name, self.number(), directory);
     }
 
+    /// Like [`Cluster::restart_unit`], after a power cut of its host that has lost nothing.
+    pub fn reboot_unit(&self, name: &str) {
+        self.directory(name).lock().reboot();
+        self.restart_unit(name);
+    }
+
     /// The unit of that name restarts on a copy of its directory from before its first request.
     pub fn roll_back_to_blank(&self, name: &str) {
         let identity = self.server(name).describe().identity;

@@ -24,6 +24,8 @@ pub struct Machines {
     pub program: String,
     /// Their limit of open files, if it is lower than that of the test.
     pub open_files_max: Option<u32>,
+    /// A file that they read as the id of their host's boot. Needs root.
+    pub boot_id: Option<PathBuf>,
     /// The first three numbers of their addresses.
     pub network: String,
     /// Puts each on the node of its number instead.
@@ -63,6 +65,7 @@ impl Machines {
         Ok(Self {
             program: program.to_owned(),
             open_files_max: None,
+            boot_id: None,
             network,
             namespaces: None,
             quic_port: QUIC_PORT,
@@ -101,6 +104,11 @@ impl Machines {
         }
         if let Some(limit) = self.open_files_max {
             words.extend(["prlimit".to_owned(), format!("--nofile={limit}")]);
+        }
+        if let Some(file) = &self.boot_id {
+            let script = r#"mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@""#;
+            words.extend(["unshare", "--mount", "sh", "-c", script].map(str::to_owned));
+            words.push(file.display().to_string());
         }
         words.push(self.program.clone());
 

@@ -7,8 +7,8 @@ use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{SlotContent, Storage, StorageChange};
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
-    Backpointers, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity, Payload, Position,
-    Session, Span, Stamp, StreamId, StreamLink, Term,
+    Backpointers, Boot, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity, Incarnation,
+    Payload, Position, RestartTrust, Session, Span, Stamp, StreamId, StreamLink, Term,
 };
 
 use super::samples;
@@ -143,7 +143,16 @@ pub(super) fn unit(bytes: &[u8]) -> bool {
 fn stored_layout() -> DecidedLayout {
     let mut decided = samples::decided();
     decided.layout.level = FeatureLevel::FIRST;
-    decided.layout.settings.trust_restarted = false;
+    decided.layout.settings.trust_restarted = RestartTrust::Never;
+    decided
+}
+
+/// The release that wrote the corpus drew random bits where a unit's incarnation now has its boot.
+fn without_boots(mut decided: DecidedLayout) -> DecidedLayout {
+    let layout = &mut decided.layout;
+    for unit in layout.units.iter_mut().chain(&mut layout.spares) {
+        unit.incarnation = Incarnation::of_unit(Some(Boot(0)), unit.incarnation.0);
+    }
     decided
 }
 
@@ -176,7 +185,10 @@ pub(super) fn layout(bytes: &[u8]) -> bool {
         return false;
     };
     for decided in &found.decided {
-        assert_eq!(*decided, stored_layout());
+        assert_eq!(
+            without_boots(decided.clone()),
+            without_boots(stored_layout())
+        );
     }
     !found.decided.is_empty()
 }

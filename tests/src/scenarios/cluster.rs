@@ -11,7 +11,7 @@ use milonga_host::sync::{Mutex, watch};
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_layout::LayoutService;
 use milonga_node::Roles;
-use milonga_wire::{Address, Caller, Role, ServerName, Spread, WriteMode};
+use milonga_wire::{Address, Caller, RestartTrust, Role, ServerName, Spread, WriteMode};
 
 use super::drive::Drive;
 use super::platform::Hardware;
@@ -133,7 +133,10 @@ impl Cluster {
         let initialised = log.control().init(&genesis).await;
         initialised.map_err(|error| error.to_string())?;
 
-        if profile.forgets_silently || cluster.has_lying_disks() {
+        // Lying disks lose data only in a reboot, which the default survives from its level on.
+        let layout = log.layout().await.map_err(|error| error.to_string())?;
+        let trusts_reboots = layout.layout.settings.trust_restarted == RestartTrust::Always;
+        if profile.forgets_silently || cluster.has_lying_disks() && trusts_reboots {
             distrust_restarts(&log).await?;
         }
         Ok(cluster)
@@ -350,7 +353,10 @@ impl Builder<'_> {
 pub(super) async fn distrust_restarts(log: &Log) -> Result<(), String> {
     let set = log
         .control()
-        .apply(&ChangeRequest::TrustRestarted(false), "disks forget")
+        .apply(
+            &ChangeRequest::TrustRestarted(RestartTrust::Never),
+            "disks forget",
+        )
         .await;
     set.map(drop).map_err(|error| error.to_string())
 }

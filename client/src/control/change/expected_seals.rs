@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_wire::{Identity, Incarnation, Layout, Position, SealReply, ServerDescription};
+use milonga_wire::{
+    Identity, Incarnation, Layout, Position, RestartTrust, SealReply, ServerDescription,
+};
 
 use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, lists};
 
@@ -20,13 +22,18 @@ pub(crate) struct DirectoryChecks {
 
 impl DirectoryChecks {
     /// Assumes a loss for each restarted unit that has not passed the check of its directory. An
-    /// admin may trust those that could not make it.
+    /// admin may trust those that could not make it. Assumes one for all of them if a reboot has
+    /// voided the trust, so that the layout remembers it (H64, H76).
     pub(crate) fn distrust_unchecked(
         &self,
         layout: &Layout,
         change: &LayoutEdit,
         seals: &mut BTreeMap<Identity, SealReply>,
     ) {
+        let trust = change.restart_trust(layout);
+        let answering = seals.iter().map(|(unit, now)| (*unit, now.incarnation));
+        let is_voided = trust == RestartTrust::SameBoot && !trust.holds(layout, answering);
+
         for (unit, sealed) in seals {
             if layout
                 .unit(*unit)
@@ -36,6 +43,7 @@ impl DirectoryChecks {
                     .is_intact
                     .get(&sealed.incarnation)
                     .unwrap_or(&change.trusts_once);
+                sealed.synced &= !is_voided;
             }
         }
     }

@@ -8,7 +8,8 @@ use milonga_host::{BoxFuture, Peer, join_all};
 use milonga_wire::{
     Address, Chain, ClusterSettings, DecidedLayout, FeatureLevel, Identity, InvalidLayout, Layout,
     LayoutOrigin, LayoutReply, LayoutRequest, MachineEntry, MachineState, MachineTable, Position,
-    Protections, Segment, ServerEntry, ServerKind, ServerName, Spread, Term, TermCause, WriteMode,
+    Protections, RestartTrust, Segment, ServerEntry, ServerKind, ServerName, Spread, Term,
+    TermCause, WriteMode,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -342,7 +343,7 @@ fn first_layout(
         removed: vec![],
         settings: ClusterSettings {
             spread: genesis.spread,
-            trust_restarted: true,
+            trust_restarted: RestartTrust::default_at(level),
             ..ClusterSettings::new(longest as u16)
         },
         origin: LayoutOrigin {

@@ -42,8 +42,8 @@ use milonga_wire::limits::{EJECTIONS_MAX, REMOVED_MAX};
 use milonga_wire::{
     Address, ArchiveSettings, Chain, ClusterMode, ClusterSettings, Ejection, FeatureLevel,
     Identity, Incarnation, Layout, LayoutOrigin, MachineState, MachineTable, Position,
-    RestoreState, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes,
-    TermCause, TrustRecord, WriteMode,
+    RestartTrust, RestoreState, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span,
+    Spread, Stripes, TermCause, TrustRecord, WriteMode,
 };
 
 use crate::chain::spans;
@@ -101,9 +101,9 @@ pub struct LayoutEdit {
     pub replicas: Option<u16>,
     /// Units that every chain needs for positions to be issued.
     pub min_replicas: Option<u16>,
-    /// True if a restarted unit that shows no sign of a loss can vouch for its chain (P3).
-    pub trust_restarted: Option<bool>,
-    /// Like `trust_restarted`, for this change alone; the setting stays.
+    /// The restarts after which a unit that shows no sign of a loss can vouch for its chain (P3).
+    pub trust_restarted: Option<RestartTrust>,
+    /// Trusts after any restart, for this change alone; the setting stays.
     pub trusts_once: bool,
     /// Number of units that answer, and can join the open chains once this term has let them be
     /// emptied (P11).
@@ -156,6 +156,14 @@ impl LayoutEdit {
     ) -> impl Iterator<Item = &'a ServerEntry> + Clone {
         let listed = std::iter::once(&old.sequencer).chain(&old.standbys);
         listed.chain(&self.standbys)
+    }
+
+    /// The restarts that are trusted in this change of `old`.
+    pub(crate) fn restart_trust(&self, old: &Layout) -> RestartTrust {
+        match self.trust_restarted {
+            _ if self.trusts_once => RestartTrust::Always,
+            trust => trust.unwrap_or(old.settings.trust_restarted),
+        }
     }
 
     /// True if `unit` leaves its chains, with or without a replacement.
@@ -378,9 +386,12 @@ pub(crate) fn next(
 
     relocate_servers(old, change, &mut layout);
     layout.trust = next_trust(old, change, &layout.machines);
-    // Trust is the default of the later levels. The term that raises the level does not use it yet.
-    if old.level < FeatureLevel::OLDEST {
-        layout.settings.trust_restarted = change.trust_restarted.unwrap_or(true);
+    // A term that raises the level brings its default, and does not use it yet. Only an admin's
+    // `never` stays; the first level had no other value.
+    let is_strict = old.settings.trust_restarted == RestartTrust::Never;
+    if old.level < level && (old.level < FeatureLevel::OLDEST || !is_strict) {
+        let default = RestartTrust::default_at(level);
+        layout.settings.trust_restarted = change.trust_restarted.unwrap_or(default);
     }
 
     layout
@@ -1256,14 +1267,14 @@ pub(crate) fn complete_from(old: &Layout, sealed: &SealReply) -> Option<Position
     sealed.member_from.filter(|_| is_same)
 }
 
-/// Like [`complete_from`], also across restarts, if the cluster assumes that synced data stays. The
-/// caller checks for damaged records.
+/// Like [`complete_from`], also across restarts, if the cluster trusts any. A reboot counts as a
+/// sign of a loss unless it trusts all. The caller checks for damaged records.
 pub(crate) fn trusted_from(
     old: &Layout,
     change: &LayoutEdit,
     sealed: &SealReply,
 ) -> Option<Position> {
-    let trusts = change.trusts_once || next_settings(old, change).trust_restarted;
+    let trusts = change.restart_trust(old) != RestartTrust::Never;
     // Where positions were given up, units are listed with whatever they hold (P6).
     let given_up = old.lost.last().map_or(Position::FIRST, |lost| lost.end);
 

@@ -212,12 +212,7 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
         words.push(format!("min-replicas {}", after.needed()));
     }
     if before.trust_restarted != after.trust_restarted {
-        let trusted = if after.trust_restarted {
-            "always"
-        } else {
-            "never"
-        };
-        words.push(format!("trust-restarted {trusted}"));
+        words.push(format!("trust-restarted {}", after.trust_restarted));
     }
     if before.spread != after.spread {
         words.push(format!("spread {}", after.spread));

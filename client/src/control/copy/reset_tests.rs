@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_wire::{Address, Position, Role, ServerEntry, Span};
+use milonga_wire::{Address, Position, RestartTrust, Role, ServerEntry, Span};
 
 use crate::control::change::drive::change;
 use crate::control::change::loss_tests::beyond;
@@ -250,7 +250,7 @@ async fn a_chain_that_was_given_up_below_its_first_record_keeps_its_records() {
 async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
     let cluster = Cluster::new(2, 3, 4);
     let log = cluster.client(Role::Admin);
-    done(&log, ChangeRequest::TrustRestarted(true)).await;
+    done(&log, ChangeRequest::TrustRestarted(RestartTrust::Always)).await;
     fill_up(&log, 4).await;
     let late = cluster.layout().units[2].clone();
     for unit in ["u-00", "u-01"] {
@@ -489,7 +489,7 @@ async fn a_late_unit_with_large_records_is_reported_only_if_the_log_lacks_one() 
             lacks_last.then(|| cluster.put(unit, 59, None));
         }
         dead(&cluster, "u-02");
-        done(&log, ChangeRequest::TrustRestarted(true)).await;
+        done(&log, ChangeRequest::TrustRestarted(RestartTrust::Always)).await;
         log.append("new").await.unwrap();
         cluster.heal();
 

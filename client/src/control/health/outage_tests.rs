@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_wire::{LayoutRequest, Request, Role, TermCause, UnitReply, UnitRequest};
+use milonga_wire::{LayoutRequest, Request, RestartTrust, Role, TermCause, UnitReply, UnitRequest};
 
 use crate::Options;
 use crate::control::change::drive::reconfigure;
@@ -234,7 +234,76 @@ async fn a_restarted_chain_waits_for_all_unless_an_admin_trusts_two() {
 
     assert!(waits.to_string().contains("bring back u-01"), "{waits}");
     assert_eq!(open(&cluster), ["u-00", "u-02"]);
-    assert!(!cluster.layout().settings.trust_restarted);
+    assert_eq!(
+        cluster.layout().settings.trust_restarted,
+        RestartTrust::Never
+    );
+}
+
+/// Gives a chain of three records and the `trust`. Then `u-00` restarts, `u-01` dies, and `u-02`
+/// restarts with its host or without.
+async fn restart_chain(cluster: &Cluster, trust: RestartTrust, reboots: bool) -> crate::Log {
+    let log = cluster.client(Role::Admin);
+    done(&log, ChangeRequest::TrustRestarted(trust)).await;
+    fill_up(&log, 0, 3).await;
+    cluster.restart_unit("u-00");
+    if reboots {
+        cluster.reboot_unit("u-02");
+    } else {
+        cluster.restart_unit("u-02");
+    }
+    dead(cluster, "u-01");
+    log
+}
+
+/// H64: a disk can have lied only if it has lost its power.
+#[tokio::test(start_paused = true)]
+async fn restarted_units_go_on_alone_unless_one_has_rebooted() {
+    for (trust, reboots, goes_on) in [
+        (RestartTrust::SameBoot, false, true),
+        (RestartTrust::SameBoot, true, false),
+        (RestartTrust::Always, true, true),
+    ] {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = restart_chain(&cluster, trust, reboots).await;
+
+        let changed = reconfigure(&log, "a test", None).await;
+
+        assert_eq!(changed.is_ok(), goes_on, "{trust}, {reboots}: {changed:?}");
+    }
+}
+
+/// H76: once a term has listed it, nothing else would tell of the reboot.
+#[tokio::test(start_paused = true)]
+async fn a_layout_remembers_what_a_rebooted_unit_may_lack() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = restart_chain(&cluster, RestartTrust::SameBoot, true).await;
+    cluster.heal();
+
+    reconfigure(&log, "a test", None).await.unwrap();
+
+    let layout = cluster.layout();
+    let rebooted = layout.open_segment().chains[0].units[2];
+    let doubt = (rebooted, layout.open_segment().start);
+    assert!(layout.incomplete_below.contains(&doubt), "{layout:?}");
+}
+
+/// 6.2b: all units answer, but the silent layout server may know a term that they have forgotten.
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_has_rebooted_waits_for_all_layout_servers() {
+    for reboots in [false, true] {
+        let cluster = Cluster::with_layout_servers(1, 3, 1, 3);
+        let log = restart_chain(&cluster, RestartTrust::SameBoot, reboots).await;
+        cluster.heal();
+        cluster.restart_unit("u-01");
+        cluster.restart_sequencer("q-0");
+        dead(&cluster, "l-2");
+
+        let changed = reconfigure(&log, "a test", None).await;
+
+        let waits = matches!(changed, Err(ChangeError::LayoutsForgotten(_)));
+        assert_eq!((waits, changed.is_ok()), (reboots, !reboots), "{changed:?}");
+    }
 }
 
 /// 6.2b: only the silent layout server can know what the unit was sealed for.
@@ -350,7 +419,7 @@ async fn an_admin_can_trust_fewer_units_than_min_replicas() {
 async fn restarted_units_are_trusted_only_after_the_check_of_their_directories() {
     let cluster = Cluster::new(1, 3, 1);
     let log = cluster.client(Role::Admin);
-    done(&log, ChangeRequest::TrustRestarted(true)).await;
+    done(&log, ChangeRequest::TrustRestarted(RestartTrust::Always)).await;
     fill_up(&log, 0, 3).await;
     cluster.restart_unit("u-00");
     cluster.restart_unit("u-02");

@@ -271,9 +271,8 @@ impl HealthSurvey {
         let mut open = layout.units.iter().filter(|it| !is_closed_only(layout, it));
         let has_witness = open.any(|unit| running(unit).is_some())
             || running(&layout.sequencer).is_some_and(|now| now.term == layout.term);
-        let is_trusted = change
-            .trust_restarted
-            .unwrap_or(layout.settings.trust_restarted);
+        let answering = (self.descriptions.values()).map(|now| (now.identity, now.incarnation));
+        let is_trusted = change.restart_trust(layout).holds(layout, answering);
         let mut serving = layout
             .units
             .iter()

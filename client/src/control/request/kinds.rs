@@ -1,6 +1,6 @@
 //! Change requests, which name servers by name or address, and why they fail.
 
-use milonga_wire::{Address, Position, Role, ServerName, Span, Spread, WriteMode};
+use milonga_wire::{Address, Position, RestartTrust, Role, ServerName, Span, Spread, WriteMode};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::retry::Unavailable;
@@ -108,8 +108,8 @@ pub enum ChangeRequest {
     Replicas(u16),
     /// Sets the units that every chain needs for positions to be issued.
     MinReplicas(u16),
-    /// Sets whether a restarted unit that shows no sign of a loss can vouch for its chain.
-    TrustRestarted(bool),
+    /// Sets the restarts after which a unit that shows no sign of a loss can vouch for its chain.
+    TrustRestarted(RestartTrust),
     /// Sets the places that the units of each chain must cover.
     Spread(Spread),
     /// Sets the seconds for which a silent machine keeps its place.
@@ -130,7 +130,11 @@ pub enum ChangeRequest {
 impl ChangeRequest {
     /// The least role that may ask for it. Only admins may lose data, or lock older programs out.
     pub fn needs(&self) -> Role {
-        let trusts = matches!(self, Self::ContinueOnTrust | Self::TrustRestarted(true));
+        let trusts = matches!(
+            self,
+            Self::ContinueOnTrust
+                | Self::TrustRestarted(RestartTrust::Always | RestartTrust::SameBoot)
+        );
         if self.may_lose() || trusts || *self == Self::Upgrade {
             Role::Admin
         } else {

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use milonga_wire::{
-    DecidedLayout, Layout, LayoutRequest, Position, Role, ServerEntry, Span, Term, UnitRequest,
-    WriteMode,
+    DecidedLayout, Layout, LayoutRequest, Position, RestartTrust, Role, ServerEntry, Span, Term,
+    UnitRequest, WriteMode,
 };
 
 use crate::control::health::maintenance::maintain;
@@ -278,13 +278,16 @@ async fn units_chains_and_spares_come_and_go_while_appends_go_on() {
     let decided = done(&log, evict("n-2", false)).await;
     assert_eq!(open(&decided.layout), [["n-3", "n-4"]], "the spare came in");
     done(&log, ChangeRequest::StripeWidth(2)).await;
-    let trust = ChangeRequest::TrustRestarted(true);
+    let trust = ChangeRequest::TrustRestarted(RestartTrust::Always);
     let error = refused(&cluster.client(Role::Control), trust.clone()).await;
     assert!(matches!(error, ChangeRequestError::Role { .. }), "{error}");
     done(&cluster.client(Role::Admin), trust).await;
     let decided = done(&log, ChangeRequest::Replicas(1)).await;
     let settings = &decided.layout.settings;
-    assert_eq!((settings.replicas, settings.trust_restarted), (1, true));
+    assert_eq!(
+        (settings.replicas, settings.trust_restarted),
+        (1, RestartTrust::Always)
+    );
     assert_eq!(decided.layout.open_segment().stripe_width, 2);
     writer.stop(&log).await;
 }

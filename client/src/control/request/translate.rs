@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
 use milonga_wire::{
-    Address, FeatureLevel, Identity, Layout, MachineTable, ServerEntry, ServerKind, ServerName,
-    Spread,
+    Address, FeatureLevel, Identity, Layout, MachineTable, RestartTrust, ServerEntry, ServerKind,
+    ServerName, Spread,
 };
 
 use crate::control::change::plan::LayoutEdit;
@@ -128,7 +128,9 @@ pub(crate) async fn translate(
         ChangeRequest::MinReplicas(least) => {
             change.min_replicas = Some(min_replicas(*least, layout.settings.replicas)?);
         }
-        ChangeRequest::TrustRestarted(trusted) => change.trust_restarted = Some(*trusted),
+        ChangeRequest::TrustRestarted(trust) => {
+            change.trust_restarted = Some(restart_trust(*trust, layout)?);
+        }
         ChangeRequest::Spread(rule) => change.spread = Some(spread(*rule, layout)?),
     }
 
@@ -209,6 +211,15 @@ fn fixed_replicas(layout: &Layout) -> Option<MachineTable> {
         has_fixed_replicas: true,
         ..layout.machines.clone()
     })
+}
+
+/// Refuses a value that programs of the layout's level cannot read.
+fn restart_trust(trust: RestartTrust, layout: &Layout) -> Result<RestartTrust, ChangeRequestError> {
+    if trust == RestartTrust::SameBoot && layout.level < FeatureLevel::BOOTS {
+        let why = "`same-boot` needs a higher feature level; run `milonga cluster upgrade` first";
+        return Err(Precondition(why.to_owned()));
+    }
+    Ok(trust)
 }
 
 fn min_replicas(least: u16, replicas: u16) -> Result<u16, ChangeRequestError> {

@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use milonga_client::control::ChangeRequest;
 use milonga_client::control::caretaking::{self, LayoutEdit};
 use milonga_host::BoxFuture;
-use milonga_wire::Identity;
+use milonga_wire::{Identity, RestartTrust};
 
 use super::Operator;
 
@@ -70,6 +71,10 @@ pub fn play_fork_of_two(world: World, _: Profile) -> BoxFuture<'static, ()> {
 impl Operator {
     async fn fork_from_two_machines(&mut self) -> Result<(), String> {
         self.found().await?;
+        // By default a machine that has rebooted would wait for the second one.
+        let trust = ChangeRequest::TrustRestarted(RestartTrust::Always);
+        let set = self.log.control().apply(&trust, "the disks are good").await;
+        set.map_err(|error| error.to_string())?;
         self.log
             .append("first")
             .await

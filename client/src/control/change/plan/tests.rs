@@ -1,6 +1,6 @@
 //! Planned changes, each on its own, and what no change may do.
 
-use milonga_wire::{Chain, ClusterId, ClusterSettings, Span, Term};
+use milonga_wire::{Chain, ClusterId, ClusterSettings, RestartTrust, Span, Term};
 
 use super::*;
 use crate::control::copy::moved_segments::{excess_segments_end, move_edit};
@@ -198,7 +198,7 @@ fn a_restarted_unit_continues_its_chain_only_if_trusted_and_without_a_known_loss
     assert_eq!(plan(&old, &alone), refused);
     assert!(plan(&old, &seals(&[(10, 2, 7), (11, 2, 0)], None)).is_ok());
 
-    old.settings.trust_restarted = true;
+    old.settings.trust_restarted = RestartTrust::Always;
     assert_eq!(chain(&plan(&old, &alone).unwrap(), 0), [10]);
     assert_eq!(plan(&old, &behind), refused);
     assert_eq!(plan(&old, &damaged), refused);
@@ -209,7 +209,7 @@ fn a_restarted_unit_continues_its_chain_only_if_trusted_and_without_a_known_loss
 fn a_unit_is_not_trusted_for_the_positions_of_an_earlier_loss() {
     for (synced, listed) in [(true, &[10][..]), (false, &[10, 11])] {
         let mut layout = old();
-        layout.settings.trust_restarted = true;
+        layout.settings.trust_restarted = RestartTrust::Always;
         let both = seals(&[(10, 2, 7), (11, 2, 7)], None);
         let mut first = both.clone();
         first.units.get_mut(&Identity([10; 16])).unwrap().synced = synced;
@@ -237,8 +237,32 @@ fn the_term_after_the_first_level_has_the_second_and_trusts_no_unit_for_earlier_
 
     assert_eq!(raised.level, FeatureLevel::OLDEST);
     assert_eq!(raised.previous, Some(first.digest()));
-    assert!(raised.settings.trust_restarted && plan(&first, &alone).is_err());
+    assert_eq!(raised.settings.trust_restarted, RestartTrust::Always);
+    assert!(plan(&first, &alone).is_err());
     assert_eq!(chain(&plan(&raised, &alone).unwrap(), 0), [10, 11]);
+}
+
+/// An admin's `never` is the one value that cannot have been a default.
+#[test]
+fn the_third_level_trusts_only_within_a_boot_unless_an_admin_trusts_nothing() {
+    use RestartTrust::{Always, Never, SameBoot};
+    let both = seals(&[(10, 1, 7), (11, 1, 7)], None);
+    let upgrade = LayoutEdit {
+        level: FeatureLevel::BOOTS,
+        ..LayoutEdit::default()
+    };
+    for (level, before, after) in [
+        (FeatureLevel::OLDEST, Always, SameBoot),
+        (FeatureLevel::OLDEST, Never, Never),
+        (FeatureLevel::BOOTS, Always, Always),
+    ] {
+        let mut layout = Layout { level, ..old() };
+        layout.settings.trust_restarted = before;
+
+        let next = changed(&layout, &upgrade, &both).unwrap();
+
+        assert_eq!(next.settings.trust_restarted, after, "{level}, {before}");
+    }
 }
 
 /// P7: records that all units of a chain once held and now lack are lost, and never read as
@@ -336,7 +360,7 @@ fn a_silent_unit_stays_listed_for_a_closed_range_without_another_complete_unit()
         stripe_width: 4,
         chains: vec![Chain::new(vec![Identity([10; 16])])],
     });
-    old.settings.trust_restarted = false;
+    old.settings.trust_restarted = RestartTrust::Never;
     let mut one = seals(&[(10, 1, 7)], None);
     one.units.get_mut(&Identity([10; 16])).unwrap().member_from = Some(Position(5));
     let next = plan(&old, &one).unwrap();
@@ -644,7 +668,7 @@ fn standbys_come_and_go_and_settings_change() {
         retire: BTreeSet::from([server(3).name]),
         replicas: Some(3),
         min_replicas: None,
-        trust_restarted: Some(true),
+        trust_restarted: Some(RestartTrust::Always),
         layout_servers: Some(vec![server(1), server(6), server(7)]),
         ..LayoutEdit::default()
     };
@@ -652,7 +676,7 @@ fn standbys_come_and_go_and_settings_change() {
     assert_eq!(next.standbys, vec![server(5)]);
     assert_eq!(next.layout_servers.len(), 3);
     let settings = (next.settings.replicas, next.settings.trust_restarted);
-    assert_eq!(settings, (3, true));
+    assert_eq!(settings, (3, RestartTrust::Always));
 }
 
 /// Impossible layouts are refused with a reason, before anything is proposed.
