@@ -7,7 +7,7 @@ use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{SlotContent, Storage, StorageChange};
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
-    Backpointers, Boot, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity, Incarnation,
+    Backpointers, ClusterId, DecidedLayout, EntryHead, FeatureLevel, Identity, Incarnation,
     Payload, Position, RestartTrust, Session, Span, Stamp, StreamId, StreamLink, Term,
 };
 
@@ -139,19 +139,25 @@ pub(super) fn unit(bytes: &[u8]) -> bool {
     found == ENTRIES
 }
 
+/// The incarnations of the units and spares in [`stored_layout`].
+const STORED_INCARNATIONS: [u64; 5] = [
+    10_525_118_941_036_263_710,
+    9_111_653_579_569_687_304,
+    9_833_628_274_925_636_634,
+    4_513_401_561_600_467_390,
+    1_187_021_248_682_531_504,
+];
+
 /// The layout in the corpus, which the first release has written.
 fn stored_layout() -> DecidedLayout {
     let mut decided = samples::decided();
     decided.layout.level = FeatureLevel::FIRST;
     decided.layout.settings.trust_restarted = RestartTrust::Never;
-    decided
-}
-
-/// The release that wrote the corpus drew random bits where a unit's incarnation now has its boot.
-fn without_boots(mut decided: DecidedLayout) -> DecidedLayout {
+    // That release drew random bits where a unit's incarnation now has its boot.
     let layout = &mut decided.layout;
-    for unit in layout.units.iter_mut().chain(&mut layout.spares) {
-        unit.incarnation = Incarnation::of_unit(Some(Boot(0)), unit.incarnation.0);
+    let units = layout.units.iter_mut().chain(&mut layout.spares);
+    for (unit, stored) in units.zip(STORED_INCARNATIONS) {
+        unit.incarnation = Incarnation(stored);
     }
     decided
 }
@@ -185,10 +191,7 @@ pub(super) fn layout(bytes: &[u8]) -> bool {
         return false;
     };
     for decided in &found.decided {
-        assert_eq!(
-            without_boots(decided.clone()),
-            without_boots(stored_layout())
-        );
+        assert_eq!(*decided, stored_layout());
     }
     !found.decided.is_empty()
 }
