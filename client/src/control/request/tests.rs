@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use milonga_wire::{
-    DecidedLayout, Layout, LayoutRequest, Position, RestartTrust, Role, ServerEntry, Span, Term,
-    UnitRequest, WriteMode,
+    DecidedLayout, FeatureLevel, Layout, LayoutRequest, Position, RestartTrust, Role, ServerEntry,
+    Span, Term, UnitRequest, WriteMode,
 };
 
 use crate::control::health::maintenance::maintain;
@@ -789,4 +789,22 @@ async fn settings_cost_a_term_only_if_they_are_new_and_possible() {
         done(&log, ChangeRequest::StripeWidth(8)).await.layout.term,
         Term(1)
     );
+}
+
+/// LEVEL-1: programs of the second level could not decode such a layout.
+#[tokio::test(start_paused = true)]
+async fn trust_within_a_boot_is_refused_below_its_level() {
+    let cluster = Cluster::new(1, 2, 1);
+    let log = cluster.client(Role::Admin);
+    let request = ChangeRequest::TrustRestarted(RestartTrust::SameBoot);
+    for (level, is_taken) in [(FeatureLevel::OLDEST, false), (FeatureLevel::BOOTS, true)] {
+        let layout = Layout {
+            level,
+            ..cluster.layout()
+        };
+
+        let edit = super::translate::translate(&log, &layout, &request).await;
+
+        assert_eq!(edit.is_ok(), is_taken, "{level}: {edit:?}");
+    }
 }
