@@ -71,7 +71,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Errors of the operating system.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// The boot of its host, if that is known. Within one, all writes stay, synced or not.
+    /// The boot of its host, if that is known. A sync that was a lie costs data only in a reboot,
+    /// unless the disk can lose its power alone.
     fn boot(&self) -> Option<Boot>;
 }
 

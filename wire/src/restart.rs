@@ -1,7 +1,7 @@
-//! What a cluster assumes about the disk of a log unit that has restarted (6.3). Pure.
+//! Trust in the disk of a log unit that has restarted (6.3, P3). Pure.
 //!
-//! A disk that lies about its syncs loses data only with its power, and a virtual machine that is
-//! rolled back boots again. A process that merely restarts finds all that it wrote.
+//! A disk that lies about its syncs loses data when its host loses power, and a virtual machine
+//! that is rolled back boots again. A process that merely restarts finds all that it has synced.
 
 use std::fmt;
 

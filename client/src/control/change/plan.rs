@@ -9,6 +9,7 @@
 //! - P2 Every unit of the new open segment is sealed in its term.
 //! - P3 A unit leaves a chain only if a sealed one that stays is complete there. That one has kept
 //!   running; or restarted units are trusted, and it has shown no sign of a loss since it joined.
+//!   By default a reboot of any unit that answers counts as such a sign for all restarted ones.
 //! - P4 An open segment in which nothing was written is replaced, not closed; no segment is empty.
 //! - P5 Merging closed segments moves no position: width, and number and order of chains and of
 //!   units are equal.
