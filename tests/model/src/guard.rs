@@ -294,22 +294,17 @@ pub enum Guard {
     HeldChunksStay,
     /// A restored copy checks that the newest manifest has its chunks after it has held them.
     HoldIsConfirmed,
-    /// A return: a unit that has missed a term serves nothing at or above its watermark.
-    TailIsSetAside,
-    /// A return: it keeps those entries aside, and recovery reads them.
-    SetAsideStays,
-    /// A return: its watermark covers only what its whole chain has had.
-    WatermarkIsOfChain,
-    /// A return: it drops all from the start of the first term that it has missed.
+    /// A return: a removed unit drops all from the start of the first term that it has missed.
     ReissuedIsDropped,
-    /// A return: recovery prefers an entry that a unit still serves to any that was set aside.
-    KeptOutranksSetAside,
-    /// A return: among those, it prefers the one that was served in the latest term.
-    LatestMemberWins,
-    /// A return: closed positions, too, are resolved only on `min-replicas` units.
-    EveryChainHasTwo,
-    /// A return: the unit takes the highest trim point of the seals before it serves.
-    ReturnTakesTrims,
+    /// A return: a learner drops all from the start of the term after that of its last record, if
+    /// that record lies there.
+    LastRecordBoundsCopies,
+    /// A return: a learner is compared again in each term, before it gets a copy or is listed.
+    ComparedInEachTerm,
+    /// A return: a learner is listed only with entries at the same positions as a unit that stays.
+    LearnerIsEqual,
+    /// A return: that is the last of those units.
+    SourceIsLast,
 }
 
 impl Guard {
@@ -453,14 +448,11 @@ impl Guard {
         Guard::FailedChunkIsSoughtAgain,
         Guard::HeldChunksStay,
         Guard::HoldIsConfirmed,
-        Guard::TailIsSetAside,
-        Guard::SetAsideStays,
-        Guard::WatermarkIsOfChain,
         Guard::ReissuedIsDropped,
-        Guard::KeptOutranksSetAside,
-        Guard::LatestMemberWins,
-        Guard::EveryChainHasTwo,
-        Guard::ReturnTakesTrims,
+        Guard::LastRecordBoundsCopies,
+        Guard::ComparedInEachTerm,
+        Guard::LearnerIsEqual,
+        Guard::SourceIsLast,
     ];
 }
 

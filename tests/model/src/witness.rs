@@ -123,8 +123,6 @@ pub enum Event {
     OnlyCopyRewritten,
     /// A reader was told that the archive has lost a record.
     LossNamed,
-    /// Recovery took an entry that a unit had set aside at its return.
-    SetAsideRecovered,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }

@@ -1,90 +1,70 @@
-//! A unit that keeps the tail of an earlier membership aside, until recovery has passed it.
+//! A unit that is a member, a removed one, or a learner.
 
 use crate::entry::{POSITIONS_MAX, Position, Term};
-use crate::guard::{Guard, Guards};
 
-/// The contents of a position, with the term that decided them.
+/// The contents of a position.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) enum Entry {
+    /// With the term that has issued its position.
     Record(Term),
-    Junk(Term),
+    Junk,
 }
 
-impl Entry {
-    pub(super) fn term(self) -> Term {
-        let (Entry::Record(term) | Entry::Junk(term)) = self;
-        term
-    }
-
-    /// True if no reader can tell the two apart.
-    pub(super) fn is_like(self, other: Entry) -> bool {
-        self == other || matches!((self, other), (Entry::Junk(_), Entry::Junk(_)))
-    }
-}
-
-/// All of it is on disk.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub(super) struct Unit {
-    /// The last term for which it was sealed.
-    pub(super) sealed: Term,
-    /// The last term that was announced to it.
-    pub(super) announced: Term,
-    /// Below this, its whole chain has had each entry.
-    pub(super) watermark: Position,
-    pub(super) trimmed: Position,
+    /// The last term whose chain had it.
+    pub(super) member_in: Term,
+    /// The last term in which it was rewound since then.
+    pub(super) compared_in: Option<Term>,
     entries: [Option<Entry>; POSITIONS_MAX],
-    /// Entries that only recovery reads, each with the last term in which this unit served it.
-    aside: [Option<(Term, Entry)>; POSITIONS_MAX],
 }
 
 impl Unit {
+    pub(super) fn is_learner(&self) -> bool {
+        self.compared_in.is_some()
+    }
+
     pub(super) fn entry(&self, position: Position) -> Option<Entry> {
         self.entries[usize::from(position)]
     }
 
-    pub(super) fn set_aside(&self, position: Position) -> Option<(Term, Entry)> {
-        self.aside[usize::from(position)]
-    }
-
-    /// The position above all that it holds or has trimmed.
+    /// The position above all that it holds.
     pub(super) fn end(&self) -> Position {
         let last = self.entries.iter().rposition(Option::is_some);
         last.map_or(0, |last| last as Position + 1)
-            .max(self.trimmed)
     }
 
-    /// Returns `None` if the position is taken or trimmed.
+    /// The position and the term of its highest record.
+    pub(super) fn last_record(&self) -> Option<(Position, Term)> {
+        (0..self.end())
+            .rev()
+            .find_map(|position| match self.entry(position)? {
+                Entry::Record(term) => Some((position, term)),
+                Entry::Junk => None,
+            })
+    }
+
+    /// The first position with an entry of which `source` has none of the same kind.
+    pub(super) fn first_difference(&self, source: &Unit) -> Position {
+        let is_junk = |unit: &Unit, at| unit.entry(at).map(|entry| entry == Entry::Junk);
+        let differs =
+            |at: &Position| self.entry(*at).is_some() && is_junk(self, *at) != is_junk(source, *at);
+        (0..self.end()).find(differs).unwrap_or(self.end())
+    }
+
+    /// Returns `None` if the position is taken.
     pub(super) fn store(&mut self, position: Position, entry: Entry) -> Option<()> {
-        if self.entry(position).is_some() || position < self.trimmed {
-            return None;
-        }
-        self.entries[usize::from(position)] = Some(entry);
-        self.aside[usize::from(position)] = None;
-        Some(())
+        let slot = &mut self.entries[usize::from(position)];
+        slot.is_none().then(|| *slot = Some(entry))
     }
 
-    pub(super) fn trim(&mut self, to: Position) {
-        self.trimmed = self.trimmed.max(to);
-        self.entries[..usize::from(self.trimmed)].fill(None);
-        self.aside[..usize::from(self.trimmed)].fill(None);
+    /// Seals it in `term`, and deletes its entries from `to` on.
+    pub(super) fn rewind(&mut self, to: Position, term: Term) {
+        self.entries[usize::from(to)..].fill(None);
+        self.compared_in = Some(term);
     }
 
-    /// Keeps what lies below its watermark, and drops what lies from `left_at` on: the next term
-    /// has issued those positions again. The rest is set aside.
-    pub(super) fn set_tail_aside(&mut self, left_at: Position, guards: Guards) {
-        for position in usize::from(self.watermark)..POSITIONS_MAX {
-            let Some(entry) = self.entries[position].take() else {
-                continue;
-            };
-            if position >= usize::from(left_at) && guards.hold(Guard::ReissuedIsDropped) {
-                continue;
-            }
-
-            if !guards.hold(Guard::TailIsSetAside) {
-                self.entries[position] = Some(entry);
-            } else if guards.hold(Guard::SetAsideStays) {
-                self.aside[position] = Some((self.announced, entry));
-            }
-        }
+    pub(super) fn join(&mut self, term: Term) {
+        (self.member_in, self.compared_in) = (term, None);
     }
 }
