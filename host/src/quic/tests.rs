@@ -1,6 +1,7 @@
 //! Tests of the whole stack, on loopback sockets and on a simulated one.
 
 mod names;
+mod returns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -72,6 +73,10 @@ impl Cluster {
     /// A server and a client on a network in memory. For tests with short timeouts, which a busy
     /// machine would miss; needs a paused clock.
     fn simulated(&self, options: &TransportOptions) -> (Node, Node, Arc<Ether>) {
+        self.simulated_as(Role::Writer, options)
+    }
+
+    fn simulated_as(&self, role: Role, options: &TransportOptions) -> (Node, Node, Arc<Ether>) {
         let ether = Arc::new(Ether::default());
         let clock = Clock::simulated(0, self.valid.from_ms + DAY_MS);
         let node = |host: u8, role, name: &str| {
@@ -90,7 +95,7 @@ impl Cluster {
             }
         };
         let server = node(1, Role::Server, "s");
-        let client = node(2, Role::Writer, "w");
+        let client = node(2, role, "w");
         (server, client, ether)
     }
 }

@@ -121,6 +121,7 @@ impl Transport {
                 ports,
                 level: Arc::new(Mutex::new(FeatureLevel::OLDEST)),
                 peers: Mutex::default(),
+                fastest: Arc::default(),
                 quiet_peers: broadcast::Sender::new(QUIET_PEERS_MAX),
             }),
             shared,

@@ -4,14 +4,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use milonga_wire::FORMAT_VERSION;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use milonga_wire::{FORMAT_VERSION, Role};
 use quinn::ConnectionError;
 use quinn::crypto::rustls::QuicClientConfig;
 use tokio::task::JoinSet;
 
 use super::connection::{ClientConnection, QuicStream};
 use super::dial_error::DialError;
-use super::pool::ConnectionPool;
+use super::pool::{ConnectionPool, FirstAnswer};
 use crate::Peer;
 use crate::quic::close::{distrust_in, explain_close, is_crypto};
 use crate::quic::levels::protocol_names;
@@ -19,6 +20,13 @@ use crate::quic::options::is_loopback;
 
 /// Delay before the next address of a name is tried, in parallel with the ones before.
 const STAGGER: Duration = Duration::from_millis(200);
+
+/// Interval of further handshakes with a silent peer (QUIC-9). QUIC's own repetitions back off, so
+/// a link that has just come back would stay unused for seconds.
+const HANDSHAKE_EVERY: Duration = Duration::from_millis(500);
+
+/// Round trip of a handshake from which it may be due to a stall, and not to distance (QUIC-9).
+const STALL_MIN: Duration = Duration::from_millis(200);
 
 /// Duration of an attempt after which the peer's port is checked (QUIC-5).
 const PORT_CHECK_AFTER: Duration = Duration::from_millis(5);
@@ -31,7 +39,7 @@ impl ConnectionPool {
     pub(crate) async fn dial(
         &self,
         peer: &Peer,
-        round_trip: &Arc<OnceLock<Duration>>,
+        answer: &Arc<OnceLock<FirstAnswer>>,
     ) -> Result<Arc<ClientConnection>, DialError> {
         let mut addresses = self.options.names.look_up(&peer.address);
         loop {
@@ -40,7 +48,7 @@ impl ConnectionPool {
                 biased;
                 // The peer has moved (QUIC-8).
                 () = addresses.await_new(&tried) => {}
-                outcome = self.dial_at(peer, &tried, round_trip) => return outcome,
+                outcome = self.dial_at(peer, &tried, answer) => return outcome,
             }
         }
     }
@@ -49,13 +57,13 @@ impl ConnectionPool {
         &self,
         peer: &Peer,
         addresses: &[SocketAddr],
-        round_trip: &Arc<OnceLock<Duration>>,
+        answer: &Arc<OnceLock<FirstAnswer>>,
     ) -> Result<Arc<ClientConnection>, DialError> {
         let within = self.options.connect_within;
         let attempt = async {
             let (connection, stream) = tokio::select! {
                 biased;
-                connected = self.connect_any(peer, addresses.to_vec(), round_trip) => connected?,
+                connected = self.connect_afresh(peer, addresses, answer) => connected?,
                 // A server that is known by its address alone may be starting for the first time.
                 () = self.all_closed(addresses), if peer.name.is_some() => {
                     return Err(DialError::PortClosed);
@@ -96,19 +104,47 @@ impl ConnectionPool {
         }
     }
 
+    /// Connects as soon as the peer answers, with a round trip that is that of the path (QUIC-9).
+    async fn connect_afresh(
+        &self,
+        peer: &Peer,
+        addresses: &[SocketAddr],
+        answer: &Arc<OnceLock<FirstAnswer>>,
+    ) -> Result<(quinn::Connection, QuicStream), DialError> {
+        let connect = || self.connect_any(peer, addresses.to_vec(), answer);
+        // Applications come by the thousand, and their repetitions would swamp a busy server.
+        let repeats = self.credentials.identity().may(Role::Control);
+        let mut handshakes = FuturesUnordered::from_iter([connect()]);
+        let first = loop {
+            match self.clock.within(HANDSHAKE_EVERY, handshakes.next()).await {
+                Ok(Some(connected)) => break connected?,
+                _ if repeats => handshakes.push(connect()),
+                _ => {}
+            }
+        };
+        drop(handshakes);
+
+        let measured = first.0.rtt();
+        if measured < STALL_MIN {
+            return Ok(first);
+        }
+        let second = self.clock.within(measured / 2, connect()).await;
+        Ok(second.ok().and_then(Result::ok).unwrap_or(first))
+    }
+
     /// Connects to the first address that answers.
     pub(crate) async fn connect_any(
         &self,
         peer: &Peer,
         addresses: Vec<SocketAddr>,
-        round_trip: &Arc<OnceLock<Duration>>,
+        answer: &Arc<OnceLock<FirstAnswer>>,
     ) -> Result<(quinn::Connection, QuicStream), DialError> {
         if let [only] = addresses.as_slice() {
-            return self.connect(peer, *only, round_trip.clone()).await;
+            return self.connect(peer, *only, answer.clone()).await;
         }
         let mut attempts = JoinSet::new();
         for (index, address) in addresses.into_iter().enumerate() {
-            let attempt = self.connect(peer, address, round_trip.clone());
+            let attempt = self.connect(peer, address, answer.clone());
             let clock = self.clock.clone();
             attempts.spawn(async move {
                 clock.sleep(STAGGER * index as u32).await;
@@ -130,7 +166,7 @@ impl ConnectionPool {
         &self,
         peer: &Peer,
         address: SocketAddr,
-        round_trip: Arc<OnceLock<Duration>>,
+        answer: Arc<OnceLock<FirstAnswer>>,
     ) -> impl Future<Output = Result<(quinn::Connection, QuicStream), DialError>> + Send + use<>
     {
         let loopback = is_loopback(address);
@@ -145,6 +181,7 @@ impl ConnectionPool {
         };
         let connecting = self.endpoint.connect_with(config, address, &server_name);
         let credentials = self.credentials.clone();
+        let (fastest, clock) = (Arc::clone(&self.fastest), self.clock.clone());
         async move {
             let connecting = connecting.map_err(|error| error.to_string())?;
             let failed = |error: &ConnectionError, distrust| {
@@ -158,7 +195,12 @@ impl ConnectionPool {
             };
             // Until the server has proved itself, any host on the path can send an alert.
             let connection = connecting.await.map_err(|error| failed(&error, None))?;
-            round_trip.get_or_init(|| connection.rtt());
+            let measured = connection.rtt();
+            let round_trip = *(fastest.lock().entry(address))
+                .and_modify(|known| *known = measured.min(*known))
+                .or_insert(measured);
+            let at = clock.now();
+            answer.get_or_init(|| FirstAnswer { round_trip, at });
             let greeting = connection.accept_uni().await;
             let greeting = greeting.map_err(|error| failed(&error, distrust_in(&error)))?;
             read_greeting(greeting).await?;

@@ -1,6 +1,7 @@
 //! Pool of connections to peers: connects on demand, and backs off after failures (QUIC-3).
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -36,6 +37,8 @@ pub(crate) struct ConnectionPool {
     pub(crate) ports: PortCheck,
     pub(crate) level: RequiredLevel,
     pub(crate) peers: Mutex<BTreeMap<Peer, PeerState>>,
+    /// The shortest round trip of any handshake at each address.
+    pub(crate) fastest: Arc<Mutex<BTreeMap<SocketAddr, Duration>>>,
     /// QUIC-6.
     pub(crate) quiet_peers: broadcast::Sender<Peer>,
 }
@@ -56,14 +59,21 @@ pub(crate) enum PeerState {
     Dialing {
         /// Closed at the end of the attempt. It has a permit once calls should not wait for that.
         done: Arc<Semaphore>,
-        /// Round trip time, set during the handshake.
-        round_trip: Arc<OnceLock<Duration>>,
+        answer: Arc<OnceLock<FirstAnswer>>,
     },
     Down {
         until: Moment,
         why: DialError,
         failures: u32,
     },
+}
+
+/// The first handshake of an attempt that the peer has answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FirstAnswer {
+    /// The fastest so far at that address, since this one may have spanned a stall (QUIC-9).
+    pub(super) round_trip: Duration,
+    pub(super) at: Moment,
 }
 
 /// Wakes the callers that wait for a connection attempt, in the order of their arrival, so that
@@ -136,7 +146,7 @@ impl ConnectionPool {
     pub(crate) fn round_trip(&self, peer: &Peer) -> Option<Duration> {
         match self.peers.lock().get(peer)? {
             PeerState::Up { connection, .. } => Some(connection.round_trip()),
-            PeerState::Dialing { round_trip, .. } => round_trip.get().copied(),
+            PeerState::Dialing { answer, .. } => answer.get().map(|answer| answer.round_trip),
             PeerState::Down { .. } => None,
         }
     }
@@ -145,8 +155,7 @@ impl ConnectionPool {
     pub(crate) fn heard_at(&self, peer: &Peer) -> Option<Moment> {
         match self.peers.lock().get(peer)? {
             PeerState::Up { connection, .. } => Some(*connection.heard_at.lock()),
-            // It has answered the handshake that is in progress.
-            PeerState::Dialing { round_trip, .. } => round_trip.get().map(|_| self.clock.now()),
+            PeerState::Dialing { answer, .. } => answer.get().map(|answer| answer.at),
             PeerState::Down { .. } => None,
         }
     }
@@ -232,17 +241,17 @@ impl ConnectionPool {
         };
         let guard = DialGuard(Arc::new(Semaphore::new(0)));
         let done = guard.0.clone();
-        let round_trip = Arc::new(OnceLock::new());
+        let answer = Arc::new(OnceLock::new());
         let dialing = PeerState::Dialing {
             done: done.clone(),
-            round_trip: round_trip.clone(),
+            answer: answer.clone(),
         };
         peers.insert(peer.clone(), dialing);
         drop(peers);
         let pool = self.clone();
         let peer = peer.clone();
         self.tasks.spawn(async move {
-            let outcome = pool.dial(&peer, &round_trip).await;
+            let outcome = pool.dial(&peer, &answer).await;
             let state = match outcome {
                 Ok(connection) => PeerState::Up {
                     connection,

@@ -39,6 +39,12 @@ pub(crate) async fn handshake(
     let within = state.options.handshake_within;
     match state.clock.within(within, connecting).await {
         Ok(Ok(connection)) => Ok(connection),
+        // The client has given it up, as it does with all but one after a stall (QUIC-9).
+        Ok(Err(ConnectionError::ConnectionClosed(close)))
+            if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR =>
+        {
+            Err(io::ErrorKind::ConnectionAborted.into())
+        }
         Ok(Err(error)) => {
             tracing::info!(from = %remote, "handshake failed: {error}");
             Err(error.into())

@@ -1,0 +1,66 @@
+//! Connections to a peer that comes back (QUIC-9).
+
+use super::*;
+
+/// Calls a server whose datagrams wait for `away`, and are then `delivered` or dropped. Returns the
+/// simulated time from then to the reply, and the round trip that the client has measured.
+async fn call_across(away: Duration, delivered: bool) -> (Duration, Duration) {
+    let options = TransportOptions::default();
+    let (server, client, ether) = Cluster::new(1).simulated_as(Role::Control, &options);
+    let handle = server.serve(Arc::new(Echo)).await;
+    let (to, clock) = (peer(&handle, None, None), &client.transport.pool.clock);
+    let from = SocketAddr::from(([10, 0, 0, 2], 7_000));
+    *ether.slow.lock().unwrap() = Some((from, VecDeque::new()));
+    let come_back = async {
+        clock.sleep(away).await;
+        let (_, held) = ether.slow.lock().unwrap().take().unwrap();
+        for (to, datagram) in held.into_iter().filter(|_| delivered) {
+            ether.deliver(from, to, datagram);
+        }
+        clock.now()
+    };
+
+    let (reply, back_at) = tokio::join!(client.probe(&to, number(0)), come_back);
+
+    reply.unwrap();
+    let round_trip = client.transport.round_trip(&to).unwrap();
+    (clock.now().since(back_at), round_trip)
+}
+
+/// Regression: its next failure was confirmed only after six such round trips.
+#[tokio::test(start_paused = true)]
+async fn the_pause_of_a_peer_does_not_count_as_distance() {
+    let (_, round_trip) = call_across(Duration::from_secs(2), true).await;
+
+    assert!(round_trip < Duration::from_millis(100), "{round_trip:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_comes_back_is_used_within_half_a_second() {
+    let (wait, _) = call_across(Duration::from_millis(1_050), false).await;
+
+    assert!(wait < Duration::from_millis(500), "{wait:?}");
+}
+
+/// Regression: the client had paused, and its calls then waited for six times that pause.
+#[tokio::test(start_paused = true)]
+async fn a_handshake_that_spans_a_pause_gives_its_calls_no_more_time() {
+    let (server, client, ether) = Cluster::new(1).simulated(&TransportOptions::default());
+    let handle = server.serve(Arc::new(Echo)).await;
+    let clock = &client.transport.pool.clock;
+    let (known, new) = (peer(&handle, None, None), peer(&handle, Some("s"), None));
+    client.probe(&known, number(0)).await.unwrap();
+    let from = SocketAddr::from(([10, 0, 0, 1], 7_000));
+    *ether.slow.lock().unwrap() = Some((from, VecDeque::new()));
+
+    client.transport.pool.find_or_dial(&new);
+    clock.sleep(Duration::from_secs(2)).await;
+    let held = std::mem::take(&mut ether.slow.lock().unwrap().as_mut().unwrap().1);
+    for (to, datagram) in held {
+        ether.deliver(from, to, datagram);
+    }
+    clock.sleep(Duration::from_millis(10)).await;
+
+    let round_trip = client.transport.round_trip(&new).unwrap();
+    assert!(round_trip < Duration::from_millis(100), "{round_trip:?}");
+}
