@@ -83,10 +83,16 @@ async fn probe_suspect(
                     answer = ask().await;
                 }
 
-                // It probes only servers that it knows (E3), and the majority may need it.
-                if let Err(ServerFailure::Refused(_, Refusal::Behind { newest })) = answer
-                    && let Some(known) = log.shared.layouts.known()
-                {
+                // The majority may need one that lags. It probes only servers that it knows (E3),
+                // and refuses all who wait at each layout that it catches up with.
+                let lag = match answer.as_ref().err().and_then(ServerFailure::refusal) {
+                    Some(Refusal::Behind { newest }) => Some(*newest),
+                    Some(Refusal::Decided { newest }) if newest.layout.term <= layout.term => {
+                        Some(Some(newest.layout.term))
+                    }
+                    Some(_) | None => None,
+                };
+                if let (Some(newest), Some(known)) = (lag, log.shared.layouts.known()) {
                     Box::pin(send_layouts(log, server, newest, &known)).await;
                     answer = ask().await;
                 }
@@ -149,7 +155,7 @@ pub(crate) async fn is_reached_by_any(
 
 #[cfg(test)]
 mod tests {
-    use milonga_wire::Role;
+    use milonga_wire::{DecidedLayout, Role};
 
     use super::*;
     use crate::control::caretaking::{LayoutEdit, change};
@@ -293,6 +299,18 @@ mod tests {
         let verdict = decide_if_dead(&log, &decided.layout, &unit, ServerKind::LogUnit).await;
 
         assert_eq!(verdict, DeathVerdict::Dead);
+    }
+
+    /// Regression: the verdict waited for the silent third one, and appends with it.
+    #[tokio::test(start_paused = true)]
+    async fn a_layout_server_that_catches_up_during_its_probe_is_asked_again() {
+        let cluster = Cluster::new(1, 2, 1);
+        let log = cluster.client(Role::Control);
+        let newest = Box::new(DecidedLayout::clone(&log.layout().await.unwrap()));
+        let mut refusal = Some(Fault::Refuse(Refusal::Decided { newest }));
+        cluster.rule(move |to, _| refusal.take_if(|_| to == "l-0"));
+
+        assert_eq!(on_unit(&cluster, &log).await, [HEALTHY]);
     }
 
     /// H29: a restart costs a term, but no server is removed for it.
