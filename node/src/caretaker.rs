@@ -7,8 +7,8 @@
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
 //! the sequencer to the region of most clients. It leaves out servers that hold up appends. In a
 //! cluster of machines it places the servers. It compares replicas and histories, and exports the
-//! cluster's status as metrics. Several caretakers may act at once: each step is idempotent, and
-//! random pauses usually let one be first.
+//! cluster's status as metrics. Several caretakers may act at once: each step is idempotent.
+//! Turns or random pauses usually let one be first.
 
 mod grants;
 mod placement;
@@ -21,20 +21,20 @@ use futures_util::{StreamExt, stream};
 use metrics::{describe_gauge, gauge};
 use milonga_client::Log;
 use milonga_client::control::caretaking::{
-    CheckOutcome, ClusterWatchdog, eject_outliers, set_other_histories_aside,
+    CheckOutcome, ClusterWatchdog, check_suspects, eject_outliers, set_other_histories_aside,
 };
 use milonga_client::control::membership::place_servers;
 use milonga_client::control::transfer::pending_restore;
 use milonga_client::verify::BackgroundComparison;
 use milonga_host::restart::restart_after_panic;
 use milonga_host::sync::watch;
-use milonga_host::{BoxFuture, Credentials, Moment};
+use milonga_host::{BoxFuture, Credentials, Host, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::{DIVERGED_CURSOR, RetentionTask};
 use milonga_objects::{Cursors, Objects};
 use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, SpaceClass, Span};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use self::grants::answer_grants;
 use self::placement::SequencerPlacement;
@@ -162,26 +162,40 @@ impl Caretaker {
         goes_on: &(dyn Fn() -> bool + Sync),
         fills: &mpsc::Sender<Vec<Span>>,
     ) {
-        while goes_on() {
-            let pause = self.log.host().random.jittered(self.watchdog.pause());
-            let clock = &self.log.host().clock;
-            let reports = clock.within(pause, self.reports.next()).await;
-            let (suspects, holes) = split_reports(reports.into_iter().flatten());
-            for spans in holes {
-                // Readers repeat a report that finds no room.
-                let _ = fills.try_send(spans);
-            }
+        let (log, reports) = (self.log.clone(), Arc::clone(&self.reports));
+        let Host { clock, random, .. } = log.host();
+        let (is_reported, has_ended) = (Notify::new(), Notify::new());
 
-            for suspect in suspects {
-                self.watchdog.check_suspect(&suspect).await;
+        // A check may wait for silent servers or for a repair, and a report must not wait for that.
+        let reactions = async {
+            loop {
+                let (suspects, holes) = tokio::select! {
+                    biased;
+                    () = has_ended.notified() => return,
+                    reports = reports.next() => split_reports(reports.into_iter()),
+                };
+                for spans in holes {
+                    // Readers repeat a report that finds no room.
+                    let _ = fills.try_send(spans);
+                }
+                check_suspects(&log, suspects).await;
+                is_reported.notify_one();
             }
+        };
+        let checks = async {
+            while goes_on() {
+                let pause = random.jittered(self.watchdog.pause());
+                let _ = clock.within(pause, is_reported.notified()).await;
 
-            let outcome = self.watchdog.check().await;
-            self.publish_health(outcome);
-            if outcome == CheckOutcome::Serving {
-                self.placement.check(&self.log).await;
+                let outcome = self.watchdog.check().await;
+                self.publish_health(outcome);
+                if outcome == CheckOutcome::Serving {
+                    self.placement.check(&log).await;
+                }
             }
-        }
+            has_ended.notify_one();
+        };
+        tokio::join!(biased; reactions, checks);
     }
 
     /// Tells `cluster status` if this caretaker cannot read the layout, now or soon.

@@ -640,11 +640,11 @@ fn a_caretaker_steps_in_for_one_that_cannot_reach_a_unit() {
     hold_and_meet("takeover", 3, &["caretaker stepped in"]);
 }
 
-/// I1 to I10, I26. Other seeds show outages: see `scenarios::UNMET`.
+/// H66; I1 to I10, I26.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
-fn machines_with_slow_processors_lose_nothing_in_repeated_faults() {
-    let met = hold_on(Level::Calls, "repeated_faults", "calm", 1, 4);
+fn two_of_three_slow_machines_serve_whatever_faults_came_before() {
+    let met = hold_on(Level::Calls, "repeated_faults", "calm", 1, 7);
     assert!(met.contains(&"second with an append"));
 }
 

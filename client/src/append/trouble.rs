@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use milonga_host::join_all;
-use milonga_wire::{HealthReport, Layout, LayoutRequest, ServerKind, Symptom};
+use milonga_wire::{
+    HealthReport, Layout, LayoutRequest, ServerKind, ServerName, Symptom, truncate,
+};
 
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -33,17 +35,31 @@ impl Log {
         self.report_at_most_every(REPORT_INTERVAL);
     }
 
-    /// The report goes to all layout servers: the fault may be at any of them, or on its links.
+    /// Tells all caretakers of a `suspect`, unless this client has just told them of one. Each of
+    /// them may have the first turn.
+    pub(crate) fn report_suspect_to_all(&self, suspect: &ServerName, why: &str) -> bool {
+        let reports = &self.shared.supervision.suspect_reports;
+        let is_due = reports.admit(self.host().clock.now(), self.options.call / 4);
+        if is_due {
+            let (server, why) = (suspect.clone(), truncate(why.to_owned()));
+            self.report_to_all(HealthReport::Suspect { server, why });
+        }
+        is_due
+    }
+
+    /// The fault may be at any layout server, or on its links.
     fn report_at_most_every(&self, interval: Duration) {
         let report = HealthReport::SlowAppends;
+        let reports = &self.shared.supervision.delay_reports;
+        if self.caller().may(report.needs()) && reports.admit(self.host().clock.now(), interval) {
+            self.report_to_all(report);
+        }
+    }
+
+    fn report_to_all(&self, report: HealthReport) {
         let Some(known) = self.shared.layouts.known() else {
             return;
         };
-        let reports = &self.shared.supervision.delay_reports;
-        if !self.caller().may(report.needs()) || !reports.admit(self.host().clock.now(), interval) {
-            return;
-        }
-
         self.background(|log| async move {
             let Layout {
                 layout_servers,

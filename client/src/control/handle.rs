@@ -5,10 +5,10 @@ use std::sync::Arc;
 use milonga_host::BoxFuture;
 use milonga_wire::{DecidedLayout, ServerName};
 
-use super::change::drive::reconfigure;
 use super::change::error::ChangeError;
 use super::change::genesis::{Genesis, InitError, init};
 use super::copy::repair::{RepairError, RepairResult, repair};
+use super::health::reconcile::reconfigure;
 use super::request::apply::{apply_request, heal_all, plan, positions_to_copy, restore};
 use super::request::kinds::{ChangeRequest, ChangeRequestError};
 use super::request::preview::ChangePreview;

@@ -63,7 +63,7 @@ pub mod caretaking {
     pub use super::health::probe::{ClusterProbe, ProbedServer, probe_all};
     pub use super::health::readiness::{NotReady, check_standby_ready, check_unit_ready};
     pub use super::health::supervisor::changes;
-    pub use super::health::watchdog::{CheckOutcome, ClusterWatchdog};
+    pub use super::health::watchdog::{CheckOutcome, ClusterWatchdog, check_suspects};
     pub use super::request::relocate::relocate;
     pub use super::request::upgrade::UpgradeObstacles;
     pub use crate::cluster::phases::ChangeTimings;

@@ -10,11 +10,12 @@ use milonga_wire::{
 };
 
 use crate::cluster::options::Options;
-use crate::control::change::drive::{change, reconfigure};
+use crate::control::change::drive::change;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::gaps;
 use crate::control::copy::reset::reset_removed_unit;
 use crate::control::health::maintenance::{maintain, may_hold_missed_data};
+use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::heal_all;
 use crate::control::request::tests::maintain_for_a_while;
 use crate::control::*;

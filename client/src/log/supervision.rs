@@ -20,8 +20,6 @@ pub(crate) struct Supervision {
     is_maintaining: AtomicBool,
     reports_sent: AtomicUsize,
     last_outage: Mutex<Option<(Term, Moment)>>,
-    /// Notified at each outage that is noted. Only new units may be able to end it.
-    pub(crate) outage_noted: tokio::sync::Notify,
     /// Held while last copies are read before a removed unit is emptied.
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
     /// Limits checks of the cluster for operations that servers keep asking to wait.
@@ -75,7 +73,6 @@ impl Supervision {
     /// Notes that too few units answer for any term to follow `term`.
     pub(crate) fn note_outage(&self, term: Term, now: Moment) {
         *self.last_outage.lock() = Some((term, now));
-        self.outage_noted.notify_one();
     }
 
     /// The term and the time of the last outage that was noted.

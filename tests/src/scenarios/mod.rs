@@ -52,7 +52,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// The scenarios that every seed must pass, by name.
-pub const ALL: [(&str, Scenario); 38] = [
+pub const ALL: [(&str, Scenario); 39] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -65,6 +65,7 @@ pub const ALL: [(&str, Scenario); 38] = [
     ("majority", machines::majority::play),
     ("illness", machines::illness::play),
     ("second_fault", machines::second_fault::play),
+    ("repeated_faults", machines::repeated_faults::play),
     ("takeover", machines::takeover::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
@@ -94,7 +95,7 @@ pub const ALL: [(&str, Scenario); 38] = [
 ];
 
 /// Scenarios whose demand for progress some seeds do not meet. They run only if they are named.
-pub const UNMET: [(&str, Scenario); 1] = [("repeated_faults", machines::repeated_faults::play)];
+pub const UNMET: [(&str, Scenario); 1] = [("two_of_five", machines::repeated_faults::play_on_five)];
 
 /// Returns the scenario `name`.
 pub fn named(name: &str) -> Option<Scenario> {

@@ -14,13 +14,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, Host, Moment, join_all};
 use milonga_wire::{
     Acceptance, DecidedLayout, FeatureLevel, Layout, LayoutOrigin, LayoutReply, LayoutRequest,
-    Rank, Refusal, ServerEntry, ServerName, Term, truncate,
+    Rank, Refusal, ServerEntry, Term, truncate,
 };
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
 use crate::cluster::retry::LAYOUT_POLL;
+use crate::control::change::catch_up::LastCopies;
 use crate::control::change::error::{ChangeError, TRIES, is_over};
 use crate::control::change::finish::activate;
 use crate::control::change::held_copies::{add_partial_copies, find_first_gap, find_full_copies};
@@ -36,14 +37,6 @@ use crate::control::change::summary;
 use crate::control::health::survey::HealthSurvey;
 use crate::log::Log;
 
-/// Pause between two surveys.
-const PAUSE: Duration = Duration::from_millis(300);
-/// Time given to silent servers while others have just come back. Appends wait meanwhile.
-const RESTART_GRACE: Duration = Duration::from_millis(1_500);
-/// Time for which a client remembers that too few units answered for any new term.
-const OUTAGE_MEMORY: Duration = Duration::from_secs(5);
-/// Time after which returning servers no longer extend [`RESTART_GRACE`].
-const RESTART_GRACE_MAX: Duration = Duration::from_secs(15);
 /// Pause of a proposer after another one came first; it doubles with each attempt.
 const YIELD_PAUSE: Duration = Duration::from_millis(40);
 
@@ -53,136 +46,18 @@ const PROPOSAL_ROUNDS: u32 = 10;
 const ROUND_MIN: Duration = Duration::from_millis(4);
 /// Maximum number of rival proposers to wait for.
 const RIVALS_MAX: u32 = 4;
-/// Further time for a rival while appends have stopped for lack of units. It probably brings some.
-/// If it is outbid, it has to compare them with the log again, and the outage goes on.
-const REFILL_GRACE: Duration = Duration::from_secs(2);
-
-/// The work of `Control::reconfigure`.
-pub(crate) fn reconfigure<'a>(
-    log: &'a Log,
-    why: &'a str,
-    suspect: Option<&'a ServerName>,
-) -> BoxFuture<'a, Result<Arc<DecidedLayout>, ChangeError>> {
-    Box::pin(async move {
-        let result = reconfigure_once(log, why, suspect).await;
-        // A server that describes itself as healthy but takes no seal or announcement blocks every
-        // change: the second attempt has the layout servers check it.
-        let culprit = result.as_ref().err().and_then(culprit);
-        match culprit.filter(|culprit| suspect != Some(culprit)) {
-            Some(culprit) => reconfigure_once(log, why, Some(&culprit)).await,
-            None => result,
-        }
-    })
-}
-
-/// The server that made a change fail because it did not answer or cannot write.
-fn culprit(error: &ChangeError) -> Option<ServerName> {
-    match error {
-        ChangeError::Server(failure) => {
-            let is_silent = match failure {
-                ServerFailure::Call(_) => true,
-                ServerFailure::Refused(_, refusal) => {
-                    matches!(refusal, Refusal::DiskFailed { .. })
-                }
-            };
-            failure.server().filter(|_| is_silent)
-        }
-        ChangeError::Plan(PlanError::Missing(names)) => names.first()?.parse().ok(),
-        _ => None,
-    }
-}
-
-async fn reconfigure_once(
-    log: &Log,
-    why: &str,
-    suspect: Option<&ServerName>,
-) -> Result<Arc<DecidedLayout>, ChangeError> {
-    let host = log.host();
-    let began = host.clock.now();
-    let (mut known, mut survey) = survey_cluster(log, suspect).await?;
-    let term = known.layout.term;
-    let mut waited_since = began;
-
-    // Another proposer may be at work, or the whole cluster may be starting: wait, and look again
-    // (H19). Each needed server that comes back gives the others the same time once more, up to a
-    // limit.
-    let outage = log.shared.supervision.last_outage();
-    let follows_outage =
-        outage.is_some_and(|(of, at)| of == term && began.since(at) < OUTAGE_MEMORY);
-    let expects_more = |survey: &HealthSurvey| {
-        (survey.servers_returned || follows_outage) && survey.lacks_needed_servers()
-    };
-    while survey.unfinished_term || expects_more(&survey) {
-        let timeout = if expects_more(&survey) {
-            RESTART_GRACE
-        } else {
-            Duration::ZERO
-        };
-        await_newer(log, term, PAUSE).await;
-        if log.is_newer_than(term) {
-            break;
-        }
-
-        let missing = survey.missing_servers();
-        (known, survey) = survey_cluster(log, suspect).await?;
-        let now = host.clock.now();
-        if survey.missing_servers() < missing && now.since(began) < RESTART_GRACE_MAX {
-            waited_since = now;
-        }
-        if known.layout.term > term || now.since(waited_since) >= timeout {
-            break;
-        }
-    }
-
-    // Another client changed the layout during the survey.
-    if let Some(newer) = log
-        .shared
-        .layouts
-        .known()
-        .filter(|newer| newer.layout.term > term)
-    {
-        activate(log, &newer, &survey.down).await?;
-        return Ok(newer);
-    }
-    if !survey.needs_new_term() {
-        activate(log, &known, &survey.down).await?;
-        return Ok(Arc::new(known));
-    }
-
-    let mut change = LayoutEdit {
-        heal: true,
-        ..LayoutEdit::default()
-    };
-    if let Some(error) = survey.missing_units(&known.layout, &change) {
-        log.shared.supervision.note_outage(term, host.clock.now());
-        if let PlanError::TooFewReplicas { .. } = error {
-            change.returning = survey.count_returning(log, &known.layout).await;
-        }
-    }
-    make_layout_with(log, term, &change, why, Some(survey)).await
-}
 
 /// Pauses for about `time`, or until a term after `term` is decided.
-async fn await_newer(log: &Log, term: Term, time: Duration) {
+pub(crate) async fn await_newer(log: &Log, term: Term, time: Duration) {
     let Host { clock, random, .. } = log.host();
     let decided = async {
         while !log.is_newer_than(term) {
-            log.pause(LAYOUT_POLL.max(time / 16)).await;
+            log.pause(LAYOUT_POLL.max(time / 32)).await;
             // The caller's next read reports an error that lasts.
             let _ = log.shared.layouts.read().await;
         }
     };
     let _ = clock.within(random.jittered(time), decided).await;
-}
-
-async fn survey_cluster(
-    log: &Log,
-    suspect: Option<&ServerName>,
-) -> Result<(DecidedLayout, HealthSurvey), ChangeError> {
-    let known = log.shared.layouts.read().await?;
-    let mut survey = HealthSurvey::collect(log, &known.decided, suspect, &BTreeSet::new()).await;
-    survey.unfinished_term |= has_accepted(&known);
-    Ok((known.decided, survey))
 }
 
 /// Makes the next layout now, with `change`; without any, the same servers take part in their
@@ -216,7 +91,7 @@ pub(crate) fn make_layout<'a>(
 }
 
 /// [`make_layout`], with the caller's survey of the layout of `from`, if there is one.
-async fn make_layout_with(
+pub(crate) async fn make_layout_with(
     log: &Log,
     from: Term,
     change: &LayoutEdit,
@@ -318,10 +193,7 @@ async fn await_rivals(
         if rival.0 != highest {
             rival = (highest, now);
         }
-        let mut timeout = now.since(asked).max(ROUND_MIN) * rounds;
-        if known.decided.layout.replica_shortfall() > 0 {
-            timeout += REFILL_GRACE;
-        }
+        let timeout = now.since(asked).max(ROUND_MIN) * rounds;
         if now.since(rival.1) >= timeout || now.since(began) >= timeout * RIVALS_MAX {
             return Ok(known);
         }
@@ -330,12 +202,12 @@ async fn await_rivals(
 }
 
 /// True if a layout server has accepted a layout for the next term.
-fn has_accepted(known: &MajorityAnswer) -> bool {
+pub(crate) fn has_accepted(known: &MajorityAnswer) -> bool {
     known.progress.iter().any(|next| next.accepted.is_some())
 }
 
 /// The highest rank that a layout server has promised for the next term.
-fn highest_promise(known: &MajorityAnswer) -> Option<Rank> {
+pub(crate) fn highest_promise(known: &MajorityAnswer) -> Option<Rank> {
     let promised = known.progress.iter().map(|next| next.promised);
     promised.max().flatten()
 }
@@ -429,8 +301,10 @@ fn seal_and_plan<'a>(
 
         let is_down = |server: &&ServerEntry| survey.down.contains(&server.identity);
         let listed = old.units.iter().chain(&old.spares);
-        let is_new =
-            |unit: &&ServerEntry| listed.clone().all(|known| known.identity != unit.identity);
+        let is_new = |unit: &&ServerEntry| {
+            listed.clone().all(|known| known.identity != unit.identity)
+                && !change.learners.contains_key(&unit.identity)
+        };
         let all = listed.clone().chain(change.arrivals().filter(is_new));
         let asked = all.filter(|unit| !is_down(unit));
         let seals =
@@ -509,6 +383,7 @@ fn seal_and_plan<'a>(
             missing,
             reported_end,
         };
+        let change = &seal_learners(log, old, change, &mut seals).await;
         add_partial_copies(log, old, change, &mut seals).await?;
         let layout = plan_layout(log, old, change, &seals, &first, why)?;
 
@@ -526,6 +401,42 @@ fn seal_and_plan<'a>(
         share_trims(log, old, &layout, &seals.units).await?;
         Ok(layout)
     })
+}
+
+/// Adds the learners of `change` to `seals`. Returns the change with what they have turned out to
+/// hold, and without those that have failed: service has stopped, and must go on.
+async fn seal_learners(
+    log: &Log,
+    old: &Layout,
+    change: &LayoutEdit,
+    seals: &mut SealAnswers,
+) -> LayoutEdit {
+    let copies = &LastCopies {
+        log,
+        old,
+        change,
+        seals,
+    };
+    let learners = change.arrivals().filter_map(|unit| {
+        let listed = change.learners.get(&unit.identity)?;
+        Some(async move { (unit, Box::pin(copies.seal(unit, listed)).await) })
+    });
+    let learners: Vec<_> = learners.collect();
+
+    let mut rest = change.clone();
+    for (unit, sealed) in join_all(learners).await {
+        match sealed {
+            Ok((sealed, listed)) => {
+                seals.units.insert(unit.identity, sealed);
+                rest.learners.insert(unit.identity, listed);
+            }
+            Err(error) => {
+                tracing::info!(%error, unit = %unit.name, "a removed unit does not return");
+                rest.join.retain(|(_, joining)| joining != unit);
+            }
+        }
+    }
+    rest
 }
 
 /// Computes the layout that follows `old`, with its origin.

@@ -12,8 +12,8 @@ use milonga_wire::{
 use crate::chain::spans;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::control::change::plan::{
-    LayoutEdit, PlanError, SealAnswers, closed_chains, complete_from, is_closed_only, lists,
-    stripes_given_up, trusted_from,
+    LayoutEdit, PlanError, SealAnswers, closed_chains, is_closed_only, lists, stripes_given_up,
+    vouches_from,
 };
 use crate::control::change::seal::describe_listed;
 use crate::log::Log;
@@ -46,16 +46,7 @@ pub(crate) async fn find_full_copies(
         let loses = !chain.units.iter().all(stays);
         let members = chain.units.iter().filter(|_| loses).map(|unit| {
             let intact = sealed.get(unit).filter(|_| !damaged.contains(unit));
-            let complete_from = intact
-                .into_iter()
-                .flat_map(|sealed| {
-                    [
-                        complete_from(old, sealed),
-                        trusted_from(old, change, sealed),
-                    ]
-                })
-                .flatten()
-                .min();
+            let complete_from = intact.map(|sealed| vouches_from(old, change, sealed));
             (*unit, complete_from.unwrap_or(UNBOUNDED))
         });
         let asked = members.chain(listed).filter(|(unit, _)| stays(unit));

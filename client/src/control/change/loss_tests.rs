@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span, UnitRequest};
 
-use crate::control::change::drive::reconfigure;
 use crate::control::copy::heal::{gaps, heal};
 use crate::control::copy::repair::repair;
 use crate::control::health::maintenance::{maintain, return_removed_now};
+use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::apply_request;
 use crate::control::request::apply::renumber_chains;
 use crate::control::request::tests::{

@@ -1,10 +1,12 @@
 //! One change of layout, from the seals to the new term.
 //!
 //! `drive.rs` runs the steps. It seals the servers (`seal.rs`), asks what the units hold
-//! (`held_copies.rs`), lets `plan.rs` compute the next layout, and gets that decided by the layout
-//! servers. `finish.rs` then puts it into effect, and tells the new sequencer where each stream
-//! ends (`stream_tails.rs`). The first layout has no predecessor: `genesis.rs` writes it.
+//! (`held_copies.rs`), gives returning ones the last entries (`catch_up.rs`), lets `plan.rs`
+//! compute the next layout, and gets that decided by the layout servers. `finish.rs` then puts it
+//! into effect, and tells the new sequencer where each stream ends (`stream_tails.rs`). The first
+//! layout has no predecessor: `genesis.rs` writes it.
 
+pub(crate) mod catch_up;
 pub(crate) mod drive;
 pub(crate) mod error;
 pub(crate) mod expected_seals;

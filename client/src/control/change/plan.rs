@@ -13,9 +13,9 @@
 //! - P4 An open segment in which nothing was written is replaced, not closed; no segment is empty.
 //! - P5 Merging closed segments moves no position: width, and number and order of chains and of
 //!   units are equal.
-//! - P6 A unit is listed for a closed segment only if it holds all of it, or if that part of the
-//!   log is declared lost. A term that gives positions up lists unfinished copies of them first,
-//!   and removes silent spares, which may have one.
+//! - P6 A unit is listed for a closed segment only if it holds all of it, or just what a complete
+//!   unit holds (CATCH-1), or if that part of the log is declared lost. A term that gives positions
+//!   up lists unfinished copies of them first, and removes silent spares, which may have one.
 //! - P7 What an admin gives up is in [`Layout::lost`], and nothing else is given up. Units removed
 //!   for it return as new ones or not at all. If data of the open segment is given up, the
 //!   sequencer's counter or the admin says where it ended: nothing else keeps positions from being
@@ -30,8 +30,8 @@
 //!   trim point, and have learnt the trimmed streams without a restart since (H39); or if an admin
 //!   gives up all other units that knew those streams.
 //! - P11 No change takes an open chain below `min-replicas`, or further below it, unless an admin
-//!   accepts a loss, machines have moved, or units that answer can join in the next term. Silent
-//!   units that stay listed serve again at once; removed ones must be emptied first.
+//!   accepts a loss, machines have moved, or the only units that could join must be emptied first.
+//!   Silent units that stay listed serve again at once.
 //! - P12 Other closed segments go to the chains of the open segment only if all their units got
 //!   complete copies in the term before, and have neither restarted nor found damage since.
 //! - P13 No open chain has two units of one machine: they would count as two copies.
@@ -75,6 +75,9 @@ pub struct LayoutEdit {
     /// Those of these that were rewound, and need not be empty (P8). Set it only for the term after
     /// the one in which they were compared with the log, or have taken salvaged entries.
     pub rewound: BTreeSet<Identity>,
+    /// Those that have taken copies in that term. Each is also listed for these chains of the old
+    /// layout: the segment's start, the chain's number (P6).
+    pub learners: BTreeMap<Identity, BTreeSet<(Position, usize)>>,
     /// New chains of the open segment.
     pub chains: Vec<Vec<ServerEntry>>,
     /// Chains that the open segment loses, by number.
@@ -875,6 +878,7 @@ fn plan_segments(
                 };
                 list_full_copies(change, seals, &mut segment, before.start, number);
                 list_partial_copies(seals, &mut segment, number);
+                list_learners(change, &mut segment, before.start, number);
                 let missing = seals.missing.get(&(before.start, number));
                 for missing in missing.into_iter().flatten() {
                     given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
@@ -983,6 +987,16 @@ fn list_full_copies(
         let chain = &mut segment.chains[number].units;
         if holds_all && !chain.contains(unit) {
             chain.push(*unit);
+        }
+    }
+}
+
+/// Lists the learners of a chain in the order in which they join, so that segments merge (P5).
+fn list_learners(change: &LayoutEdit, segment: &mut Segment, start: Position, number: usize) {
+    for (_, ServerEntry { identity, .. }) in &change.join {
+        let chains = change.learners.get(identity);
+        if chains.is_some_and(|all| all.contains(&(start, number))) && !lists(segment, identity) {
+            segment.chains[number].units.push(*identity);
         }
     }
 }
@@ -1270,16 +1284,19 @@ pub(crate) fn complete_from(old: &Layout, sealed: &SealReply) -> Option<Position
 
 /// Like [`complete_from`], also across restarts, if the cluster trusts any. A reboot counts as a
 /// sign of a loss unless it trusts all. The caller checks for damaged records.
-pub(crate) fn trusted_from(
-    old: &Layout,
-    change: &LayoutEdit,
-    sealed: &SealReply,
-) -> Option<Position> {
+fn trusted_from(old: &Layout, change: &LayoutEdit, sealed: &SealReply) -> Option<Position> {
     let trusts = change.restart_trust(old) != RestartTrust::Never;
     // Where positions were given up, units are listed with whatever they hold (P6).
     let given_up = old.lost.last().map_or(Position::FIRST, |lost| lost.end);
 
     (trusts && sealed.synced).then(|| last_loss_below(old, sealed.identity).max(given_up))
+}
+
+/// The lower of [`complete_from`] and [`trusted_from`]; above all positions without either.
+pub(crate) fn vouches_from(old: &Layout, change: &LayoutEdit, sealed: &SealReply) -> Position {
+    let bounds = complete_from(old, sealed).into_iter();
+    let lowest = bounds.chain(trusted_from(old, change, sealed)).min();
+    lowest.unwrap_or(Position(u64::MAX))
 }
 
 fn unit_name(old: &Layout, unit: Identity) -> String {

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use milonga_wire::{Backpointers, Position, Request, Role, StreamId, UnitRequest};
 
-use crate::control::change::drive::{change, reconfigure};
+use crate::control::change::drive::change;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{MissingCopy, gaps, heal};
 use crate::control::health::maintenance::maintain;
+use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::apply_request;
 use crate::control::request::tests::done;
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};

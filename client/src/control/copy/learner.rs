@@ -1,30 +1,34 @@
-//! Copies to the units of an ejected site, so that they lack little at their return (6.8c).
+//! Copies to a removed unit, before its return and while its site is ejected (6.8c).
 //!
 //! ```text
-//! rewind it (`rewind.rs`) ─▶ announce the term ─▶ copy what lies below the watermarks, over and over
+//! rewind it (`rewind.rs`) ─▶ announce the term ─▶ copy what lies below the watermarks
 //! ```
 //! Such a unit is a *learner*: no layout lists it, so no append waits for it and no reader asks it.
 //! It is compared with the log again in each term, and before it is listed.
 //!
-//! - REWIND-2 A learner gets only entries that all units of their chain hold. It keeps them only
-//!   below the first term in which no unit of some chain has kept running.
+//! - REWIND-2 Before the seals, a learner gets only entries that all answering units of their chain
+//!   hold. It keeps them only below the first term in which no unit of some chain has kept running.
 //!
 //! Source: the learners of etcd, and Kafka's followers outside the in-sync replicas.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_host::join_all;
 use milonga_wire::{
-    ConfirmedEnd, Layout, Position, ServerDescription, ServerEntry, ServerKind, Span, Stripes,
-    Symptom, UnitRequest, WriteKind, WriteMode,
+    Chain, Layout, Position, Refusal, ServerDescription, ServerEntry, ServerKind, Stripes, Symptom,
+    UnitRequest, WriteMode,
 };
 
-use crate::chain::ChainClient;
-use crate::cluster::retry::Interruption;
-use crate::control::change::finish::trim_unit;
+use crate::cluster::calls::ServerFailure;
+use crate::cluster::retry::{Interruption, Unavailable};
+use crate::control::change::catch_up::{
+    CATCH_UP_STEPS_MAX, ChainName, LearnerCopy, SingleUnit, unless_passing,
+};
 use crate::control::copy::heal::successor_of;
 use crate::control::copy::rewind::{ReturnError, RewoundUnit, compare_and_rewind};
-use crate::control::copy::step::{BUSY_PAUSE, read_step};
+use crate::control::copy::sources::Sources;
+use crate::control::copy::step::BUSY_PAUSE;
 use crate::control::health::other_histories::is_on_other_history;
 use crate::log::Log;
 
@@ -81,10 +85,8 @@ async fn keep_up_to_date(log: &Log, layout: &Layout, removed: &ServerEntry) {
     let mut pause = YIELD_PAUSE;
     loop {
         let began = log.host().clock.now();
-        let error = match Learner::begin(log, layout, removed).await {
-            Ok(None) => return,
-            Ok(Some(learner)) => learner.follow().await.into(),
-            Err(error) => error,
+        let Err(error) = follow(log, layout, removed).await else {
+            return;
         };
         if log.host().clock.now().since(began) > FAILURE_PAUSE_MAX {
             pause = YIELD_PAUSE;
@@ -96,25 +98,46 @@ async fn keep_up_to_date(log: &Log, layout: &Layout, removed: &ServerEntry) {
     }
 }
 
+/// Copies to the `removed` unit until something fails, unless another caretaker does. `Ok` if it
+/// can keep no copies.
+async fn follow(log: &Log, layout: &Layout, removed: &ServerEntry) -> Result<(), ReturnError> {
+    let Some(sources) = Sources::all(log, layout).await else {
+        let why = "a listed unit does not serve".to_owned();
+        return Err(Interruption::from(Unavailable::Protocol(why)).into());
+    };
+    let Some(learner) = Learner::begin(log, &sources, removed).await? else {
+        return Ok(());
+    };
+
+    let mut last_end = None;
+    loop {
+        log.pause(learner.take_turn(&mut last_end).await?).await;
+    }
+}
+
 /// A rewound unit that takes copies in one term.
 pub(super) struct Learner<'a> {
     log: &'a Log,
-    rewound: RewoundUnit,
+    sources: &'a Sources,
+    pub(super) rewound: RewoundUnit,
+    target: SingleUnit,
 }
 
 impl<'a> Learner<'a> {
-    /// Prepares the `removed` unit for copies in the term of `layout`, if it can keep any.
+    /// Prepares the `removed` unit for copies from `sources`, if it can keep any.
     pub(super) async fn begin(
         log: &'a Log,
-        layout: &Layout,
+        sources: &'a Sources,
         removed: &ServerEntry,
     ) -> Result<Option<Self>, ReturnError> {
-        // H78.
+        // This client's history may be the wrong one. Its seal would take a unit that serves the
+        // other into a term which that one never reaches (H78).
+        let layout = &sources.layout;
         if is_on_other_history(log, layout, removed).await? {
-            return Ok(None);
+            let refusal = Refusal::declined("its machine has another history");
+            return Err(ServerFailure::Refused(removed.name.to_string(), refusal).into());
         }
-        let rewound = Box::pin(compare_and_rewind(log, removed)).await?;
-        let Some(rewound) = rewound.filter(|it| it.layout.term == layout.term) else {
+        let Some(rewound) = Box::pin(compare_and_rewind(log, sources, removed)).await? else {
             return Ok(None);
         };
 
@@ -123,21 +146,32 @@ impl<'a> Learner<'a> {
             start: layout.open_segment().start,
             writes: WriteMode::Chain,
         };
-        for request in [UnitRequest::Seal, announce] {
-            log.calls.unit(&rewound.unit, layout.term, request).await?;
-        }
-        Ok(Some(Self { log, rewound }))
-    }
-
-    /// Copies until something fails, unless another caretaker does.
-    async fn follow(&self) -> Interruption {
-        let mut last_end = None;
-        loop {
-            match self.take_turn(&mut last_end).await {
-                Ok(pause) => self.log.pause(pause).await,
-                Err(error) => return error,
+        if !rewound.is_sealed {
+            for request in [UnitRequest::Seal, announce] {
+                log.calls.unit(&rewound.unit, layout.term, request).await?;
             }
         }
+        Ok(Some(Self {
+            log,
+            sources,
+            target: SingleUnit::new(layout, &rewound.unit, layout.term),
+            rewound,
+        }))
+    }
+
+    /// Copies what it lacks, without a pause. Returns the chains for which the next term can list
+    /// it: none if it lacks too much, or cannot get all of it.
+    pub(super) async fn catch_up(&self) -> Result<BTreeSet<ChainName>, Interruption> {
+        let mut steps = CATCH_UP_STEPS_MAX;
+        let has_room = |unit: &ServerDescription| unit.refused_space.is_none();
+        let mut chains = self.short_chains();
+        if !self.rewound.is_sealed && !unless_passing(self.copy(&mut steps, has_room).await)? {
+            chains.clear();
+        }
+
+        let names = chains.iter().map(|(_, stripes)| stripes);
+        let names = names.map(|stripes| (stripes.span.start, usize::from(stripes.index)));
+        Ok(names.collect())
     }
 
     /// Makes a step if the learner still has its `last_end`. Returns the pause before the next.
@@ -166,89 +200,65 @@ impl<'a> Learner<'a> {
 
     /// Copies the next entries that the learner lacks. True if it lacks further ones.
     pub(super) async fn step(&self) -> Result<bool, Interruption> {
-        let RewoundUnit {
-            layout,
-            unit,
-            vacancy,
-        } = &self.rewound;
-        let open = &layout.open_segment().chains;
-        let own = self.log.chain(layout, &open[vacancy.chain]);
-
-        own.relay_trims(own.tail(), unit).await?;
-        let now = self.describe().await?;
-        let trimmed = self.adopt_trim_point(&own, &now).await?;
-        if !has_room(&now) {
-            return Ok(false);
-        }
-
-        for (chain, stripes) in layout.chains() {
-            let span = stripes
-                .span
-                .intersect(Span::new(trimmed, vacancy.copies_below));
-            let is_wanted = chain.units.len() < layout.settings.replicas.into()
-                && successor_of(open, chain, stripes.index.into()) == own.chain;
-            if is_wanted
-                && !span.is_empty()
-                && self
-                    .copy_front(&self.log.chain(layout, chain), Stripes { span, ..stripes })
-                    .await?
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Trims the learner like the tail of `chain`, as far as U8 allows. Returns the tail's point.
-    async fn adopt_trim_point(
-        &self,
-        chain: &ChainClient<'_>,
-        own: &ServerDescription,
-    ) -> Result<Position, Interruption> {
-        let RewoundUnit { layout, unit, .. } = &self.rewound;
-        let tail = self
-            .log
-            .calls
-            .describe(chain.tail(), ServerKind::LogUnit)
+        let open = &self.sources.answering.open_segment().chains;
+        self.copy_from(&open[self.rewound.chain])
+            .relay_trims()
             .await?;
 
-        let to = tail.trimmed.min(own.end);
-        if to > own.trimmed {
-            trim_unit(self.log, layout, unit, to, to).await?;
-        }
-        Ok(tail.trimmed)
+        let mut steps = 1;
+        Ok(!self.copy(&mut steps, has_room).await? && steps == 0)
     }
 
-    /// Copies one step of `stripes` below their watermark (REWIND-2). True if more is left there.
-    async fn copy_front(
+    /// The chains that go on in its open one, and lack a unit: one of each segment, oldest first.
+    fn short_chains(&self) -> Vec<(&'a Chain, Stripes)> {
+        let layout = &self.sources.answering;
+        let open = &layout.open_segment().chains;
+        let is_beside = |unit: &ServerEntry| unit.shares_machine(&self.rewound.unit);
+        let short = layout.chains().filter(|(chain, stripes)| {
+            (1..layout.settings.replicas.into()).contains(&chain.units.len())
+                && *successor_of(open, chain, stripes.index.into()) == open[self.rewound.chain]
+                && !layout.units_of(chain).any(is_beside)
+        });
+        let mut short: Vec<_> = short.collect();
+        short.dedup_by_key(|(_, stripes)| stripes.span.start);
+        short
+    }
+
+    fn copy_from(&self, chain: &Chain) -> LearnerCopy<'_> {
+        let layout = &self.sources.answering;
+        let source = SingleUnit::new(layout, self.log.chain(layout, chain).tail(), layout.term);
+        LearnerCopy::new(self.log, source, &self.target)
+    }
+
+    /// Copies what lies below the watermarks (REWIND-2), while `steps` are left and the learner
+    /// `has_room`. True if that was all.
+    async fn copy(
         &self,
-        chain: &ChainClient<'_>,
-        mut stripes: Stripes,
+        steps: &mut u32,
+        has_room: fn(&ServerDescription) -> bool,
     ) -> Result<bool, Interruption> {
-        let RewoundUnit { layout, unit, .. } = &self.rewound;
-        let lacking = chain.watermark_of(unit, stripes).await?;
-        if stripes.run_from(lacking).is_none() {
-            return Ok(false);
+        for (chain, mut stripes) in self.short_chains() {
+            let mut copy = self.copy_from(chain);
+            let mut from = copy.find_start(stripes).await?;
+            let listed = self.log.chain(&self.sources.answering, chain);
+            let end = stripes.span.end;
+
+            // Appends go on meanwhile, so it ends once a single step reaches the watermark.
+            let mut is_behind = true;
+            while std::mem::take(&mut is_behind) {
+                stripes.span.end = end;
+                stripes.span.end = end.min(listed.watermark(stripes).await?);
+                while stripes.run_from(from).is_some() {
+                    if *steps == 0 || !has_room(&self.describe().await?) {
+                        return Ok(false);
+                    }
+                    *steps -= 1;
+                    from = copy.step(stripes, from).await?;
+                    is_behind |= stripes.run_from(from).is_some();
+                }
+            }
         }
-
-        stripes.span.end = stripes.span.end.min(chain.watermark(stripes).await?);
-        let step = read_step(chain, stripes, lacking, &[]).await?;
-        let Some(last) = step.last() else {
-            return Ok(false);
-        };
-
-        // Copies end at the open segment (U7).
-        let kind = if stripes.span.start < layout.open_segment().start {
-            WriteKind::Copy
-        } else {
-            WriteKind::Follow
-        };
-        let end = ConfirmedEnd {
-            end: stripes.span.end,
-            term: layout.term,
-        };
-        chain.copy(&[chain.tail()], unit, kind, &step, end).await?;
-        Ok(stripes.run_from(last.span().end).is_some())
+        Ok(true)
     }
 
     async fn describe(&self) -> Result<ServerDescription, Interruption> {

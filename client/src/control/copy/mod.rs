@@ -1,10 +1,11 @@
 //! Copies of records, between units and between clusters.
 //!
 //! Within a cluster, `heal.rs` copies closed segments to new units, and `repair.rs` replaces
-//! damaged records. `reset.rs` empties a removed unit, once `sole_copies.rs` has shown that it
-//! holds no last copy; `rewind.rs` lets it keep what `outlines.rs` finds in the log, and
-//! `learner.rs` keeps it up to date while it is ejected. `salvage.rs` takes its records before
-//! their positions are given up.
+//! damaged records. `returns.rs` takes removed units back from the `sources.rs` that answer:
+//! `rewind.rs` lets one keep what `outlines.rs` finds in the log, once `rewind_proof.rs` has
+//! released the rest, and `learner.rs` copies what it has missed. `reset.rs` empties it instead,
+//! once `sole_copies.rs` has shown that it holds no last copy. `salvage.rs` takes its records
+//! before their positions are given up.
 //! Between clusters, `backup.rs` restores a log from `saved.rs`, and `mirror.rs` follows one.
 //! `source.rs` reads a log for both. `moved_segments.rs` empties the units of a removed chain.
 
@@ -16,12 +17,15 @@ pub(crate) mod moved_segments;
 pub(crate) mod outlines;
 pub(crate) mod repair;
 pub(crate) mod reset;
+pub(crate) mod returns;
 pub(crate) mod rewind;
+mod rewind_proof;
 pub(crate) mod salvage;
 pub(crate) mod saved;
 pub(crate) mod sole_copies;
 pub(crate) mod source;
-mod step;
+pub(crate) mod sources;
+pub(crate) mod step;
 
 #[cfg(test)]
 pub(crate) mod heal_tests;

@@ -8,7 +8,7 @@ use milonga_wire::{
     Chain, HeldKind, Layout, Position, ServerEntry, Span, Stripes, Term, UnitReply, UnitRequest,
 };
 
-use crate::chain::{UnitContent, spans};
+use crate::chain::{ChainClient, UnitContent, spans};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Interruption;
 use crate::log::Log;
@@ -21,23 +21,31 @@ const READ_BYTES: usize = 1 << 20;
 /// Ranges of entries in ascending order.
 type Outline = Vec<(Span, HeldKind)>;
 
-/// The first position of `span` at which `unit`, which is in that term, has an entry that the log
-/// has not decided in the same way.
+/// The entries of a chain that a unit is compared with.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Reference {
+    /// Those below the watermark.
+    Decided,
+    /// All that its last unit holds. A learner may have got them for a term that never came.
+    Tail,
+}
+
+/// The first position of `span` at which `unit`, which is in that term, has an entry that its chain
+/// in `layout` lacks.
 pub(super) async fn find_difference(
     log: &Log,
     layout: &Layout,
     (unit, term): (&ServerEntry, Term),
     mut span: Span,
+    reference: Reference,
 ) -> Result<Option<Position>, Interruption> {
     let mut trims = TrimTable::default();
     while !span.is_empty() {
         let own = read_page(log, (unit, term), &mut span).await?;
         let mut found = Differences::default();
         for (chain, stripes, own) in by_chain(layout, &own) {
-            found.add(
-                &own,
-                &read_decided(log, layout, chain, stripes, &own).await?,
-            );
+            let listed = read_listed(log, log.chain(layout, chain), stripes, &own, reference);
+            found.add(&own, &listed.await?);
         }
 
         let deleted = spans::union([&found.deleted]);
@@ -84,33 +92,36 @@ fn by_chain<'a>(layout: &'a Layout, outline: &Outline) -> Vec<(&'a Chain, Stripe
     chains.into_values().collect()
 }
 
-/// The outline of what all units of `chain` hold, from the first range of `own` to its last.
-async fn read_decided(
+/// The outline of `chain`, from the first range of `own` to its last. Empty without a unit.
+async fn read_listed(
     log: &Log,
-    layout: &Layout,
-    chain: &Chain,
+    chain: ChainClient<'_>,
     stripes: Stripes,
     own: &Outline,
+    reference: Reference,
 ) -> Result<Outline, Interruption> {
-    let (Some((first, _)), Some((last, _))) = (own.first(), own.last()) else {
+    let (Some((first, _)), Some((last, _)), Some(tail)) =
+        (own.first(), own.last(), chain.units().next_back())
+    else {
         return Ok(vec![]);
     };
-    let chain = log.chain(layout, chain);
 
-    // A silent unit must fail the comparison: with an older watermark, good entries would differ.
-    let mut watermark = chain.watermark_of(chain.tail(), stripes).await?;
-    if chain.chain.is_parallel() {
-        for unit in chain.units() {
-            watermark = watermark.min(chain.watermark_of(unit, stripes).await?);
+    let mut end = last.end;
+    if reference == Reference::Decided {
+        // A silent unit must fail the comparison: with an older watermark, good entries would
+        // differ.
+        let deciding = (chain.units()).filter(|unit| chain.chain.is_parallel() || *unit == tail);
+        for unit in deciding.collect::<Vec<_>>() {
+            end = end.min(chain.watermark_of(unit, stripes).await?);
         }
     }
 
-    let mut rest = Span::new(first.start, watermark.clamp(first.start, last.end));
-    let mut decided = vec![];
+    let mut rest = Span::new(first.start, end.max(first.start));
+    let mut listed = vec![];
     while !rest.is_empty() {
-        decided.extend(read_page(log, (chain.tail(), layout.term), &mut rest).await?);
+        listed.extend(read_page(log, (tail, chain.layout.term), &mut rest).await?);
     }
-    Ok(decided)
+    Ok(listed)
 }
 
 /// The places where the entries of a unit differ from the log's.

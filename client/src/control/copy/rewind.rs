@@ -1,9 +1,8 @@
-//! The return of a removed unit with the entries that it can prove (6.8b).
+//! The rewind of a removed unit to the entries that it can prove (6.8b).
 //!
 //! ```text
-//! seal it ─▶ send it the trim points ─▶ compare it with the log ─▶ rewind it ─▶ list it (one term)
+//! seal it ─▶ send it the trim points ─▶ compare it with the listed units ─▶ rewind it
 //! ```
-//! Healing then copies only what it lacks, as if an earlier copy had been interrupted.
 //!
 //! - REWIND-1 A rewound unit holds nothing but entries of the log, dead records, and tombstones of
 //!   those. It has a new identity, so no older copy of its directory can take its place.
@@ -14,40 +13,32 @@
 //! the log may have junk in its place, or may have deleted its stream. Outlines show that without
 //! reading any record (`outlines.rs`).
 //!
-//! A unit may stay out after its rewind, and get copies of later entries (`learner.rs`). It keeps
-//! those in the same way, as far as their positions were certainly issued once.
+//! It then gets copies of later entries (`learner.rs`). If a term comes without it, it keeps those
+//! in the same way, as far as their positions were certainly issued once.
 //!
 //! Source: Kafka's followers find their cut by leader epoch (KIP-101).
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-
-use milonga_host::join_all;
 use milonga_wire::{
-    Backpointers, DecidedLayout, Identity, Layout, Position, Refusal, ServerEntry, Span,
-    StreamTrim, Term, TermCause, UnitReply, UnitRequest,
+    Backpointers, Chain, EntryHead, Identity, Layout, Position, Refusal, ServerEntry, Span,
+    StreamTrim, UnitReply, UnitRequest,
 };
 
 use crate::chain::tombstones::{fetch_trims, send_trims};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Interruption;
-use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
-use crate::control::change::plan::{LayoutEdit, is_closed_only};
+use crate::control::change::plan::is_closed_only;
 use crate::control::change::seal::seal_unit;
-use crate::control::copy::outlines::{find_difference, read_page};
+use crate::control::copy::outlines::{Reference, find_difference, read_page};
 use crate::control::copy::reset::{ResetError, check_copies, find_removed};
-use crate::control::copy::sole_copies::{SearchDepth, recent_layouts};
-use crate::control::health::describe::{describe_writable, described_server, is_empty};
-use crate::control::health::unit_history::{ReadableUnit, is_foreign_to_log};
+use crate::control::copy::rewind_proof::{Witnesses, may_delete};
+use crate::control::copy::sole_copies::{SearchDepth, layouts_since};
+use crate::control::copy::sources::Sources;
+use crate::control::health::describe::{described_server, is_empty};
+use crate::control::health::unit_history::{ReadableUnit, is_foreign};
 use crate::log::Log;
 use crate::trim::streams::reachable_trims;
 use crate::trim::table::TrimTable;
-
-/// Time for which a rewound unit waits for the others of its machine, beyond the time that it took
-/// itself. Slower ones return in a later term.
-const SIBLINGS_WAIT: Duration = Duration::from_secs(2);
 
 /// The reason why a removed unit has not returned. The attempt can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -69,159 +60,184 @@ impl From<ServerFailure> for ReturnError {
     }
 }
 
-/// A removed unit that is sealed, and holds nothing but entries of the log (REWIND-1).
-pub(super) struct RewoundUnit {
-    /// The layout in whose term it was compared.
-    pub(super) layout: Layout,
+/// A removed unit that holds nothing but entries of the log (REWIND-1).
+pub(crate) struct RewoundUnit {
     /// The unit under its new identity.
     pub(super) unit: ServerEntry,
-    pub(super) vacancy: Vacancy,
+    /// The number of the open chain in which its place is free.
+    pub(super) chain: usize,
+    /// True if a proposer has sealed it for the next term, so that it takes no more copies.
+    pub(super) is_sealed: bool,
 }
 
-/// Takes the `removed` unit back into its chain, with its entries, and with it the other units of
-/// its machine that can keep theirs. Returns the next layout, which may be another client's; or
-/// `None` if the unit can return only empty.
-pub(crate) async fn rewind_and_list(
+/// The number of the open chain in which the place of the `removed` unit is free.
+pub(crate) async fn find_place(
     log: &Log,
+    sources: &Sources,
     removed: &ServerEntry,
-) -> Result<Option<Arc<DecidedLayout>>, ReturnError> {
-    let clock = &log.host().clock;
-    let began = clock.now();
-    let Some(RewoundUnit {
-        layout,
-        unit,
-        vacancy,
-    }) = compare_and_rewind(log, removed).await?
-    else {
-        return Ok(None);
-    };
-
-    // Each term for one unit would void the comparisons of the others.
-    let (term, limit) = (layout.term, SIBLINGS_WAIT + clock.now().since(began));
-    let siblings: Vec<_> = layout
-        .removed
-        .iter()
-        .filter(|it| *it != removed && it.shares_machine(removed))
-        .map(|sibling| clock.within(limit, rewind_sibling(log, sibling, term)))
-        .collect();
-
-    let mut by_chain = BTreeMap::from([(vacancy.chain, unit)]);
-    for sibling in join_all(siblings).await.into_iter().flatten().flatten() {
-        by_chain
-            .entry(sibling.vacancy.chain)
-            .or_insert(sibling.unit);
-    }
-
-    let edit = LayoutEdit {
-        rewound: by_chain.values().map(|it| it.identity).collect(),
-        join: by_chain.into_iter().collect(),
-        cause: TermCause::UnitReturned(removed.name.clone()),
-        ..LayoutEdit::default()
-    };
-    let why = format!("{} answers again, and keeps its records", removed.name);
-    Ok(Some(make_layout(log, term, &edit, &why).await?))
+) -> Result<Option<usize>, Interruption> {
+    let history = layouts_since(log, &sources.layout, removed.identity).await?;
+    let vacancy = Vacancy::find(&sources.answering, &history, removed.identity);
+    Ok(vacancy.map(|vacancy| vacancy.chain))
 }
 
-/// [`compare_and_rewind`] for a unit that may return in the term after `term`, with another one.
-async fn rewind_sibling(log: &Log, sibling: &ServerEntry, term: Term) -> Option<RewoundUnit> {
-    describe_writable(log, sibling, term).await?;
-    match compare_and_rewind(log, sibling).await {
-        Ok(rewound) => rewound,
-        Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => None,
-        Err(_) if log.is_newer_than(term) => None,
-        // Another client may have rewound it meanwhile, which changes its identity.
-        Err(_) => compare_and_rewind(log, sibling).await.ok()?,
-    }
-}
-
-/// Compares the `removed` unit with the log, and rewinds it unless that was done before. `None` if
-/// it can return only empty.
+/// Compares the `removed` unit with the `sources`, and rewinds it unless that was done before.
+/// `None` if it cannot keep its entries.
 pub(super) async fn compare_and_rewind(
     log: &Log,
+    sources: &Sources,
     removed: &ServerEntry,
 ) -> Result<Option<RewoundUnit>, ReturnError> {
+    let layout = &sources.layout;
     let (decided, found) = find_removed(log, &removed.address).await?;
-    let layout = &decided.layout;
+    if decided.layout.term != layout.term {
+        let why = "the layout changed meanwhile".to_owned();
+        return Err(ResetError::NotCompared(found.name, why).into());
+    }
     // It may be a learner. Or another client has rewound it, and died.
-    let is_rewound = found.former_identity == Some(removed.identity);
-    let is_same = found.identity == removed.identity;
-    if !layout.removed.contains(removed) || !(is_same || is_rewound) || is_empty(&found) {
+    let is_learner = found.former_identity == Some(removed.identity);
+    let is_own = is_learner || found.identity == removed.identity;
+    if !layout.removed.contains(removed) || !is_own || is_empty(&found) && !is_learner {
         return Ok(None);
     }
 
-    let history = recent_layouts(log, layout)
-        .await
-        .map_err(Interruption::from)?;
-    let Some(vacancy) = Vacancy::find(&history, removed.identity) else {
+    let history = layouts_since(log, layout, removed.identity).await;
+    let history = history.map_err(Interruption::from)?;
+    let Some(vacancy) = Vacancy::find(&sources.answering, &history, removed.identity) else {
         return Ok(None);
     };
 
-    let mut unit = described_server(&found, &removed.address);
-    if is_same {
-        check_copies(log, layout, &unit, SearchDepth::Rewind(vacancy.left_at)).await?;
-    }
-
-    // A client that was about to list it may have sealed it for the next term.
+    // Writers of its last term could still add to what is compared. A client that was about to
+    // list it may have sealed it for the next term.
     let term = layout.term.max(found.term);
-    // Writers of its last term could still add to what is compared.
-    let (sealed, is_damaged) = seal_unit(log, &unit, term).await?;
+    let mut entry = described_server(&found, &removed.address);
+    let (sealed, is_damaged) = seal_unit(log, &entry, term).await?;
     if is_damaged || !sealed.synced {
         return Ok(None);
     }
-    unit.incarnation = sealed.incarnation;
-
-    let sealed = ReadableUnit {
-        entry: unit.clone(),
+    entry.incarnation = sealed.incarnation;
+    let stored = Span::new(sealed.trimmed, sealed.end);
+    let unit = ReadableUnit {
+        entry,
         term,
-        stored: Span::new(sealed.trimmed, sealed.end),
+        stored,
     };
-    let trims = reachable_trims(log, layout).await;
-    let trims_max = is_rewound.then_some(vacancy.copies_below);
-    if is_foreign_to_log(log, layout, &sealed).await?
-        || has_trimmed_more(log, layout, &sealed, &trims, trims_max).await?
+
+    let rule = if is_learner {
+        let last = unit.last_record(log).await?;
+        KeptEntries::of_learner(&history, &vacancy, last.as_ref())
+    } else {
+        KeptEntries::of_removed(sources, &history, &vacancy, removed.identity)
+    };
+    let rewound = Box::pin(rewind_to_log(log, sources, &unit, &rule)).await?;
+    Ok(rewound.map(|unit| RewoundUnit {
+        unit,
+        chain: vacancy.chain,
+        is_sealed: term > layout.term,
+    }))
+}
+
+/// The rules by which a unit keeps entries. Pure.
+struct KeptEntries {
+    /// The positions from here on may have been issued again.
+    below: Position,
+    /// True if it was rewound before, and needs no new identity.
+    is_learner: bool,
+    /// A learner's trim points above this may have been lost with their positions.
+    trims_max: Option<Position>,
+    witnesses: Witnesses,
+}
+
+impl KeptEntries {
+    fn of_removed(sources: &Sources, history: &[Layout], left: &Vacancy, unit: Identity) -> Self {
+        Self {
+            below: left.left_at,
+            is_learner: false,
+            trims_max: None,
+            witnesses: Witnesses::of_removed(sources, history, unit),
+        }
+    }
+
+    /// A learner was compared before it got its `last` record, so only later terms matter.
+    fn of_learner(history: &[Layout], left: &Vacancy, last: Option<&EntryHead>) -> Self {
+        let since = last.map(|last| last.term);
+        let later = history.iter().take_while(|then| Some(then.term) > since);
+        let later = &history[..=later.count().min(left.age - 1)];
+        let has_copies = last.is_some_and(|last| last.position >= left.left_at);
+        let witnessed_end = if left.stayed_listed && !has_copies {
+            // It may have tombstones that are no copies.
+            left.left_at
+        } else {
+            find_witnessed_end(later)
+        };
+
+        // It may have got records that only their source held, which the next term has dropped.
+        let next = history.iter().rfind(|then| Some(then.term) > since);
+        let next_start = next.map(|next| next.open_segment().start);
+        let reissued = next_start.filter(|start| last.is_some_and(|last| last.position >= *start));
+        let reissued = reissued.filter(|_| has_copies);
+        Self {
+            below: witnessed_end.min(reissued.unwrap_or(witnessed_end)),
+            is_learner: true,
+            trims_max: Some(witnessed_end),
+            witnesses: Witnesses::of_learner(witnessed_end),
+        }
+    }
+}
+
+/// Deletes all of the sealed `unit` from its first difference on. Returns it under its new
+/// identity; `None` if it cannot keep its entries.
+async fn rewind_to_log(
+    log: &Log,
+    sources: &Sources,
+    unit: &ReadableUnit,
+    rule: &KeptEntries,
+) -> Result<Option<ServerEntry>, ReturnError> {
+    let (layout, answering) = (&sources.layout, &sources.answering);
+    let (own, stored) = ((&unit.entry, unit.term), unit.stored);
+    let mut proved = unit.clone();
+    if rule.is_learner {
+        proved.stored.end = rule.below.clamp(stored.start, stored.end.max(stored.start));
+    }
+    let trims = reachable_trims(log, answering).await;
+    if is_foreign(log, layout, &proved, &sources.units).await?
+        || has_trimmed_more(log, sources, unit, &trims, rule.trims_max).await?
     {
         return Ok(None);
     }
 
-    let kept_below = if is_same {
-        vacancy.left_at
+    let trims = trims_below(&trims, rule.below);
+    send_trims(&log.calls, &unit.entry, unit.term, &trims).await?;
+    let kept = Span::new(Position::FIRST, rule.below.min(stored.end));
+    let reference = if rule.is_learner {
+        Reference::Tail
     } else {
-        vacancy.copies_below
+        Reference::Decided
     };
-    send_trims(&log.calls, &unit, term, &trims_below(&trims, kept_below)).await?;
-    let kept = Span::new(
-        Position::FIRST,
-        kept_below.min(sealed.stored.end.max(vacancy.left_at)),
-    );
-    let differs_at = find_difference(log, layout, (&unit, term), kept).await?;
+    let differs_at = find_difference(log, answering, own, kept, reference).await?;
 
-    if is_same {
-        if let Some(to) = differs_at {
-            // A listed unit that has just found damage looks the same, and may need this copy.
-            check_copies(log, layout, &unit, SearchDepth::Rewind(to)).await?;
-        }
-        let to = differs_at.unwrap_or(kept.end);
-        let Some(rewound) = rewind(log, layout, &unit, to).await? else {
+    let to = differs_at.unwrap_or(kept.end);
+    let deleted = Span::new(to.max(stored.start), stored.end.max(to));
+    if rule.is_learner && deleted.is_empty() {
+        return Ok(Some(unit.entry.clone()));
+    }
+    if !may_delete(log, sources, unit, deleted, &rule.witnesses).await? {
+        if !sources.are_all_serving() {
             return Ok(None);
-        };
-        tracing::info!(unit = %unit.name, below = %to, "a removed unit keeps its records");
-        unit = rewound;
-    } else if differs_at.is_some() {
-        return Ok(None);
+        }
+        // Their writers may have appended them again.
+        check_copies(log, layout, &unit.entry, SearchDepth::Rewind(to)).await?;
     }
-
-    // A unit that stayed for closed segments got later trim points, and may have tombstones at
-    // positions that were issued again.
-    let mut above = Span::new(kept.end, sealed.stored.end);
-    if !above.is_empty() && !read_page(log, (&unit, term), &mut above).await?.is_empty() {
+    let Some(rewound) = rewind(log, layout, &unit.entry, to).await? else {
         return Ok(None);
-    }
+    };
+    tracing::info!(unit = %rewound.name, below = %to, "a removed unit keeps its records");
 
-    Ok(Some(RewoundUnit {
-        layout: decided.layout,
-        unit,
-        vacancy,
-    }))
+    // A rewind keeps tombstones, also at positions that were issued again.
+    let mut above = Span::new(kept.end, stored.end);
+    let own = (&rewound, unit.term);
+    let has_more = !above.is_empty() && !read_page(log, own, &mut above).await?.is_empty();
+    Ok((!has_more).then_some(rewound))
 }
 
 /// True if `unit` has trimmed records that the log keeps despite its `trims`. Trim points spread to
@@ -229,12 +245,13 @@ pub(super) async fn compare_and_rewind(
 /// may have been lost with its positions, and would make future records dead.
 async fn has_trimmed_more(
     log: &Log,
-    layout: &Layout,
+    sources: &Sources,
     unit: &ReadableUnit,
     trims: &TrimTable,
     trims_max: Option<Position>,
 ) -> Result<bool, Interruption> {
-    if unit.stored.start > log.trimmed().await? {
+    let layout = &sources.answering;
+    if unit.stored.start > sources.trimmed() {
         return Ok(true);
     }
 
@@ -292,42 +309,30 @@ async fn rewind(
             ..unit.clone()
         })),
         Ok(_) => Err(unexpected(&unit.name)),
-        Err(ServerFailure::Refused(_, Refusal::Damaged | Refusal::DiskFull)) => Ok(None),
+        Err(ServerFailure::Refused(
+            _,
+            Refusal::Damaged | Refusal::DiskFull | Refusal::InUse { .. },
+        )) => Ok(None),
         Err(failure) => Err(failure),
     }
 }
 
-/// Sorts the removed `units` by their use for a stopped chain: first its own, then those that can
-/// join any chain once they are emptied, and last those that would return to a chain which takes
-/// appends without them. Each return takes a term.
-pub(crate) async fn sort_by_need(log: &Log, layout: &Layout, units: &mut [&ServerEntry]) {
-    // Any order will do in the end.
-    let Ok(history) = recent_layouts(log, layout).await else {
-        return;
-    };
-
-    let chains = &layout.open_segment().chains;
-    units.sort_by_key(|unit| match Vacancy::find(&history, unit.identity) {
-        Some(vacancy) if layout.shortfall_of(&chains[vacancy.chain]) > 0 => 0,
-        None => 1,
-        Some(_) => 2,
-    });
-}
-
 /// The place that a removed unit has left in a chain, and that no other has taken.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) struct Vacancy {
+struct Vacancy {
     /// The number of the chain in the newest open segment.
-    pub(super) chain: usize,
-    /// The start of the first open segment without the unit.
+    chain: usize,
+    /// The number of terms without the unit, and the start of the first.
+    age: usize,
     left_at: Position,
-    /// The end of the positions at which copies that it has got since its rewind stay right.
-    pub(super) copies_below: Position,
+    /// True if that term still listed it for closed segments.
+    stayed_listed: bool,
 }
 
 impl Vacancy {
-    /// Looks for the place of `unit` in `history`, which begins with the newest layout.
-    fn find(history: &[Layout], unit: Identity) -> Option<Self> {
+    /// Looks for the place of `unit` among the `answering` ones. `history` begins with the newest
+    /// layout.
+    fn find(answering: &Layout, history: &[Layout], unit: Identity) -> Option<Self> {
         let (age, former) = history.iter().enumerate().find_map(|(age, layout)| {
             let mut chains = layout.open_segment().chains.iter();
             Some((age, chains.find(|it| it.units.contains(&unit))?))
@@ -338,28 +343,29 @@ impl Vacancy {
             return None;
         }
 
-        let newest = &history[0];
-        let own = history[age].unit(unit)?;
-        let name_of = |layout: &Layout, unit: &Identity| Some(layout.unit(*unit)?.name.clone());
-        // By name, since the others may have returned under new identities themselves.
-        let peers = former.units.iter().map(|it| name_of(&history[age], it));
-        let peers: Vec<_> = peers.flatten().collect();
-        let chain = newest.open_segment().chains.iter().position(|chain| {
-            chain.units.len() < usize::from(newest.settings.replicas)
-                && newest.units_of(chain).any(|it| peers.contains(&it.name))
-                && !newest.units_of(chain).any(|it| it.shares_machine(own))
-        })?;
+        // From term to term, a chain goes on where one of its units does.
+        let (mut chain, mut units) = (0, former);
+        for later in history[..age].iter().rev() {
+            let mut chains = later.open_segment().chains.iter().enumerate();
+            let goes_on = |other: &Chain| other.units.iter().any(|id| units.units.contains(id));
+            (chain, units) = chains.find(|(_, other)| goes_on(other))?;
+        }
 
-        // A unit that stayed for closed segments may have tombstones that are no copies.
-        let copies_below = if next.unit(unit).is_some() {
-            next.open_segment().start
-        } else {
-            find_witnessed_end(&history[..age])
-        };
+        let own = history[age].unit(unit)?;
+        let left = &answering.open_segment().chains[chain];
+        if !(1..answering.settings.replicas.into()).contains(&left.units.len())
+            || answering
+                .units_of(left)
+                .any(|unit| unit.shares_machine(own))
+        {
+            return None;
+        }
+
         Some(Self {
             chain,
+            age,
             left_at: next.open_segment().start,
-            copies_below,
+            stayed_listed: next.unit(unit).is_some(),
         })
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use milonga_wire::{LayoutRequest, Position, Request, Role, Span};
 
 use crate::control::ChangeRequest;
-use crate::control::change::drive::reconfigure;
 use crate::control::copy::heal::heal;
+use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::apply_request;
 use crate::control::request::tests::{address, dead, done, evict, fill_up, refused};
 use crate::log::Log;

@@ -43,7 +43,7 @@ const WINDOW: u64 = 1_024;
 const SPARSE_WINDOW: u64 = 1 << 16;
 /// The first window of a comparison for the status, which must reach the newest records soon.
 const STATUS_WINDOW: u64 = 8;
-/// Terms that are searched for the one in which a unit was removed.
+/// Layouts that are fetched at a time.
 const TERMS: u64 = 32;
 /// A client whose append failed with its chain has repeated it within so many positions.
 pub(super) const REAPPENDED_WITHIN: u64 = 1 << 16;
@@ -234,13 +234,13 @@ impl SoleCopies {
                 // No witness knows what another history has acknowledged.
                 BTreeSet::from([stored.end])
             } else {
-                let history = recent_layouts(log, newest).await?;
+                let history = layouts_since(log, newest, description.identity).await?;
                 self.removal = WitnessedRemoval::find(&history, description.identity);
 
                 // Layouts know a learner by its former identity.
                 let former = newest.removed.iter().find(|it| is_rewound(description, it));
                 let known_as = former.map_or(description.identity, |it| it.identity);
-                ends_without_witness(log, &history, known_as).await
+                ends_without_witness(&history, &sound_units(log, newest).await, known_as)
             };
 
         let mut rest = stored;
@@ -609,10 +609,27 @@ pub(super) async fn recent_layouts(
     Ok(history)
 }
 
+/// [`recent_layouts`], and earlier ones for as long as they have `unit` as a removed one.
+pub(super) async fn layouts_since(
+    log: &Log,
+    newest: &Layout,
+    unit: Identity,
+) -> Result<Vec<Layout>, LayoutsError> {
+    let mut history = recent_layouts(log, newest).await?;
+    while let Some(oldest) = history.last()
+        && (oldest.removed.iter()).any(|removed| removed.identity == unit)
+        && let [_, earlier @ ..] = &recent_layouts(log, oldest).await?[..]
+        && !earlier.is_empty()
+    {
+        history.extend_from_slice(earlier);
+    }
+    Ok(history)
+}
+
 /// The removal of a unit while another unit of its chain kept running. The records of that term
 /// which this witness lacked were never acknowledged, and that stays true when it restarts later.
 #[derive(Clone)]
-struct WitnessedRemoval {
+pub(super) struct WitnessedRemoval {
     /// The last term in which the removed unit took new records.
     term: Term,
     /// The start of the next term, above everything that the witness held.
@@ -624,7 +641,7 @@ struct WitnessedRemoval {
 
 impl WitnessedRemoval {
     /// Looks for the removal of `unit` in `history`, which begins with the newest layout.
-    fn find(history: &[Layout], unit: Identity) -> Option<Self> {
+    pub(super) fn find(history: &[Layout], unit: Identity) -> Option<Self> {
         let served = history.iter().enumerate().filter_map(|(age, layout)| {
             let chains = &layout.open_segment().chains;
             Some((age, chains.iter().position(|it| it.units.contains(&unit))?))
@@ -646,12 +663,12 @@ impl WitnessedRemoval {
     }
 
     /// True if a record of `term` at `position` lies above everything that the witness held.
-    fn lies_beyond(&self, position: Position, term: Term) -> bool {
+    pub(super) fn lies_beyond(&self, position: Position, term: Term) -> bool {
         term == self.term && position >= self.end
     }
 
     /// True if a witness was asked before junk of `filled` took the place of a record of `term`.
-    fn saw_fill(&self, term: Term, filled: Term) -> bool {
+    pub(super) fn saw_fill(&self, term: Term, filled: Term) -> bool {
         Some(&filled) <= self.witnessed_until.get(&term)
     }
 }
@@ -682,9 +699,12 @@ fn last_witnessed_term(
 /// The ends of the last chains of `unit` that have no witness: a sound unit that has run since
 /// then. A witness has all that its chain acknowledged, so records that only `unit` holds there
 /// were not acknowledged. One that joined later knows nothing of earlier segments.
-async fn ends_without_witness(log: &Log, history: &[Layout], unit: Identity) -> BTreeSet<Position> {
+pub(super) fn ends_without_witness(
+    history: &[Layout],
+    sound: &[Identity],
+    unit: Identity,
+) -> BTreeSet<Position> {
     let newest = &history[0];
-    let sound = sound_units(log, newest).await;
     let is_witness = |then: &ServerEntry| {
         let now = newest
             .unit(then.identity)

@@ -18,11 +18,22 @@ use crate::trim::table::TrimTable;
 /// Most positions of its chain that one step covers, unless it follows tombstones.
 const STEP_POSITIONS: u64 = 16_384;
 /// Payload bytes that one step covers.
-const STEP_BYTES: u32 = 2 << 20;
+pub(crate) const STEP_BYTES: u32 = 2 << 20;
 /// Pause of a copy while appends go on, in multiples of the time that its step took.
 pub(super) const BUSY_PAUSE: u32 = 4;
 /// Steps between two checks for appends.
 const PACE_STEPS: u32 = 8;
+
+/// The positions of `stripes` that one step covers, from `from` on.
+pub(crate) fn step_spans(stripes: Stripes, from: Position) -> Vec<Span> {
+    let mut room = STEP_POSITIONS;
+    let runs = stripes.runs_from(from).map_while(|run| {
+        let cut = Span::new(run.start, run.start.plus(run.len().min(room)));
+        room -= cut.len();
+        (!cut.is_empty()).then_some(cut)
+    });
+    runs.take(SPANS_MAX).collect()
+}
 
 /// Resolves and reads what the tail of `chain` holds from `from` on, after the step `before`. Empty
 /// at the end.
@@ -36,13 +47,7 @@ pub(super) async fn read_step(
         return Ok(vec![]);
     };
     let end = closed_end(chain.layout);
-    let mut room = STEP_POSITIONS;
-    let runs = stripes.runs_from(start).map_while(|run| {
-        let cut = Span::new(run.start, run.start.plus(run.len().min(room)));
-        room -= cut.len();
-        (!cut.is_empty()).then_some(cut)
-    });
-    let usual_end = runs.take(SPANS_MAX).last().map_or(start, |last| last.end);
+    let usual_end = (step_spans(stripes, start).last()).map_or(start, |last| last.end);
 
     // Positions below the watermark need not be resolved.
     let watermark = chain.watermark(stripes).await?;

@@ -11,11 +11,12 @@ use milonga_wire::{
 use super::heal::{CopyScope, MissingCopy, copy_gap};
 use super::step::{HeldEntries, read_step, write_step};
 use crate::append::search::find_batch;
-use crate::control::change::drive::{change, reconfigure};
+use crate::control::change::drive::change;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::heal;
 use crate::control::copy::repair::repair;
 use crate::control::copy::reset::plan_reset;
+use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::{apply_request, plan, restore};
 use crate::control::tests::{dead, with_spare};
 use crate::control::*;

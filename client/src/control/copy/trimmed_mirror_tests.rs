@@ -8,12 +8,13 @@ use super::tombstone_tests::{
     SHORT, append, collect_up_to, content, delete_and_forget, replace_chain, short_to, trim_one,
     trim_point,
 };
-use crate::control::change::drive::{change, reconfigure};
+use crate::control::change::drive::change;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::mirror::{
     MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote,
 };
 use crate::control::copy::source::SourceReader;
+use crate::control::health::reconcile::reconfigure;
 use crate::control::tests::dead;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::{Log, TrimError, Unavailable};

@@ -29,10 +29,11 @@ use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{gaps, is_fully_replicated};
 use crate::control::copy::learner::copy_to_ejected;
+use crate::control::copy::returns::return_unit;
 use crate::control::copy::rewind::ReturnError;
 use crate::control::health::decide_if_dead::is_reached_by_any;
 use crate::control::health::describe::{describe_soon, described_server, is_empty};
-use crate::control::health::maintenance::{may_hold_missed_data, return_unit};
+use crate::control::health::maintenance::may_hold_missed_data;
 use crate::control::health::outliers::{OutlierDetector, Sample, writable_units};
 use crate::control::health::supervisor::maintain;
 use crate::control::machines::placement::has_room_for_copy;
@@ -564,8 +565,8 @@ async fn readmit(log: &Log, ejection: &Ejection) -> Result<(), ReturnError> {
                 .await
                 .is_some_and(|now| now.refused_space.is_some())
             && !may_hold_missed_data(log, layout, unit).await
+            && return_unit(log, layout, unit).await?
         {
-            return_unit(log, unit).await?;
             maintain(log);
             return Ok(());
         }

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use milonga_wire::{LayoutRequest, Request, RestartTrust, Role, TermCause, UnitReply, UnitRequest};
+use milonga_wire::{LayoutRequest, Request, RestartTrust, Role, UnitReply, UnitRequest};
 
-use crate::Options;
-use crate::control::change::drive::reconfigure;
 use crate::control::health::maintenance::maintain;
+use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::restore;
 use crate::control::request::tests::{address, done, evict, refused};
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
 use crate::control::*;
-use crate::testing::{Cluster, Fault, Gate, once};
+use crate::testing::{Cluster, Fault, Gate};
 
 /// P11, H66.
 #[tokio::test(start_paused = true)]
@@ -80,97 +79,6 @@ async fn an_accepted_layout_is_finished_by_a_client_that_could_make_none() {
     assert_eq!(open(&cluster), ["u-00"]);
     fill_up(&caretaker, 3, 5).await;
     assert_eq!(records(&caretaker).await, numbers(5));
-}
-
-/// H66: a term for a unit of the other chain would only prolong the outage.
-#[tokio::test(start_paused = true)]
-async fn the_unit_of_a_stopped_chain_returns_first() {
-    let cluster = Cluster::new(2, 3, 1);
-    let log = cluster.client_with(Role::Control, Options::default().with_maintain(false));
-    fill_up(&log, 0, 4).await;
-    for failing in [&["u-02"][..], &["u-02", "u-12"], &["u-11"]] {
-        cluster.heal();
-        failing.iter().for_each(|unit| dead(&cluster, unit));
-        reconfigure(&log, "a test", None).await.unwrap();
-    }
-    let stopped = cluster.layout();
-    assert_eq!(stopped.replica_shortfall(), 1);
-
-    maintain(&log).await;
-
-    let next = log.layout_of(stopped.term.next()).await.unwrap().layout;
-    let returned = TermCause::UnitReturned("u-12".parse().unwrap());
-    assert_eq!(next.origin.cause, returned);
-}
-
-/// H66: the term that lists a copy for the first chain would void the comparison for the second.
-#[tokio::test(start_paused = true)]
-async fn stopped_chains_get_their_units_before_any_copy_is_listed() {
-    let cluster = Cluster::new(2, 3, 1);
-    let options = Options::default()
-        .with_maintain(false)
-        .with_call(Duration::from_secs(60));
-    let log = cluster.client_with(Role::Control, options);
-    for failing in [["u-02", "u-12"], ["u-01", "u-11"]] {
-        fill_up(&log, 0, 4).await;
-        cluster.heal();
-        failing.iter().for_each(|unit| dead(&cluster, unit));
-        reconfigure(&log, "a test", None).await.unwrap();
-    }
-    let stopped = cluster.layout();
-    assert_eq!(stopped.replica_shortfall(), 2);
-    let gate = Gate::new();
-    cluster.rule(once("u-12", "seal", Fault::Hold(gate.clone())));
-    let slow_comparison = async {
-        gate.arrived().await;
-        log.pause(Duration::from_secs(5)).await;
-        gate.open();
-    };
-
-    tokio::join!(biased; maintain(&log), slow_comparison);
-
-    let second = log.layout_of(stopped.term.next().next()).await.unwrap();
-    assert_eq!(second.layout.replica_shortfall(), 0);
-}
-
-/// H66: each comparison of the first unit hangs, and the second one restarts meanwhile.
-#[tokio::test(start_paused = true)]
-async fn a_stopped_chain_does_not_wait_for_a_slow_comparison() {
-    let cluster = Cluster::new(1, 3, 1);
-    let options = Options::default()
-        .with_maintain(false)
-        .with_call(Duration::from_secs(600));
-    let log = cluster.client_with(Role::Control, options);
-    for failing in ["u-02", "u-01"] {
-        fill_up(&log, 0, 4).await;
-        cluster.heal();
-        dead(&cluster, failing);
-        reconfigure(&log, "a test", None).await.unwrap();
-    }
-    assert_eq!(cluster.layout().replica_shortfall(), 1);
-    let gate = Gate::new();
-    let hold_seals = || {
-        let gate = gate.clone();
-        cluster.rule(move |to, request| {
-            (to == "u-02" && request.verb() == "seal").then(|| Fault::Hold(gate.clone()))
-        });
-    };
-    hold_seals();
-    cluster.restart_unit("u-02");
-    cluster.forget();
-    let patient = log.clone();
-    tokio::spawn(async move { maintain(&patient).await });
-    gate.arrived().await;
-    // Long enough for both other tasks to consider the first unit.
-    log.pause(Duration::from_secs(120)).await;
-    assert_eq!(cluster.seen("u-02", "seal"), 1);
-    cluster.heal();
-    hold_seals();
-    cluster.restart_unit("u-01");
-
-    log.pause(Duration::from_secs(15)).await;
-
-    assert_eq!(open(&cluster), ["u-00", "u-01"]);
 }
 
 /// H66: nothing is sealed for a term that cannot be made, and the last unit gets a moment more.

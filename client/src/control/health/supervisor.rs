@@ -1,17 +1,19 @@
 //! Reactions of a client to a failed server: it looks for a newer layout and, if it may, makes one.
+//! The front ends of machines leave that to the caretakers.
 
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, CallError, Peer};
-use milonga_wire::{HealthReport, Refusal, Role, ServerKind, Term};
+use milonga_wire::{HealthReport, Layout, Refusal, Role, ServerKind, Term};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::phases::ChangeTimings;
-use crate::control::change::drive::{make_layout, reconfigure};
+use crate::control::change::drive::{await_newer, make_layout};
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::repair::repair;
 use crate::control::health::maintenance;
+use crate::control::health::reconcile::reconfigure;
 use crate::log::{ClusterTrouble, Log};
 
 /// First pause while a sealed term is about to be decided. It doubles `DECISION_STEPS` times before
@@ -130,12 +132,44 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
         let refusal = failure.refusal();
         refusal.is_none_or(|refusal| matches!(refusal, Refusal::DiskFailed { .. }))
     });
+    if let Some(server) = failure.server()
+        && !is_unfinished_term(failure)
+        && has_own_caretakers(log)
+    {
+        if log.report_suspect_to_all(&server, &failure.to_string()) {
+            // Calls that wait for the suspect end when this client learns of its removal.
+            log.background(
+                move |log| async move { await_newer(&log, term, log.options.call).await },
+            );
+        }
+        return Ok(());
+    }
+
     let changed = reconfigure(log, &failure.to_string(), suspect.as_ref()).await;
     if let Err(ChangeError::Unconfirmed(_)) = &changed {
         // A caretaker may reach the servers that this client does not.
         log.suspect(failure).await;
     }
     changed.map(drop)
+}
+
+/// True for the front end of a machine. A restore runs before any caretaker does.
+fn has_own_caretakers(log: &Log) -> bool {
+    let known = log.shared.layouts.known();
+    let is_running = |layout: &Layout| layout.has_machines() && !layout.restore.is_unfinished;
+    log.caller().role == Role::Machine && known.is_some_and(|known| is_running(&known.layout))
+}
+
+/// True if the server works, and only waits for a term. Any control client finishes that.
+fn is_unfinished_term(failure: &ServerFailure) -> bool {
+    failure.refusal().is_some_and(|refusal| {
+        !matches!(
+            refusal,
+            Refusal::DiskFailed { .. }
+                | Refusal::WrongIncarnation { .. }
+                | Refusal::WrongServer { .. }
+        )
+    })
 }
 
 /// The last layout changes made by this client, oldest first.

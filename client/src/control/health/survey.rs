@@ -20,7 +20,8 @@ use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
 use crate::control::change::seal::{SealResult, can_be_sealed};
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{
-    describe_soon, describe_writable, described_server, is_empty, is_rewound, within_short_timeout,
+    describe_soon, describe_writable, described_server, is_empty, is_rewound, listed_servers,
+    within_short_timeout,
 };
 use crate::control::health::other_histories::is_on_other_history;
 use crate::control::health::unit_history::{ReadableUnit, is_foreign};
@@ -44,7 +45,7 @@ pub(crate) struct HealthSurvey {
     /// confirm. None is removed for that, and no term begins for it (H29).
     unconfirmed: Vec<ServerName>,
     /// Descriptions of the units, spares and sequencer that a seal is expected to reach.
-    descriptions: ServerDescriptions,
+    pub descriptions: ServerDescriptions,
     /// Restarted units that have proved their history, each with its end at that time.
     proved: BTreeSet<(Incarnation, Position)>,
     /// The results of the restarted units that have checked their directories.
@@ -320,7 +321,13 @@ impl HealthSurvey {
 
     /// Counts the units outside the open chains that answer, and can join them only after a reset
     /// (P8): removed ones, those of closed segments, used spares, and those with a new, empty disk.
-    pub(crate) async fn count_returning(&self, log: &Log, layout: &Layout) -> usize {
+    /// The `awaited` ones may yet return with their records.
+    pub(crate) async fn count_returning(
+        &self,
+        log: &Log,
+        layout: &Layout,
+        awaited: &[&ServerEntry],
+    ) -> usize {
         // No unit is emptied while it may hold what the log has lost.
         let trimmed = self.descriptions.values().map(|now| now.trimmed).max();
         if layout.lost.iter().any(|lost| Some(lost.end) > trimmed) {
@@ -341,12 +348,31 @@ impl HealthSurvey {
             } else {
                 is_closed_only(layout, unit)
             };
-            if !needs_reset {
+            if !needs_reset || awaited.contains(&unit) {
                 return None;
             }
             describe_writable(log, unit, layout.term).await
         });
         join_all(returning).await.into_iter().flatten().count()
+    }
+
+    /// True if a server that the layout needs is silent, but its failure is not confirmed.
+    pub(crate) fn has_unconfirmed_failure(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
+    /// True if `layout` has a unit or a sequencer on `machine`, and none of them answers.
+    pub(crate) fn is_away(&self, layout: &Layout, machine: &ServerName) -> bool {
+        let asked = listed_servers(layout).filter(|(_, kind)| *kind != ServerKind::Layout);
+        let mut asked = asked.map(|(server, _)| server);
+        asked.any(|server| server.name.is_on(machine))
+            && !(self.descriptions.values()).any(|now| now.name.is_on(machine))
+    }
+
+    /// True if `server` answers, and has not restarted since it was listed.
+    pub(crate) fn has_kept_running(&self, server: &ServerEntry) -> bool {
+        let now = self.descriptions.get(&server.identity);
+        now.is_some_and(|now| now.incarnation == server.incarnation)
     }
 
     /// True if something is wrong that only a new term resolves.

@@ -1,19 +1,21 @@
 //! The periodic check of a caretaker: it starts a term after a failure, a restart or an unfinished
 //! term, has under-replicated ranges healed and damage repaired, and updates layout servers.
 //!
-//! Several caretakers may act at once: each step is idempotent, and random pauses usually let one
-//! be first.
+//! Several caretakers may act at once: each step is idempotent. Turns or random pauses usually let
+//! one be first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, Host, Moment, PollInterval};
-use milonga_wire::{ServerName, Term};
+use milonga_wire::{DecidedLayout, Role, ServerName, Term};
 
-use crate::control::change::drive::reconfigure;
+use crate::control::change::error::ChangeError;
 use crate::control::change::layout_servers::catch_up;
 use crate::control::copy::repair::repair;
 use crate::control::health::probe::{ClusterFingerprint, ClusterProbe};
+use crate::control::health::reconcile::reconfigure;
 use crate::control::health::supervisor::{maintain, replace_failed_units};
 use crate::log::Log;
 
@@ -85,12 +87,6 @@ impl ClusterWatchdog {
         Box::pin(self.check_cluster())
     }
 
-    /// Has the layout servers probe a server that a client suspects, and replaces it if it failed.
-    pub async fn check_suspect(&mut self, suspect: &ServerName) {
-        let why = format!("{suspect} was reported as failed");
-        self.start_term(&why, None, Some(suspect)).await;
-    }
-
     async fn check_cluster(&mut self) -> CheckOutcome {
         let probe = self.probe().await;
         self.adjust_interval(probe.as_ref());
@@ -103,6 +99,10 @@ impl ClusterWatchdog {
         let waits =
             |failed: &FailedAttempt| failed.view == probe.fingerprint() && now < failed.until;
         if !probe.needs_new_term() {
+            let known = self.log.shared.layouts.known();
+            if known.is_some_and(|known| known.layout.replica_shortfall() > 0) {
+                self.start_term_unless_begun(&probe).await;
+            }
             if !probe.lacks_copy() && !probe.has_trimmed_segments {
                 self.failed = None;
             } else if !self.failed.as_ref().is_some_and(waits) {
@@ -153,20 +153,28 @@ impl ClusterWatchdog {
         }
     }
 
-    /// Pauses for other caretakers, then starts a term unless one of them has.
+    /// Starts a term unless another caretaker has. Those of machines take turns, and the others
+    /// pause at random.
     async fn start_term_unless_begun(&mut self, probe: &ClusterProbe) {
         let Host { clock, random, .. } = self.log.host();
-        let pause = Duration::from_millis(random.below(JITTER_MAX.as_millis() as u64));
-        clock.sleep(pause).await;
-        if self.log.shared.layouts.read().await.is_ok() && !self.log.is_newer_than(probe.term) {
-            let suspect = probe.failed_unit();
-            let reasons: Vec<String> = probe.reasons_for_term().map(|it| it.to_string()).collect();
-            self.start_term(
-                &reasons.join("; "),
-                Some(probe.fingerprint()),
-                suspect.as_ref(),
-            )
-            .await;
+        if self.log.caller().role != Role::Machine {
+            let pause = Duration::from_millis(random.below(JITTER_MAX.as_millis() as u64));
+            clock.sleep(pause).await;
+        }
+
+        let mut reasons: Vec<String> = probe.reasons_for_term().map(|it| it.to_string()).collect();
+        if reasons.is_empty() {
+            reasons.push("a chain has too few units".to_owned());
+        }
+        let suspect = probe.failed_unit();
+        // The next step reports an error that lasts.
+        let _ = self.log.shared.layouts.read().await;
+        match start_term(&self.log, probe.term, &reasons.join("; "), suspect.as_ref()).await {
+            Ok(()) => self.failed = None,
+            Err(error) => {
+                let pause = self.back_off(probe.fingerprint(), BACKOFF_MIN);
+                tracing::info!(%error, again_in = ?pause, "the new term failed");
+            }
         }
     }
 
@@ -176,29 +184,6 @@ impl ClusterWatchdog {
         let quick = self.log.with_deadline(INTERVAL);
         let decided = quick.newest_layout().await.ok()?;
         Some(ClusterProbe::of(&self.log, &decided.layout, ANSWER_TIMEOUT).await)
-    }
-
-    /// Starts a new term because of `view`, or checks a server that a client suspects.
-    async fn start_term(
-        &mut self,
-        why: &str,
-        view: Option<ClusterFingerprint>,
-        suspect: Option<&ServerName>,
-    ) {
-        match reconfigure(&self.log, why, suspect).await {
-            Ok(decided) => {
-                tracing::info!(term = %decided.layout.term, why, "the term is in effect");
-                maintain(&self.log);
-                self.failed = None;
-            }
-            Err(error) => {
-                let Some(view) = view else {
-                    return tracing::info!(%error, why, "no new term was started");
-                };
-                let pause = self.back_off(view, BACKOFF_MIN);
-                tracing::info!(%error, again_in = ?pause, "the new term failed");
-            }
-        }
     }
 
     /// Doubles the pause while the cluster looks the same.
@@ -211,9 +196,58 @@ impl ClusterWatchdog {
     }
 }
 
+/// Has the layout servers probe the `suspects` that clients have reported, and replaces those that
+/// have failed.
+pub fn check_suspects(log: &Log, suspects: BTreeSet<ServerName>) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let mut sites = BTreeSet::new();
+        for suspect in suspects {
+            // Reports go on arriving for a moment after a removal.
+            let is_replaced = |known: &Arc<DecidedLayout>| {
+                let mut replaced = known.layout.removed.iter().chain(&known.layout.standbys);
+                replaced.any(|server| server.name == suspect)
+            };
+            let mut known = log.layout().await;
+            if known.as_ref().is_ok_and(is_replaced) {
+                known = log.newest_layout().await;
+            }
+            let Some(known) = known.ok().filter(|known| !is_replaced(known)) else {
+                continue;
+            };
+            if !sites.insert(suspect.site()) {
+                continue;
+            }
+
+            let why = format!("{suspect} was reported as failed");
+            if let Err(error) = start_term(log, known.layout.term, &why, Some(&suspect)).await {
+                tracing::info!(%error, why, "no new term was started");
+            }
+        }
+    })
+}
+
+/// Restores appends, unless this caretaker has learnt of a term after `term` while it did so for
+/// another reason.
+async fn start_term(
+    log: &Log,
+    term: Term,
+    why: &str,
+    suspect: Option<&ServerName>,
+) -> Result<(), ChangeError> {
+    let _alone = log.shared.supervision.take_turn().await;
+    if log.is_newer_than(term) {
+        return Ok(());
+    }
+
+    let decided = reconfigure(log, why, suspect).await?;
+    tracing::info!(term = %decided.layout.term, why, "the term is in effect");
+    maintain(log);
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use milonga_wire::{HealthReport, Role};
+    use milonga_wire::HealthReport;
 
     use super::*;
     use crate::testing::{Cluster, Fault};

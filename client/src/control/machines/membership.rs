@@ -364,7 +364,7 @@ pub fn plan_machine_state<'a>(
 ) -> BoxFuture<'a, Result<MembershipPreview, MembershipError>> {
     Box::pin(async move {
         let mut layout = log.newest_layout().await?.layout.clone();
-        let serving = survey(log, &layout).await;
+        let serving = survey(log, &layout, |_| true).await;
         check_state(&layout, name, state, serving.contains_key(name))?;
         layout.machines.set_state(name, state);
 

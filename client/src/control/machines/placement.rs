@@ -49,8 +49,6 @@ pub(super) struct MachineFacts {
     pub(super) presence: BTreeMap<ServerName, Presence>,
     /// Units that have left their open chains, and may soon return with their records.
     pub(super) awaited: BTreeSet<Identity>,
-    /// True if appends have stopped for so long that awaited units which run seem unable to return.
-    pub(super) is_return_overdue: bool,
     /// Layout servers and units whose machine serves without them: their directories are lost.
     pub(super) wiped: BTreeSet<Identity>,
 }
@@ -63,8 +61,6 @@ pub(super) struct PlacementStep {
     pub(super) replicas: Option<u16>,
     /// Open chains, by number, that get a unit on a machine.
     pub(super) joins: Vec<(usize, ServerName)>,
-    /// The number of awaited units that run, and can join the open chains after this step.
-    pub(super) returning: usize,
     /// New open chains.
     pub(super) chains: Vec<Vec<ServerName>>,
     /// Open chains, by number, that take no more records.
@@ -101,9 +97,8 @@ pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<Placeme
     }
 
     let planner = Planner::new(layout, facts, &step.table);
-    if planner.has_silent_unit() || planner.awaits_unit() {
-        planner.restart_chains(&mut step);
-    } else if !planner.retire_full_chains(&mut step) {
+    let waits = planner.has_silent_unit() || planner.awaits_unit();
+    if !waits && !planner.retire_full_chains(&mut step) {
         planner.place_units(&mut step);
         planner.place_spares(&mut step);
     }
@@ -113,10 +108,21 @@ pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<Placeme
     (step != nothing).then_some(step)
 }
 
-/// True if appends have stopped for lack of units, and an awaited one runs.
-pub(super) fn waits_for_return(layout: &Layout, facts: &MachineFacts) -> bool {
+/// The machines on which open chains that take no appends get as many units as they need for that
+/// (PLACE-5), each with the number of its chain. `layout` lists only units that work.
+pub(super) fn choose_substitutes(
+    layout: &Layout,
+    facts: &MachineFacts,
+) -> Vec<(usize, ServerName)> {
     let planner = Planner::new(layout, facts, &layout.machines);
-    planner.shortfall() > 0 && planner.returning_units().next().is_some()
+    let needed = usize::from(layout.settings.needed());
+    let mut target = planner.assignment(&planner.disks, |_| true);
+    target.resize(needed);
+
+    let chains = planner.open_chains().iter().zip(&target.chains).enumerate();
+    let stopped = chains.filter(|(_, (chain, _))| (1..needed).contains(&chain.units.len()));
+    let joins = stopped.flat_map(|(number, (chain, sites))| planner.joins(number, chain, sites));
+    joins.collect()
 }
 
 impl MachineFacts {
@@ -246,57 +252,9 @@ impl<'a> Planner<'a> {
         has_short_chain(self.layout) && self.awaited_units().next().is_some()
     }
 
-    fn returning_units(&self) -> impl Iterator<Item = &Identity> {
-        self.awaited_units()
-            .filter(|unit| self.is_on_machine(unit) && !self.is_silent(unit))
-    }
-
-    fn count_working(&self, chain: &Chain) -> usize {
-        chain.units.iter().filter(|it| !self.is_silent(it)).count()
-    }
-
-    /// The number of working units that the open chains lack, in all, to take appends.
-    fn shortfall(&self) -> usize {
-        let needed = usize::from(self.layout.settings.needed());
-        self.open_chains()
-            .iter()
-            .map(|chain| needed.saturating_sub(self.count_working(chain)))
-            .sum()
-    }
-
-    /// Gives chains that take no appends as many units as they need for that (PLACE-5), unless
-    /// enough are about to return. A machine that has such a unit gets no other (PLACE-6).
-    fn restart_chains(&self, step: &mut PlacementStep) {
-        let returning: Vec<_> = self
-            .returning_units()
-            .filter(|_| !self.facts.is_return_overdue)
-            .collect();
-        if returning.len() >= self.shortfall() {
-            return;
-        }
-
-        let mut disks = self.disks.clone();
-        for unit in &returning {
-            disks[self.homes[unit]].standing = Standing::Fixed;
-        }
-        let needed = usize::from(self.layout.settings.needed());
-        let mut target = self.assignment(&disks, |unit| !self.is_silent(unit));
-        target.resize(needed);
-
-        for (number, (chain, sites)) in self.open_chains().iter().zip(&target.chains).enumerate() {
-            if (1..needed).contains(&self.count_working(chain)) {
-                step.joins.extend(self.joins(number, chain, sites));
-            }
-        }
-        if !step.joins.is_empty() {
-            step.returning = returning.len();
-        }
-    }
-
     /// The machines among `sites` on which `chain` has no unit yet.
     fn joins(&self, number: usize, chain: &Chain, sites: &[usize]) -> Vec<(usize, ServerName)> {
-        let working = chain.units.iter().filter(|unit| !self.is_silent(unit));
-        let is_new = |site: &&usize| working.clone().all(|unit| self.homes[unit] != **site);
+        let is_new = |site: &&usize| chain.units.iter().all(|unit| self.homes[unit] != **site);
         let new = sites.iter().filter(is_new);
         new.map(|site| (number, self.names[*site].clone()))
             .collect()

@@ -7,31 +7,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, Moment, join_all};
-use milonga_wire::{
-    Identity, Layout, MachineRequest, MachineServer, MachineSpace, MachineState, Refusal,
-    ServerDescription, ServerEntry, ServerKind, ServerName, Term,
-};
+use milonga_host::{BoxFuture, Moment};
+use milonga_wire::{Identity, Layout, MachineServer, MachineState, ServerEntry, ServerName, Term};
 
-use crate::cluster::calls::ServerFailure;
 use crate::control::change::drive::make_layout;
-use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{has_short_chain, is_missed_by_its_chain};
-use crate::control::copy::reset::{reset_unit, was_listed};
+use crate::control::copy::reset::reset_unit;
+use crate::control::copy::returns::return_unit;
 use crate::control::copy::sole_copies::find_sole_copies;
-use crate::control::health::describe::{describe_soon, is_empty};
-use crate::control::health::maintenance::{may_hold_missed_data, return_unit};
+use crate::control::health::maintenance::may_hold_missed_data;
 use crate::control::health::supervisor::maintain;
-use crate::control::machines::placement::{
-    MachineFacts, PlacementStep, Presence, has_room_for_copy, next_step, waits_for_return,
-};
-use crate::control::machines::survey::{ServingMachine, describe_machine, describe_server, survey};
+use crate::control::machines::new_servers::{NewServers, StepError};
+use crate::control::machines::placement::{MachineFacts, PlacementStep, Presence, next_step};
+use crate::control::machines::survey::{ServingMachine, describe_machine, survey};
 use crate::log::Log;
 
 /// Pause between two surveys while something is to be done.
 const BUSY_PAUSE: Duration = Duration::from_millis(400);
-/// Pause between two surveys while nothing is to be done. A new term or an outage ends it.
+/// Pause between two surveys while nothing is to be done. A new term ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before a step that has had no effect is made again.
 const REPEAT_PAUSE: Duration = Duration::from_secs(2);
@@ -39,14 +33,10 @@ const REPEAT_PAUSE: Duration = Duration::from_secs(2);
 const PASSED_OVER: Duration = Duration::from_secs(10);
 /// A removed unit that answers is awaited for this many times [`crate::Options::return_after`].
 const RETURN_TIMES: u32 = 3;
-/// Time for which stopped appends wait for a unit that runs, before new ones are opened.
-const RETURN_WITHIN: Duration = Duration::from_secs(15);
 /// Interval at which a unit that runs, and has not returned, is compared with the log.
 const COMPARED_EVERY: Duration = Duration::from_secs(3);
 /// Time for the comparison of a unit with the log, and the pause after one that has failed.
 const RESET_WITHIN: Duration = Duration::from_secs(60);
-/// A step waits for the reset of an empty unit for this many times [`crate::Options::call`].
-const RESET_CALLS: u32 = 4;
 
 /// Keeps the servers of a cluster of machines placed. `log` needs the control role. Never ends;
 /// failures are logged. In other clusters it does nothing.
@@ -65,11 +55,7 @@ pub fn place_servers(log: &Log) -> BoxFuture<'_, ()> {
                 Some(_) | None => false,
             };
             let pause = if is_busy { BUSY_PAUSE } else { IDLE_PAUSE };
-            tokio::select! {
-                biased;
-                _ = log.host().clock.within(pause, await_term(log, term)) => {}
-                () = log.shared.supervision.outage_noted.notified(), if !is_busy => {}
-            }
+            let _ = log.host().clock.within(pause, await_term(log, term)).await;
         }
     })
 }
@@ -86,8 +72,6 @@ async fn await_term(log: &Log, term: Option<Term>) {
 struct Placer {
     /// The first survey that each machine has missed.
     away_since: BTreeMap<ServerName, Moment>,
-    /// The first survey that found appends waiting for the return of a unit.
-    stopped_since: Option<Moment>,
     /// For each unit that has left its chain, whether its machine serves, and since when that is
     /// so.
     removed_since: BTreeMap<Identity, (bool, Moment)>,
@@ -113,8 +97,8 @@ impl Placer {
             return is_busy;
         }
 
-        let mut serving = survey(log, layout).await;
-        leave_out_ejected(layout, &mut serving);
+        let mut serving = survey(log, layout, |_| true).await;
+        serving.retain(|machine, _| layout.ejection_of(machine).is_none());
         let mut facts = self.note(log, layout, &serving);
         self.stop_awaiting_kept_units(log, &mut facts).await;
         let Some(step) = next_step(layout, &facts) else {
@@ -165,13 +149,9 @@ impl Placer {
         self.refused_at.retain(|_, at| now.since(*at) < PASSED_OVER);
         let away_since = std::mem::take(&mut self.away_since);
         for name in layout.machines.members().map(|machine| &machine.name) {
-            let presence = match serving.get(name) {
-                Some(machine) if machine.is_faulty() => Presence::Faulty,
-                Some(machine) => match machine.description.space {
-                    MachineSpace::Ample if !self.refused_at.contains_key(name) => Presence::Up,
-                    MachineSpace::Ample | MachineSpace::Low => Presence::Tight,
-                    MachineSpace::Full => Presence::Full,
-                },
+            let presence = match serving.get(name).map(ServingMachine::presence) {
+                Some(Presence::Up) if self.refused_at.contains_key(name) => Presence::Tight,
+                Some(presence) => presence,
                 None => {
                     let since = *away_since.get(name).unwrap_or(&now);
                     self.away_since.insert(name.clone(), since);
@@ -223,10 +203,6 @@ impl Placer {
                 facts.awaited.insert(unit.identity);
             }
         }
-
-        let since = self.stopped_since.unwrap_or(now);
-        self.stopped_since = waits_for_return(layout, &facts).then_some(since);
-        facts.is_return_overdue = now.since(since) >= RETURN_WITHIN;
         facts
     }
 
@@ -287,22 +263,6 @@ impl Placer {
     }
 }
 
-/// Has ejected machines count as away, unless appends have stopped without them (EJECT-3).
-fn leave_out_ejected(layout: &Layout, serving: &mut BTreeMap<ServerName, ServingMachine>) {
-    let works = |unit: &&ServerEntry| {
-        layout
-            .machines
-            .host_of(unit)
-            .is_none_or(|it| serving.contains_key(&it.name))
-    };
-    let mut chains = layout.open_segment().chains.iter();
-    if chains.all(|chain| {
-        layout.units_of(chain).filter(works).count() >= layout.settings.needed().into()
-    }) {
-        serving.retain(|machine, _| layout.ejection_of(machine).is_none());
-    }
-}
-
 /// True unless the machine of an earlier layout server than the caller's serves. Ejected machines
 /// come last.
 async fn is_first_caretaker(log: &Log, layout: &Layout) -> bool {
@@ -341,65 +301,13 @@ async fn return_own_copy(
             continue;
         }
 
-        let returned = log
-            .host()
-            .clock
-            .within(RETURN_WITHIN, Box::pin(return_unit(log, unit)));
-        if matches!(returned.await, Ok(Ok(()))) {
+        let returned = Box::pin(return_unit(log, layout, unit));
+        let returned = log.host().clock.within(RESET_WITHIN, returned);
+        if matches!(returned.await, Ok(Ok(true))) {
             return true;
         }
     }
     false
-}
-
-/// Checks that the new `unit` has room for the records of the open chain `number` (PLACE-6), and
-/// adds their bytes to those that are `promised` to other new units on its disk.
-async fn reserve_room(
-    log: &Log,
-    layout: &Layout,
-    number: usize,
-    unit: &ServerEntry,
-    promised: &mut u64,
-) -> Result<(), ServerFailure> {
-    let mut target = log.calls.describe(unit, ServerKind::LogUnit).await?;
-    target.free_bytes = target.free_bytes.saturating_sub(*promised);
-
-    let sources: Vec<_> = layout
-        .units_of(&layout.open_segment().chains[number])
-        .collect();
-    let sources = join_all(
-        sources
-            .iter()
-            .map(|it| describe_soon(log, it, ServerKind::LogUnit)),
-    )
-    .await;
-
-    // Units join at the tail, so later ones may still be copying.
-    let source = sources.iter().flatten().next();
-    *promised += source.map_or(0, |source| source.bytes);
-    match source {
-        Some(source) if !has_room_for_copy(&target, source) => {
-            let why = format!("its disk has no room for a copy of {} bytes", source.bytes);
-            Err(ServerFailure::Refused(
-                unit.name.to_string(),
-                Refusal::declined(why),
-            ))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-/// The reason why a step was not made.
-enum StepError {
-    /// This machine did not open a unit.
-    Unit(ServerName, ServerFailure),
-    Term(ChangeError),
-}
-
-impl From<ServerFailure> for StepError {
-    fn from(failure: ServerFailure) -> Self {
-        Self::Term(failure.into())
-    }
 }
 
 /// Opens the units that `step` needs, and makes its term.
@@ -410,17 +318,10 @@ async fn carry_out(
     step: PlacementStep,
 ) -> Result<(), StepError> {
     let why = explain(layout, &step);
-    let all = layout.all_servers().chain(&layout.removed);
-    let mut servers = NewServers {
-        log,
-        layout,
-        serving,
-        taken: all.map(|server| server.name.clone()).collect(),
-    };
+    let mut servers = NewServers::new(log, layout, serving);
     let mut edit = LayoutEdit {
         machines: Some(step.table),
         replicas: step.replicas,
-        returning: step.returning,
         leave: step.leave,
         without: step.without,
         relocate: step.relocate,
@@ -429,18 +330,10 @@ async fn carry_out(
         ..LayoutEdit::default()
     };
 
-    let mut promised = BTreeMap::new();
     for (chain, machine) in &step.joins {
-        let unit = servers.open_unit(machine).await?;
-        let room = reserve_room(
-            log,
-            layout,
-            *chain,
-            &unit,
-            promised.entry(machine).or_default(),
-        )
-        .await;
-        room.map_err(|failure| StepError::Unit(machine.clone(), failure))?;
+        let units = layout.units_of(&layout.open_segment().chains[*chain]);
+        let units: Vec<&ServerEntry> = units.collect();
+        let unit = servers.open_unit_for(&units, machine).await?;
         edit.join.push((*chain, unit));
     }
 
@@ -483,142 +376,4 @@ fn explain(layout: &Layout, step: &PlacementStep) -> String {
         return "servers are placed on the machines".to_owned();
     }
     changed.join(", ")
-}
-
-/// Finds and starts servers on the machines that serve.
-struct NewServers<'a> {
-    log: &'a Log,
-    layout: &'a Layout,
-    serving: &'a BTreeMap<ServerName, ServingMachine>,
-    /// Names that the layout or this step uses.
-    taken: BTreeSet<ServerName>,
-}
-
-impl NewServers<'_> {
-    async fn find(
-        &self,
-        machine: &ServerName,
-        server: MachineServer,
-    ) -> Result<ServerEntry, ServerFailure> {
-        let described = describe_server(self.log, &self.serving[machine].entry, server);
-        Ok(described.await?.0)
-    }
-
-    /// A unit on `machine` that no layout has ever listed under its present identity (I13).
-    async fn open_unit(&mut self, machine: &ServerName) -> Result<ServerEntry, StepError> {
-        let host = &self.serving[machine];
-        let mut unused = None;
-        for (unit, found) in &host.unlisted {
-            // An earlier attempt at this term may have sealed it.
-            let is_new = found.blank || is_empty(found) && found.term > self.layout.term;
-            if is_new
-                && !self.taken.contains(&unit.name)
-                && matches!(
-                    was_listed(self.log, self.layout, unit.identity).await,
-                    Ok(false)
-                )
-            {
-                unused = Some(unit);
-                break;
-            }
-        }
-
-        let unit = if let Some(unit) = unused {
-            unit.clone()
-        } else if let Some(unit) = self.reset_abandoned_unit(&host.unlisted).await {
-            unit
-        } else {
-            let is_free = |it: &u16| {
-                !self
-                    .taken
-                    .contains(&MachineServer::Unit(*it).name_on(machine))
-            };
-            let number = (host.description.next_unit..u16::MAX).find(is_free);
-            let number = number.unwrap_or(u16::MAX);
-            let request = MachineRequest::OpenUnit { number };
-            let opened = self
-                .log
-                .calls
-                .machine(Some(machine), &host.entry.address, request);
-            opened
-                .await
-                .map_err(|failure| StepError::Unit(machine.clone(), failure))?;
-            self.find(machine, MachineServer::Unit(number)).await?
-        };
-        self.taken.insert(unit.name.clone());
-        Ok(unit)
-    }
-
-    /// Resets an empty one of the `unlisted` units that was sealed for a term which came without
-    /// it. Otherwise each failed step would leave units behind, until the machine opens no more.
-    async fn reset_abandoned_unit(
-        &self,
-        unlisted: &[(ServerEntry, ServerDescription)],
-    ) -> Option<ServerEntry> {
-        let (unit, _) = unlisted.iter().find(|(unit, found)| {
-            is_empty(found) && found.term <= self.layout.term && !self.taken.contains(&unit.name)
-        })?;
-
-        // Appends may be waiting for this step. A late reset leaves a blank unit for the next one.
-        let limit = self.log.options.call * RESET_CALLS;
-        let reset = reset_unit(self.log, &unit.address, Some(unit.identity), false);
-        let emptied = self.log.host().clock.within(limit, reset).await;
-        Some(emptied.ok()?.ok()?.unit)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use milonga_wire::{Role, UnitRequest};
-
-    use super::*;
-    use crate::testing::{Cluster, Fault, once};
-
-    /// Seals a new unit for a term that comes without it, and has a step ask for that unit. Returns
-    /// the unit before and after.
-    async fn reuse_abandoned_unit(
-        cluster: &Cluster,
-        log: &Log,
-    ) -> (ServerEntry, Option<ServerEntry>) {
-        let unit = cluster.add_unit("s-0");
-        let next = cluster.layout().term.next();
-        let sealed = log.calls.unit(&unit, next, UnitRequest::Seal);
-        sealed.await.unwrap();
-        let layout = cluster.next_term().await;
-        let found = describe_soon(log, &unit, ServerKind::LogUnit).await;
-
-        let servers = NewServers {
-            log,
-            layout: &layout,
-            serving: &BTreeMap::new(),
-            taken: BTreeSet::new(),
-        };
-        let unlisted = [(unit.clone(), found.unwrap())];
-        (unit, servers.reset_abandoned_unit(&unlisted).await)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_abandoned_unit_is_used_again_under_a_new_identity() {
-        let cluster = Cluster::new(1, 2, 1);
-        let log = cluster.client(Role::Control);
-
-        let (before, after) = reuse_abandoned_unit(&cluster, &log).await;
-
-        let after = after.unwrap();
-        assert_eq!(after.name, before.name);
-        assert_ne!(after.identity, before.identity);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_step_does_not_wait_long_for_the_reset_of_an_abandoned_unit() {
-        let cluster = Cluster::new(1, 2, 1);
-        let log = cluster.client(Role::Control);
-        cluster.rule(once("s-0", "reset", Fault::LoseRequest));
-        let began = log.host().clock.now();
-
-        let (_, after) = reuse_abandoned_unit(&cluster, &log).await;
-
-        assert_eq!(after, None);
-        assert!(log.host().clock.now().since(began) < Duration::from_secs(10));
-    }
 }

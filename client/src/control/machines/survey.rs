@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Identity, Layout, MachineDescription, MachineEntry, MachineReply, MachineRequest,
-    MachineServer, ServerDescription, ServerEntry, ServerName, ServerState,
+    MachineServer, MachineSpace, ServerDescription, ServerEntry, ServerName, ServerState,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::layouts::HistoryCheck;
 use crate::control::health::describe::described_server;
 use crate::control::health::other_histories::compare_machine;
+use crate::control::machines::placement::Presence;
 use crate::log::Log;
 
 /// Asks a machine for its description.
@@ -66,19 +67,32 @@ impl ServingMachine {
         matches!(unit.name.on_machine(), Some((_, MachineServer::Unit(it))) if units.contains(&it))
     }
 
-    /// True if a write to its disk has failed.
-    pub(super) fn is_faulty(&self) -> bool {
+    /// Its condition, by its disk.
+    pub(super) fn presence(&self) -> Presence {
         let mut units = self.unlisted.iter();
-        units.any(|(_, unit)| unit.state == ServerState::Failed)
+        if units.any(|(_, unit)| unit.state == ServerState::Failed) {
+            return Presence::Faulty;
+        }
+        match self.description.space {
+            MachineSpace::Ample => Presence::Up,
+            MachineSpace::Low => Presence::Tight,
+            MachineSpace::Full => Presence::Full,
+        }
     }
 }
 
-/// Finds the machines of `layout` that serve its history.
-pub(super) async fn survey(log: &Log, layout: &Layout) -> BTreeMap<ServerName, ServingMachine> {
+/// Finds the machines of `layout` that serve its history, among those that are `asked`.
+pub(super) async fn survey(
+    log: &Log,
+    layout: &Layout,
+    asked: impl Fn(&ServerName) -> bool,
+) -> BTreeMap<ServerName, ServingMachine> {
     let listed = layout.units.iter().chain(&layout.spares);
     let listed: BTreeSet<&ServerName> = listed.map(|unit| &unit.name).collect();
     let listed = &listed;
-    let all = layout.machines.members().map(|entry| async move {
+    let mut members: Vec<&MachineEntry> = layout.machines.members().collect();
+    members.retain(|entry| asked(&entry.name));
+    let all = members.into_iter().map(|entry| async move {
         let description = describe_machine(log, entry).await.ok()?;
         if !description.is_serving
             || matches!(

@@ -2,20 +2,18 @@
 //! copies take no time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use milonga_host::Clock;
 use milonga_wire::{
     Chain, ClusterId, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin, MachineEntry,
     MachineServer, MachineState, MachineTable, Position, SealReply, Segment, ServerEntry,
     ServerName, Term,
 };
 
-use super::placement::{MachineFacts, PlacementStep, Presence, next_step};
+use super::placement::{MachineFacts, PlacementStep, Presence, choose_substitutes, next_step};
 use super::restart::plan_hand_over;
-use super::turns::Turn;
 use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, next};
 use crate::control::copy::heal::{gaps, is_fully_replicated};
+use crate::control::health::turns::time_until_turn;
 use crate::control::request::effect::took_effect;
 
 struct Fleet {
@@ -201,6 +199,19 @@ impl Fleet {
         self.make_term(&edit);
     }
 
+    /// Makes the term that drops silent units, and gives their chains blank ones.
+    fn substitute(&mut self) {
+        let mut working = self.layout.clone();
+        for chain in &mut working.segments.last_mut().unwrap().chains {
+            (chain.units).retain(|unit| self.answers(self.layout.unit(*unit).unwrap()));
+        }
+        self.carry_out(PlacementStep {
+            table: self.layout.machines.clone(),
+            joins: choose_substitutes(&working, &self.facts),
+            ..PlacementStep::default()
+        });
+    }
+
     /// Makes steps and copies until none is left, and returns the number of terms.
     fn converge(&mut self) -> usize {
         for terms in 0..40 {
@@ -342,8 +353,7 @@ fn a_chain_that_takes_no_appends_gets_a_unit_without_a_grace_period() {
         fleet.facts.presence.insert(machine, Presence::Away);
     }
 
-    let step = next_step(&fleet.layout, &fleet.facts).unwrap();
-    fleet.carry_out(step);
+    fleet.substitute();
 
     assert_eq!(fleet.layout.replica_shortfall(), 0);
     assert!(!is_fully_replicated(&fleet.layout));
@@ -501,7 +511,7 @@ fn a_wiped_machine_gets_a_new_unit_in_a_chain_that_waits_for_its_old_one() {
         .identity;
     fleet.facts.wiped.insert(lost);
 
-    fleet.converge();
+    fleet.substitute();
 
     assert_eq!(fleet.layout.unit(lost), None);
     assert_eq!(
@@ -521,22 +531,6 @@ fn no_term_gives_a_chain_a_second_unit_of_one_machine() {
         join: vec![(0, second)],
         ..LayoutEdit::default()
     });
-}
-
-/// PLACE-6. Regression: the machine got an empty unit beside its own copy, and filled its disk.
-#[test]
-fn stopped_appends_wait_for_the_unit_of_a_machine_that_is_back_but_not_forever() {
-    let mut fleet = Fleet::of(3, 0);
-    fleet.fail(3);
-    fleet.facts.presence.insert(fleet.name(1), Presence::Away);
-    fleet.facts.presence.insert(fleet.name(3), Presence::Up);
-
-    let at_first = next_step(&fleet.layout, &fleet.facts);
-    fleet.facts.is_return_overdue = true;
-    let later = next_step(&fleet.layout, &fleet.facts).unwrap();
-
-    assert_eq!(at_first, None);
-    assert_eq!(later.joins, [(0, fleet.name(3))]);
 }
 
 /// Another proposer's term has the same number of replicas, but still raises it as machines join.
@@ -586,37 +580,15 @@ fn a_lost_machine_keeps_the_fifth_vote_unless_the_others_then_depend_on_one_zone
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_author_of_a_layout_has_the_first_turn_and_a_failed_machine_the_last() {
+#[test]
+fn a_machine_that_is_away_has_no_turn_and_one_that_has_failed_the_last() {
     let mut fleet = Fleet::of(5, 0);
     fleet.fail(1);
-    fleet.layout.origin.by = "m4".to_owned();
-    let now = Clock::simulated(0, 0).now();
     let seconds = |name: &str| {
-        let wait = Turn::default().remaining(&fleet.layout, &name.parse().unwrap(), now);
-        wait.as_secs()
+        let is_away = |machine: &ServerName| machine.as_str() == "m3";
+        time_until_turn(&fleet.layout, &name.parse().unwrap(), is_away).as_secs()
     };
 
-    assert_eq!(
-        ["m4", "m2", "m3", "m5", "m1"].map(seconds),
-        [0, 4, 8, 12, 16]
-    );
+    assert_eq!(["m2", "m4", "m5", "m1"].map(seconds), [0, 2, 4, 6]);
     assert_eq!(seconds("admin"), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn new_terms_put_a_turn_off_but_not_forever() {
-    let mut layout = Fleet::of(3, 0).layout;
-    let began = Clock::simulated(0, 0).now();
-    let (caller, mut turn) = ("m3".parse().unwrap(), Turn::default());
-    let mut seconds_at = |(second, term)| {
-        layout.term = Term(term);
-        let now = began.plus(Duration::from_secs(second));
-        turn.remaining(&layout, &caller, now).as_secs()
-    };
-
-    assert_eq!([(0, 1), (3, 1), (9, 1)].map(&mut seconds_at), [8, 5, 0]);
-    assert_eq!([(10, 2), (15, 3), (21, 4)].map(&mut seconds_at), [8, 5, 0]);
-    // A later fault has its own wait.
-    assert_eq!(seconds_at((60, 5)), 8);
 }

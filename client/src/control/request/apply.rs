@@ -13,7 +13,7 @@ use milonga_wire::{
     Chain, DecidedLayout, Identity, Layout, Position, ServerEntry, ServerKind, Term,
 };
 
-use crate::control::change::drive::{make_layout, reconfigure};
+use crate::control::change::drive::make_layout;
 use crate::control::change::expected_seals::ServerDescriptions;
 use crate::control::change::finish::recover_closed;
 use crate::control::change::plan::{LayoutEdit, PlanError, closed_chains, is_closed_only, lists};
@@ -25,6 +25,7 @@ use crate::control::copy::moved_segments::{move_edit, move_segments};
 use crate::control::copy::salvage::{check_open_records, salvage};
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
+use crate::control::health::reconcile::reconfigure;
 use crate::control::health::survey::check_directories;
 use crate::control::request::effect::{is_already_set, took_effect};
 use crate::control::request::kinds::{ChangeRequest, ChangeRequestError};

@@ -19,8 +19,9 @@ use crate::sim::{NodeId, Profile, World};
 const FAULTS_FOR: Duration = Duration::from_secs(40);
 /// The longest fault, and the longest rest before one, in milliseconds.
 const FAULT_MS_MAX: u64 = 5_000;
-/// Time in which appends must go on after the last fault.
-const SERVES_WITHIN: Duration = Duration::from_secs(60);
+/// Time in which appends must go on after the last fault. A call to the dead machine takes one
+/// second of it, since simulated calls notice no silence before their timeout.
+const SERVES_WITHIN: Duration = Duration::from_secs(5);
 const APPEND_PAUSE: Duration = Duration::from_millis(100);
 /// Longer than the deadline of an append. One whose process has ended may never return.
 const APPEND_TIME_MAX: Duration = Duration::from_secs(5);
@@ -33,11 +34,21 @@ struct Conditions {
     message_cost: Duration,
 }
 
-/// Runs the scenario under conditions that the seed chooses, and with no other faults.
+/// Runs the scenario on three machines.
 pub fn play(world: World, _: Profile) -> BoxFuture<'static, ()> {
+    play_on(world, 3)
+}
+
+/// Runs the scenario on five machines, of which two may have a fault at the same time.
+pub fn play_on_five(world: World, _: Profile) -> BoxFuture<'static, ()> {
+    play_on(world, 5)
+}
+
+/// The seed chooses the speed of the processors. There are no other faults.
+fn play_on(world: World, machines: usize) -> BoxFuture<'static, ()> {
     let random = world.random("conditions");
     let conditions = Conditions {
-        machines: *pick(&random, &[3, 3, 5]),
+        machines,
         message_cost: Duration::from_micros(*pick(&random, &[50, 500, 2_000])),
     };
     Box::pin(async move {
@@ -192,6 +203,12 @@ impl RepeatedFaultsRun<'_> {
         let served: BTreeSet<u64> = (self.acknowledged.lock().iter())
             .map(|at| at.since(began).as_secs())
             .collect();
+        let times = self.acknowledged.lock().clone();
+        for gap in times.windows(2).map(|pair| pair[1].since(pair[0])) {
+            if gap > Duration::from_secs(3) {
+                world.count("gap of more than 3 s");
+            }
+        }
         for second in 0..world.clock().now().since(began).as_secs() {
             world.count(if served.contains(&second) {
                 "second with an append"

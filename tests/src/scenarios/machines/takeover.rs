@@ -1,22 +1,22 @@
-//! Appends have stopped for lack of units, and the caretaker that has the first turn cannot reach
-//! those that come back. Appends must go on soon (I32), as the next caretaker steps in (6.8b).
+//! The caretaker that has the first turn cannot reach a machine that comes back, so the next one
+//! steps in (6.9). Then a second machine fails, and appends must go on soon (I32).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_client::control::ChangeRequest;
 use milonga_host::BoxFuture;
-use milonga_wire::{Layout, Request, TermCause, UnitRequest};
+use milonga_wire::{Layout, Term, TermCause};
 
 use super::Operator;
 use crate::scenarios::simulated_machine::SimulatedMachine;
 use crate::scenarios::workload::{Client, Workload};
 use crate::sim::{Profile, World};
 
-/// The longest time from the broken link to an acknowledged append: the first caretaker's turn
-/// of four seconds, and the five of any fault.
+/// The longest time from the second fault to an acknowledged append: the turns of two caretakers,
+/// and the five seconds of any fault.
 const GAP_MAX: Duration = Duration::from_secs(9);
-/// The time before each power cut, which is enough to get a failed machine removed.
+/// Time that is enough to get a failed machine removed, or one that has started taken back.
 const FAULT_PAUSE: Duration = Duration::from_secs(5);
 /// Long enough that neither failed machine counts as lost during a run.
 const REBUILD_AFTER_SECONDS: u32 = 3_600;
@@ -49,54 +49,43 @@ async fn force_takeover(operator: &Operator, workload: &Workload) -> Result<(), 
     let applied = log.control().apply(&request, "a long grace").await;
     applied.map_err(|error| error.to_string())?;
 
-    let machines = sort_first_chain_first(operator, &read_layout(operator).await?);
-    let (first, second, survivors) = (machines[0], machines[1], &machines[2..]);
-    let writer = client_at(survivors[0], workload);
+    let before = read_layout(operator).await?;
+    let machines = sort_first_caretaker_first(operator, &before);
+    let [caretaker, first, second, other, ..] = machines[..] else {
+        unreachable!("there are five machines");
+    };
+    let writer = client_at(other, workload);
+    let fail_and_return = async {
+        first.cut_power();
+        clock.sleep(FAULT_PAUSE).await;
+        break_link(world, caretaker, first);
+        first.start().await;
+        clock.sleep(FAULT_PAUSE).await;
+    };
     tokio::select! {
         biased;
         () = keep_appending(world, &writer) => {}
-        () = fail_in_turn(world, first, second) => {}
+        () = fail_and_return => {}
     }
 
-    // No caretaker may finish the return while the scenario looks for the author.
-    survivors.iter().for_each(|it| break_link(world, first, it));
-    let stopped = read_layout(operator).await?;
-    // In a few runs the return has begun before the second machine's removal, and needs no help.
-    let is_stopped = stopped.replica_shortfall() > 0;
-    let is_author = |it: &&SimulatedMachine| is_stopped && it.name.as_str() == stopped.origin.by;
-    let (authors, others): (Vec<_>, Vec<_>) = survivors.iter().copied().partition(is_author);
-    others.iter().for_each(|it| repair_link(world, first, it));
+    for term in before.term.0..=read_layout(operator).await?.term.0 {
+        let then = log.layout_of(Term(term)).await;
+        let origin = &then.ok_or("a layout cannot be read")?.layout.origin;
+        let is_return = matches!(origin.cause, TermCause::UnitReturned(_));
+        if is_return && origin.by != caretaker.name.as_str() {
+            world.count("caretaker stepped in");
+        }
+    }
 
-    let writer = client_at(others[0], workload);
+    second.cut_power();
     let resumed = clock.within(GAP_MAX, append_until_acknowledged(world, &writer));
     resumed
         .await
         .map_err(|_| format!("I32: appends stood still for {GAP_MAX:?}"))?;
 
-    // Other terms can end the outage, too: the author may give the chain a new unit.
-    let next = read_layout(operator).await?;
-    let is_return = matches!(next.origin.cause, TermCause::UnitReturned(_));
-    let is_by_another = !authors.is_empty() && next.origin.by != stopped.origin.by;
-    if next.term.0 == stopped.term.0 + 1 && is_return && is_by_another {
-        world.count("caretaker stepped in");
-    }
-
-    authors.iter().for_each(|it| repair_link(world, first, it));
+    repair_link(world, caretaker, first);
     second.start().await;
     operator.recover().await
-}
-
-/// Cuts the power of both machines in turn, and starts the `first` again. Ends when a caretaker
-/// rewinds one of its units.
-async fn fail_in_turn(world: &World, first: &SimulatedMachine, second: &SimulatedMachine) {
-    for machine in [first, second] {
-        world.clock().sleep(FAULT_PAUSE).await;
-        machine.cut_power();
-    }
-    first.start().await;
-
-    let is_rewind = |it: &Request| matches!(it, Request::Unit(UnitRequest::Rewind { .. }));
-    world.request(is_rewind, 0).await;
 }
 
 fn break_link(world: &World, one: &SimulatedMachine, other: &SimulatedMachine) {
@@ -109,18 +98,15 @@ fn repair_link(world: &World, one: &SimulatedMachine, other: &SimulatedMachine) 
     world.unblock(other.node, one.node);
 }
 
-/// All machines in a random order, but those of the first open chain before the others.
-fn sort_first_chain_first<'a>(
+/// All machines in a random order, but that of the first layout server before the others.
+fn sort_first_caretaker_first<'a>(
     operator: &'a Operator,
     layout: &Layout,
 ) -> Vec<&'a SimulatedMachine> {
-    let chain = &layout.open_segment().chains[0];
     let mut machines: Vec<_> = operator.machines.iter().collect();
     machines.sort_by_cached_key(|machine| {
-        let is_member = layout
-            .units_of(chain)
-            .any(|it| it.name.is_on(&machine.name));
-        (!is_member, operator.random.next())
+        let is_first = layout.layout_servers[0].name.is_on(&machine.name);
+        (!is_first, operator.random.next())
     });
     machines
 }

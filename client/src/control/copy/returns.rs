@@ -1,0 +1,162 @@
+//! The return of removed units in one term (6.8b).
+//!
+//! ```text
+//! rewind (`rewind.rs`) ─▶ copy what it has missed (`learner.rs`) ─▶ one term lists it everywhere
+//! ```
+//! That term may also drop the unit whose failure has stopped appends. No position is then left
+//! with a single copy, so any two machines of three can go on, whatever came before.
+
+use std::collections::BTreeSet;
+
+use milonga_host::join_all;
+use milonga_wire::{Layout, ServerEntry, TermCause};
+
+use crate::control::change::drive::make_layout;
+use crate::control::change::plan::LayoutEdit;
+use crate::control::copy::learner::Learner;
+use crate::control::copy::reset::{ResetError, reset_unit};
+use crate::control::copy::rewind::ReturnError;
+use crate::control::copy::sources::Sources;
+use crate::log::Log;
+
+/// Removed units that are ready for the next term, and those that are not.
+#[derive(Default)]
+pub(crate) struct Returns<'a> {
+    /// Lists the units that keep their records.
+    pub(crate) edit: LayoutEdit,
+    /// Units that can return only empty.
+    pub(crate) unfit: Vec<&'a ServerEntry>,
+    /// Units that have failed after the seals, so that their term was made in vain.
+    pub(crate) left_out: Vec<&'a ServerEntry>,
+    /// Units whose attempt has failed.
+    pub(crate) failed: Vec<(&'a ServerEntry, ReturnError)>,
+}
+
+impl<'a> Returns<'a> {
+    /// Brings the `removed` units up to date, all at the same time.
+    pub(crate) async fn prepare(log: &Log, sources: &Sources, removed: &[&'a ServerEntry]) -> Self {
+        let prepared = removed.iter().map(|unit| async move {
+            let Some(learner) = Learner::begin(log, sources, unit).await? else {
+                return Ok(None);
+            };
+            let listed = learner.catch_up().await?;
+            Ok::<_, ReturnError>(Some((learner.rewound, listed)))
+        });
+
+        let mut returns = Self::default();
+        for (unit, prepared) in removed.iter().zip(join_all(prepared).await) {
+            match prepared {
+                Ok(Some((rewound, listed))) => {
+                    let (number, edit) = (rewound.chain, &mut returns.edit);
+                    if has_place(&sources.answering, edit, number, unit) {
+                        if edit.join.is_empty() {
+                            edit.cause = TermCause::UnitReturned(unit.name.clone());
+                        }
+                        edit.rewound.insert(rewound.unit.identity);
+                        edit.learners.insert(rewound.unit.identity, listed);
+                        edit.join.push((number, rewound.unit));
+                    }
+                }
+                Ok(None) => returns.unfit.push(unit),
+                Err(error) => {
+                    tracing::info!(%error, unit = %unit.name, "a removed unit cannot return yet");
+                    returns.failed.push((unit, error));
+                }
+            }
+        }
+        returns
+    }
+
+    /// Prepares the `removed` units of `layout`, and makes the term that lists them. Does nothing
+    /// unless all listed units serve.
+    ///
+    /// # Errors
+    /// [`ReturnError`] if the term was not made.
+    pub(crate) async fn make(
+        log: &Log,
+        layout: &Layout,
+        removed: &[&'a ServerEntry],
+    ) -> Result<Self, ReturnError> {
+        let Some(sources) = Sources::all(log, layout).await else {
+            return Ok(Self::default());
+        };
+
+        let mut returns = Box::pin(Self::prepare(log, &sources, removed)).await;
+        if let Some(why) = explain_return(&returns.edit) {
+            let next = make_layout(log, layout.term, &returns.edit, &why).await?;
+            let is_own = next.layout.origin.cause == returns.edit.cause;
+            let is_left_out = |unit: &&&ServerEntry| {
+                let mut joining = returns.edit.join.iter();
+                joining.any(|(_, new)| new.name == unit.name) && next.layout.removed.contains(unit)
+            };
+            returns.left_out = removed.iter().filter(is_left_out).copied().collect();
+            returns.left_out.retain(|_| is_own);
+        }
+        Ok(returns)
+    }
+}
+
+/// The reason for the term of `edit`, for display, if it lists a unit with its records.
+pub(crate) fn explain_return(edit: &LayoutEdit) -> Option<String> {
+    let mut joining = edit.arrivals();
+    let first = joining.find(|unit| edit.learners.contains_key(&unit.identity))?;
+    Some(format!(
+        "{} answers again, and keeps its records",
+        first.name
+    ))
+}
+
+/// True if the open chain `number` still lacks a unit on the machine of `unit`, after `edit`.
+fn has_place(layout: &Layout, edit: &LayoutEdit, number: usize, unit: &ServerEntry) -> bool {
+    let joining = edit.join.iter().filter(|(chain, _)| *chain == number);
+    let mut joining = joining.map(|(_, unit)| unit);
+    let count = layout.open_segment().chains[number].units.len() + joining.clone().count();
+    count < layout.settings.replicas.into() && !joining.any(|other| other.shares_machine(unit))
+}
+
+/// Lists the removed `unit` of `layout` again: with its records if possible, and otherwise empty.
+/// False if the listed units do not all serve.
+///
+/// # Errors
+/// [`ReturnError`].
+pub(crate) async fn return_unit(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerEntry,
+) -> Result<bool, ReturnError> {
+    let mut returns = Returns::make(log, layout, &[unit]).await?;
+    if let Some((_, error)) = returns.failed.pop() {
+        return Err(error);
+    }
+    if returns.unfit.is_empty() {
+        return Ok(returns.edit.join.len() > returns.left_out.len());
+    }
+    return_empty(log, unit).await.map(|()| true)
+}
+
+/// Resets `unit`, and lists it as a spare, which a short chain takes in the same term.
+///
+/// # Errors
+/// [`ReturnError`].
+pub(crate) async fn return_empty(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
+    let reset = reset_unit(log, &unit.address, Some(unit.identity), false).await?;
+    let newest = log.shared.layouts.read().await.map_err(ResetError::from)?;
+    let newest = newest.decided.layout;
+    let mut waiting = newest.removed.iter().chain(&newest.spares);
+    if !waiting.any(|waiting| waiting.identity == unit.identity) {
+        // Another client has listed it, or an operator has dismissed it.
+        return Ok(());
+    }
+
+    let change = LayoutEdit {
+        spares: vec![reset.unit],
+        // The layout may still list it as a spare, under its old identity.
+        leave: BTreeSet::from([unit.identity]),
+        heal: true,
+        cause: TermCause::UnitReturned(unit.name.clone()),
+        ..LayoutEdit::default()
+    };
+    let why = format!("{} answers again", unit.name);
+    make_layout(log, newest.term, &change, &why).await?;
+    Ok(())
+}
