@@ -176,8 +176,10 @@ impl ReturnModel {
     fn rewind(&self, state: &mut Cluster, id: UnitId, source: UnitId) {
         let (mut unit, source) = (state.unit(id), state.unit(source));
         let reissued = match unit.last_record() {
-            _ if !unit.is_learner() => Some(state.end_of(unit.member_in))
-                .filter(|_| self.guards.hold(Guard::ReissuedIsDropped)),
+            _ if !unit.is_learner() => {
+                let is_dropped = self.guards.hold(Guard::ReissuedIsDropped);
+                is_dropped.then_some(state.end_of(unit.member_in))
+            }
             Some((position, term)) if self.guards.hold(Guard::LastRecordBoundsCopies) => {
                 Some(state.end_of(term)).filter(|start| position >= *start)
             }
