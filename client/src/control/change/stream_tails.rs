@@ -11,7 +11,7 @@ use milonga_wire::{
 
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
-use crate::control::change::error::ChangeError;
+use crate::control::change::error::{ChangeError, is_over};
 use crate::control::change::plan::is_closed_only;
 use crate::log::Log;
 use crate::trim::table::merge_tails;
@@ -52,13 +52,23 @@ pub fn streams_below(
     trimmed: Position,
 ) -> BoxFuture<'_, Result<Vec<(StreamId, Backpointers)>, ChangeError>> {
     Box::pin(async move {
-        let decided = log.shared.layouts.read().await?.decided;
-        let term = decided.layout.term;
-        let reported = decided.layout.units.iter();
-        let reported = join_all(reported.map(|unit| read_stream_tails(log, unit, term))).await;
+        let mut backoff = log.backoff();
+        let reported = loop {
+            let layout = log.shared.layouts.read().await?.decided.layout;
+            let read = |unit| read_stream_tails(log, unit, layout.term);
+            let reported = join_all(layout.units.iter().map(read)).await;
+            match reported.into_iter().collect::<Result<Vec<_>, _>>() {
+                Err(failure) if is_over(&failure) && !backoff.is_over() => {
+                    // Its deadline ends the next attempt.
+                    let _ = backoff.pause(|| failure.to_string()).await;
+                }
+                reported => break reported?,
+            }
+        };
+
         let mut tails: BTreeMap<StreamId, Backpointers> = BTreeMap::new();
         for of_unit in reported {
-            add_tails(&mut tails, of_unit?);
+            add_tails(&mut tails, of_unit);
         }
         let tails = tails.into_iter();
         Ok(tails
@@ -161,7 +171,30 @@ pub(crate) fn reaches_below(last: &Backpointers, trimmed: Position) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use milonga_wire::{Refusal, Role};
+
     use super::*;
+    use crate::testing::{Cluster, Fault};
+
+    /// Regression: a backup failed, and asked for a unit to be started.
+    #[tokio::test(start_paused = true)]
+    async fn the_trimmed_streams_are_read_again_after_a_seal() {
+        let cluster = Cluster::new(1, 2, 1);
+        let log = cluster.client(Role::Control);
+        let stream = StreamId::of_name("trimmed");
+        log.append_to("a", &[stream]).await.unwrap();
+        let asked = cluster.layout().term;
+        let mut refusal = Some(Fault::Refuse(Refusal::StaleTerm {
+            asked,
+            current: asked.next(),
+            newest: None,
+        }));
+        cluster.rule(move |to, _| refusal.take_if(|_| to == "u-01"));
+
+        let streams = streams_below(&log, Position(1)).await.unwrap();
+
+        assert_eq!(streams[0].0, stream);
+    }
 
     /// H39: one unit that does not know makes the stream's past unknown, not shorter.
     #[test]
