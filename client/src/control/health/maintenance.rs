@@ -329,7 +329,7 @@ async fn is_on_serving_machine(log: &Log, layout: &Layout, unit: &ServerEntry) -
         return false;
     };
     let description = describe_machine(log, machine).await;
-    description.is_ok_and(|it| it.is_serving)
+    description.is_ok_and(|machine| machine.is_serving)
 }
 
 /// The removed units that answer, with a disk that works. An empty directory is accepted as well;

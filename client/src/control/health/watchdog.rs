@@ -162,7 +162,10 @@ impl ClusterWatchdog {
             clock.sleep(pause).await;
         }
 
-        let mut reasons: Vec<String> = probe.reasons_for_term().map(|it| it.to_string()).collect();
+        let mut reasons: Vec<String> = probe
+            .reasons_for_term()
+            .map(|why| why.to_string())
+            .collect();
         if reasons.is_empty() {
             reasons.push("a chain has too few units".to_owned());
         }
