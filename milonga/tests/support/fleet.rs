@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Ran, THIS_BUILD, run};
+use super::{Ran, THIS_BUILD, run, time_limit};
 
 /// The runner's machines in a temporary folder. Any failure fails the test.
 pub(crate) struct Fleet {
@@ -19,6 +19,7 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     pub(crate) fn new() -> Self {
+        time_limit::start();
         let home = tempfile::tempdir().unwrap();
         let machines = Machines::new(THIS_BUILD, home.path()).unwrap();
         Self { machines, home }

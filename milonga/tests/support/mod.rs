@@ -10,6 +10,7 @@ pub(crate) mod load;
 pub(crate) mod machines;
 pub(crate) mod net;
 pub(crate) mod page;
+mod time_limit;
 pub(crate) mod tls;
 pub(crate) mod tools;
 pub(crate) mod volume;
@@ -43,6 +44,7 @@ pub(crate) const THIS_BUILD: &str = env!("CARGO_BIN_EXE_milonga");
 
 /// The binary under test.
 pub(crate) fn milonga() -> Command {
+    time_limit::start();
     command_of(THIS_BUILD)
 }
 
@@ -125,6 +127,7 @@ enum Servers {
 impl Cluster {
     /// Starts three machines, as users do.
     pub(crate) fn machines() -> Self {
+        time_limit::start();
         let home = tempfile::tempdir().unwrap();
         let mut machines = Machines::new(THIS_BUILD, home.path()).unwrap();
         machines.form(vec![vec![]; 3]).unwrap();
@@ -145,6 +148,7 @@ impl Cluster {
         shape: &[&str],
         elsewhere: &[(&str, PathBuf)],
     ) -> Self {
+        time_limit::start();
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("d");
         for (name, path) in elsewhere {

@@ -260,6 +260,7 @@ impl Drop for Shell {
 /// Runs the blocks of a page, or those of one section, with `first` in the background.
 #[allow(clippy::print_stdout, reason = "a test says what it skips")]
 pub(crate) fn run(path: &str, section: Option<&str>, first: &str, machines: &Machines<'_>) {
+    super::time_limit::start();
     let bin = machines.root.join("bin");
     std::fs::create_dir_all(&bin).unwrap();
     let _ = std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_milonga"), bin.join("milonga"));
