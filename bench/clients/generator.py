@@ -12,7 +12,7 @@ HERE = Path(__file__).resolve().parent
 
 def build(cache):
     """Returns the program, which is built once for each state of its sources."""
-    sources = b"".join(it.read_bytes() for it in [HERE / "build.sh", *sorted(HERE.glob("*.go"))])
+    sources = b"".join(it.read_bytes() for it in [HERE / "go.mod", *sorted(HERE.glob("*.go"))])
     program = cache / f"load-{hashlib.sha256(sources).hexdigest()[:12]}/load"
     if not program.exists():
         subprocess.run([HERE / "build.sh", program.parent], check=True)

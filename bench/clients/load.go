@@ -17,7 +17,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"maps"
 	"net/http"
 	"os"
 	"slices"
@@ -83,6 +82,8 @@ func main() {
 		"put-paced":      pacedPuts,
 		"put-retried":    retriedPuts,
 		"put-steady":     steadyPuts,
+		"put-overload":   overloadPuts,
+		"produce-steady": steadyProduces,
 		"produce-paced":  pacedProduces,
 		"produce-wide":   func() { produceWide(variable("PARTITIONS")) },
 		"list-json":      listJSON,
@@ -335,72 +336,6 @@ func retriedPuts() {
 			time.Sleep(10 * time.Millisecond)
 		}
 	})
-}
-
-// steadyPuts: a client at each endpoint puts a new key every 20 ms, and gives a put up after half a second.
-// It reports the share of the seconds in which any put was acknowledged, the longest gap in seconds, and
-// the number of acknowledged keys that are missing afterwards, which is -1 if no endpoint lists them.
-func steadyPuts() {
-	value, clients := string(random(variable("VALUE_BYTES"))), connect(len(addresses))
-	for _, kv := range clients {
-		must(kv.Put(ctx, "ready", ""))
-	}
-
-	var group sync.WaitGroup
-	var lock sync.Mutex
-	acknowledged := map[string]time.Duration{}
-	start, isRunning := begin()
-	for number, kv := range clients {
-		group.Go(func() {
-			for n := 0; isRunning(); n++ {
-				key := fmt.Sprint("steady/", number, "/", n)
-				limited, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-				if _, err := kv.Put(limited, key, value); err == nil {
-					lock.Lock()
-					acknowledged[key] = time.Since(start)
-					lock.Unlock()
-				}
-				cancel()
-				time.Sleep(20 * time.Millisecond)
-			}
-		})
-	}
-	for isRunning() {
-		time.Sleep(10 * time.Millisecond)
-	}
-	end := time.Since(start).Truncate(time.Second)
-	group.Wait()
-
-	var gap, last time.Duration
-	seconds := map[time.Duration]bool{}
-	for _, at := range slices.Sorted(maps.Values(acknowledged)) {
-		if at < end {
-			gap, last, seconds[at/time.Second] = max(gap, at-last), at, true
-		}
-	}
-	printResult(map[string]float64{
-		"share": float64(len(seconds)) / end.Seconds(),
-		"gap":   max(gap, end-last).Seconds(),
-		"lost":  float64(countMissing(clients, acknowledged)),
-	})
-}
-
-// countMissing returns the number of `keys` that the first endpoint to answer lacks, or -1 after a minute.
-func countMissing(clients []*etcd.Client, keys map[string]time.Duration) int {
-	const attempts, attemptTime = 20, 3 * time.Second
-	for attempt := range attempts {
-		limited, cancel := context.WithTimeout(ctx, attemptTime)
-		defer cancel()
-		found, err := clients[attempt%len(clients)].Get(limited, "steady/", etcd.WithPrefix(), etcd.WithKeysOnly())
-		if err == nil {
-			for _, stored := range found.Kvs {
-				delete(keys, string(stored.Key))
-			}
-			return len(keys)
-		}
-		<-limited.Done()
-	}
-	return -1
 }
 
 // pacedProduces: one producer writes to each of 12 partitions, and so to all brokers, with a mean pause of 5 ms.
