@@ -22,6 +22,9 @@ pub(super) fn endpoint_config(credentials: &Credentials, random: &Random) -> qui
     config
         .max_udp_payload_size(DATAGRAM_BYTES_MAX)
         .expect("it is the largest allowed");
+    // Other machines have dozens of connections to the earlier process, and one that gets no reset
+    // holds its calls until it counts as silent. A reset is smaller than the packet before it.
+    config.min_reset_interval(Duration::ZERO);
     let ids = random.clone();
     config.cid_generator(move || Box::new(ConnectionIds(ids.clone())));
     let mut seed = [0; 32];

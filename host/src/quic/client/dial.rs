@@ -1,5 +1,6 @@
 //! Connection attempts: all addresses of a peer, TLS, and the server's greeting (QUIC-1).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -27,6 +28,9 @@ const HANDSHAKE_EVERY: Duration = Duration::from_millis(500);
 
 /// Round trip of a handshake from which it may be due to a stall, and not to distance (QUIC-9).
 const STALL_MIN: Duration = Duration::from_millis(200);
+
+/// Addresses whose round trips are remembered.
+const ADDRESSES_MAX: usize = 4_096;
 
 /// Duration of an attempt after which the peer's port is checked (QUIC-5).
 const PORT_CHECK_AFTER: Duration = Duration::from_millis(5);
@@ -195,10 +199,7 @@ impl ConnectionPool {
             };
             // Until the server has proved itself, any host on the path can send an alert.
             let connection = connecting.await.map_err(|error| failed(&error, None))?;
-            let measured = connection.rtt();
-            let round_trip = *(fastest.lock().entry(address))
-                .and_modify(|known| *known = measured.min(*known))
-                .or_insert(measured);
+            let round_trip = note_round_trip(&mut fastest.lock(), address, connection.rtt());
             let at = clock.now();
             answer.get_or_init(|| FirstAnswer { round_trip, at });
             let greeting = connection.accept_uni().await;
@@ -210,6 +211,20 @@ impl ConnectionPool {
             }
         }
     }
+}
+
+/// Notes the round trip of a handshake with `address`, and returns the shortest one so far.
+fn note_round_trip(
+    fastest: &mut BTreeMap<SocketAddr, Duration>,
+    address: SocketAddr,
+    measured: Duration,
+) -> Duration {
+    if fastest.len() >= ADDRESSES_MAX && !fastest.contains_key(&address) {
+        fastest.clear();
+    }
+    let known = fastest.entry(address).or_insert(measured);
+    *known = measured.min(*known);
+    *known
 }
 
 /// The server learns of a stream only from its first byte.

@@ -64,3 +64,21 @@ async fn a_handshake_that_spans_a_pause_gives_its_calls_no_more_time() {
     let round_trip = client.transport.round_trip(&new).unwrap();
     assert!(round_trip < Duration::from_millis(100), "{round_trip:?}");
 }
+
+/// Regression: one was reset in each 20 ms, so appends stopped again when a machine had returned.
+#[tokio::test(start_paused = true)]
+async fn all_connections_to_an_earlier_process_are_reset_at_once() {
+    let (server, client, ether) = Cluster::new(1).simulated(&TransportOptions::default());
+    let _handle = server.serve(Arc::new(Echo)).await;
+    let [to, from] = [1, 9].map(|host| SocketAddr::from(([10, 0, 0, host], 7_000)));
+
+    for connection in 0..30 {
+        let short_header = 0x40;
+        let packet = [&[short_header][..], &[connection; 99]].concat();
+        ether.deliver(from, to, packet);
+    }
+    let clock = &client.transport.pool.clock;
+    clock.sleep(Duration::from_millis(1)).await;
+
+    assert_eq!(ether.log.lock().unwrap().len(), 30);
+}
