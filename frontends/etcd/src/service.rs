@@ -13,6 +13,7 @@
 
 mod access;
 mod auth;
+mod backlog;
 #[cfg(test)]
 mod change_feed_tests;
 mod compaction;

@@ -78,10 +78,10 @@ pub enum EtcdError {
     /// This front end shuts down.
     #[error("etcdserver: server stopped")]
     Stopping,
-    /// Other large requests hold the memory, or too many snapshots are being sent; nothing was
-    /// changed.
+    /// Other requests hold the memory, or would delay this one beyond its deadline; or too many
+    /// snapshots are being sent. Nothing was changed.
     #[error("etcdserver: too many requests")]
-    TooManyLargeRequests,
+    TooManyRequests,
     /// The keyspace exceeds the quota of this front end, or a disk is full; nothing was changed.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
@@ -197,7 +197,7 @@ impl From<LimitError> for EtcdError {
 impl From<PoolError> for EtcdError {
     fn from(error: PoolError) -> Self {
         match error {
-            PoolError::Full => Self::TooManyLargeRequests,
+            PoolError::Full => Self::TooManyRequests,
             PoolError::Limit(refusal) => refusal.into(),
         }
     }

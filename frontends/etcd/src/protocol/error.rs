@@ -63,7 +63,7 @@ impl GrpcError for EtcdError {
             | Self::LogLost
             | Self::Stopping
             | Self::LeaseKeysChanged => Code::Unavailable,
-            Self::TooManyLargeRequests
+            Self::TooManyRequests
             | Self::NoSpace
             | Self::TooManyLogins
             | Self::OverLimit(_)

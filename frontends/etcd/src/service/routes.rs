@@ -33,6 +33,7 @@ use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
 use super::access::{Access, Admission};
+use super::backlog::Backlog;
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
 use super::replica::Answer;
 use super::request_stream::read_messages;
@@ -111,6 +112,8 @@ struct UnaryMethod<S> {
     service: Arc<S>,
     durations: RequestDurations,
     counters: Arc<CallCounters>,
+    /// Only for keys: locks wait for each other, and leases must go on.
+    backlog: Option<Backlog>,
     /// True for locks and elections, whose refusals etcd sends as `UNKNOWN`.
     loses_codes: bool,
     without_login: UnauthenticatedRule,
@@ -131,7 +134,7 @@ impl<S> UnaryMethod<S> {
     {
         let open = self.counters.start();
         let mut begun = self.durations.clock.now();
-        let access = incoming.access.clone();
+        let (access, timeout) = (incoming.access.clone(), incoming.timeout);
         let loses_codes = self.loses_codes && !access.is_member();
         let finish = |open, begun, answer: Answer<P>| {
             let answer = answer.map_err(|error| {
@@ -172,9 +175,17 @@ impl<S> UnaryMethod<S> {
             }
         };
 
+        let waiting = (self.backlog.as_ref()).map(|backlog| backlog.enter(begun, timeout));
+        let mut waiting = match waiting.transpose() {
+            Ok(waiting) => waiting,
+            Err(refusal) => return finish(open, begun, Err(refusal)),
+        };
         let answer = self
             .answer(call, rule, access, screened.admission, request)
             .await;
+        if let Some(waiting) = &mut waiting {
+            waiting.is_answered = true;
+        }
         finish(open, begun, answer)
     }
 
@@ -295,6 +306,8 @@ impl Methods {
             service: Arc::clone(service),
             durations: RequestDurations::new(&self.context.replica.host().clock, name),
             counters: CallCounters::new(CallKind::Unary, name),
+            backlog: (name.starts_with("etcdserverpb.KV/"))
+                .then(|| Backlog::new(&self.context.replica.host().clock)),
             loses_codes: name.starts_with("v3"),
             without_login: if matches!(rule(&Q::default()), Requirement::Nothing) {
                 UnauthenticatedRule::Serve
@@ -816,6 +829,37 @@ mod tests {
                 .await,
             Ok(4)
         );
+    }
+
+    /// ETCD-19.
+    #[tokio::test(start_paused = true)]
+    async fn a_backlog_refuses_the_puts_that_it_would_make_late() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        let routes = front.routes(Router::new());
+        let put = async |timeout: &str| {
+            let request = Request::post("/v3/kv/put").header("grpc-timeout", timeout);
+            let request = request.body(Body::from(r#"{"key": "YQ=="}"#)).unwrap();
+            routes.clone().call(request).await.unwrap().status()
+        };
+        let writers = (0..40).map(|_| async {
+            while put("5S").await.is_success() {}
+            panic!("a put with enough time was refused");
+        });
+        let hurried = async {
+            let first = put("1m").await;
+            let clock = &front.replica.host().clock;
+            clock.sleep(Duration::from_millis(400)).await;
+            [first, put("1m").await]
+        };
+
+        let statuses = tokio::select! {
+            biased;
+            _ = futures_util::future::join_all(writers) => unreachable!(),
+            statuses = hurried => statuses,
+        };
+
+        assert_eq!(statuses, [StatusCode::OK, StatusCode::TOO_MANY_REQUESTS]);
     }
 
     /// A request for a watch, behind gRPC's prefix.

@@ -21,6 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use super::access::{Access, Admission};
+use super::backlog::timeout_in;
 use super::replica::{Answer, Replica};
 use super::streams::{Messages, fail_after};
 use crate::state::rules::Requirement;
@@ -60,6 +61,8 @@ pub(super) struct IncomingCall {
     pub(super) access: Access,
     /// True if the client requires a leader.
     pub(super) needs_log: bool,
+    /// The time for which the client waits, if it says so.
+    pub(super) timeout: Option<Duration>,
     unauthenticated: UnauthenticatedCalls,
     body: Body,
 }
@@ -98,6 +101,7 @@ impl IncomingCall {
                 .headers()
                 .get(leader_flag)
                 .is_some_and(|it| it == "true"),
+            timeout: timeout_in(request.headers()),
             unauthenticated: UnauthenticatedCalls::of(request.extensions()),
             body: std::mem::take(request.body_mut()),
         }

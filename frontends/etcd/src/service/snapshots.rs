@@ -58,7 +58,7 @@ impl Snapshots {
         answer_from(&host, BLOBS_AHEAD, |to| async move {
             let permit = self.permits.try_acquire();
             let _permit = permit
-                .or(Err(EtcdError::TooManyLargeRequests))
+                .or(Err(EtcdError::TooManyRequests))
                 .map_err(GrpcError::into_status)?;
 
             let begin = |keyspace: &Keyspace| {

@@ -84,7 +84,7 @@ pub(super) fn status_of(why: BodyError) -> Status {
         BodyError::TooLarge(_) => {
             Status::resource_exhausted("grpc: received message larger than max")
         }
-        BodyError::Busy => EtcdError::TooManyLargeRequests.into_status(),
+        BodyError::Busy => EtcdError::TooManyRequests.into_status(),
         BodyError::Limit(refusal) => EtcdError::from(refusal).into_status(),
         BodyError::Incomplete => Status::cancelled(why.to_string()),
     }
