@@ -593,12 +593,8 @@ impl Log {
         if let Some(Refusal::TooFewReplicas { .. }) = failure.refusal() {
             return;
         }
-        if !self
-            .shared
-            .supervision
-            .suspect_reports
-            .admit(self.host().clock.now(), self.options.call)
-        {
+        let (now, interval) = (self.host().clock.now(), self.options.call);
+        if !(self.shared.supervision).admit_suspect(&server, now, interval) {
             return;
         }
 

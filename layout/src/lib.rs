@@ -7,14 +7,16 @@
 mod acceptor;
 mod archiver_link;
 mod config;
+mod decisions;
+mod health_table;
 mod lease;
 mod probe;
-mod probe_rounds;
 mod progress;
 mod reports;
 mod server;
 mod store;
 mod stream_names;
+mod suspect;
 
 pub use acceptor::{Acceptor, AcceptorStep, DurableChange, InvalidHistory, LAYOUT_BYTES_MAX, Vote};
 pub use archiver_link::{ArchiveQuestion, ArchiverLink};

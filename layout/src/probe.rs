@@ -1,5 +1,5 @@
 //! Shell of the failure confirmation: probes suspects and answers the waiting requests.
-//! `probe_rounds.rs` decides.
+//! `suspect.rs` and `health_table.rs` decide.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -12,11 +12,13 @@ use milonga_host::{
     CallError, Clock, Host, Moment, Network, Responder, ServerMetrics, WeakTasks, net,
 };
 use milonga_wire::{
-    ClusterId, DecidedLayout, LayoutReply, Refusal, Reply, Request, RequestTarget, ServerName, Term,
+    ClusterId, DecidedLayout, Layout, LayoutReply, Refusal, Reply, Request, RequestTarget,
+    ServerName, Term,
 };
 
 use crate::LayoutConfig;
-use crate::probe_rounds::{JoinOutcome, ProbeRounds, Suspect, WRITE_FACTOR};
+use crate::health_table::{AskOutcome, HealthTable};
+use crate::suspect::{Suspect, WRITE_FACTOR};
 
 /// A retry on a new connection waits for up to this fraction of the probe's timeout.
 const PAUSE_DIVISOR: u32 = 10;
@@ -43,7 +45,7 @@ pub(crate) struct SuspectProber {
     net: Arc<dyn Network>,
     clock: Clock,
     within: Duration,
-    rounds: Mutex<ProbeRounds<Responder>>,
+    table: Mutex<HealthTable<Responder>>,
     /// Servers that announced a restart, with the deadline for their answer.
     expected: Mutex<BTreeMap<ServerName, Moment>>,
     /// End of [`START_MAX`]; none once a layout has been decided since the start.
@@ -60,31 +62,32 @@ impl SuspectProber {
             net: Arc::clone(&host.net),
             clock: host.clock.clone(),
             within: config.probe_timeout,
-            rounds: Mutex::default(),
+            table: Mutex::default(),
             expected: Mutex::default(),
             starting_until: Mutex::new(Some(host.clock.now().plus(START_MAX))),
             metrics: ProbeMetrics::new(&config.name),
         }
     }
 
-    /// Answers `respond` after a probe of `suspect` that begins from now on. Must be called inside
-    /// a runtime.
-    pub(crate) fn answer_after_probe(
-        self: &Arc<Self>,
-        suspect: Suspect,
-        term: Term,
-        respond: Responder,
-    ) {
-        let joined = self.rounds.lock().join(&suspect, respond);
-        match joined {
-            JoinOutcome::Begin => {
-                let rounds = Arc::clone(self).run_rounds(suspect, term);
-                self.tasks.spawn_essential("probes", rounds);
-            }
-            JoinOutcome::Waits => {}
-            JoinOutcome::Refused(respond) => {
+    /// Tells `respond` whether `suspect` is down (E1). Must be called inside a runtime.
+    pub(crate) fn answer(self: &Arc<Self>, suspect: Suspect, term: Term, respond: Responder) {
+        let asked = self.table.lock().ask(&suspect, respond, self.clock.now());
+        match asked {
+            AskOutcome::NewSuspect => self.start_probes(suspect, term),
+            AskOutcome::Waits => {}
+            AskOutcome::Down(respond, why) => self.send_verdict(respond, Some(why)),
+            AskOutcome::Refused(respond) => {
                 self.metrics.refused.increment(1);
                 respond.send(Err(Refusal::busy("failure confirmations")));
+            }
+        }
+    }
+
+    /// Probes the site of a `reported` server, so that the verdict is ready when a caretaker asks.
+    pub(crate) fn note_report(self: &Arc<Self>, layout: &Layout, reported: &ServerName) {
+        for suspect in Suspect::all_beside(layout, reported) {
+            if self.table.lock().note_suspicion(&suspect, self.clock.now()) {
+                self.start_probes(suspect, layout.term);
             }
         }
     }
@@ -92,7 +95,7 @@ impl SuspectProber {
     /// Notes a new layout, and refuses all waiting requests, which refer to the old one.
     pub(crate) fn note_decision(&self, newest: &DecidedLayout) {
         *self.starting_until.lock() = None;
-        let waiting = self.rounds.lock().take();
+        let waiting = self.table.lock().follow(&newest.layout);
         for respond in waiting {
             let newest = Box::new(newest.clone());
             respond.send(Err(Refusal::Decided { newest }));
@@ -111,40 +114,51 @@ impl SuspectProber {
         self.metrics.refused.increment(1);
     }
 
-    /// Probes `suspect` until no request waits.
-    async fn run_rounds(self: Arc<Self>, suspect: Suspect, term: Term) {
-        loop {
-            let Some(probe) = self.rounds.lock().begin(&suspect) else {
-                return;
-            };
+    fn start_probes(self: &Arc<Self>, suspect: Suspect, term: Term) {
+        let probes = Arc::clone(self).keep_probing(suspect, term);
+        self.tasks.spawn_essential("probes", probes);
+    }
 
-            let trouble = self.probe(&suspect, term).await;
-            let name = &self.name;
-            let of = &suspect.server.name;
-            if suspect.is_placeholder {
-                tracing::debug!(%name, %of, "suspect is a placeholder");
-            } else if let Some(why) = &trouble {
-                tracing::info!(%name, %of, why, "suspect failed the probe");
-            } else {
-                tracing::debug!(%name, %of, "suspect is healthy");
+    /// Probes `suspect` for as long as the table asks for that.
+    async fn keep_probing(self: Arc<Self>, suspect: Suspect, term: Term) {
+        let (name, of) = (&self.name, &suspect.server.name);
+        let mut was_down = false;
+        while self.table.lock().begin_probe(&suspect, self.clock.now()) {
+            let failure = self.probe(&suspect, term).await;
+            match &failure {
+                _ if suspect.is_placeholder => {}
+                Some(why) if !was_down => {
+                    tracing::info!(%name, %of, why, "suspect failed the probe");
+                }
+                Some(_) => {}
+                None => tracing::debug!(%name, %of, "suspect is healthy"),
             }
+            was_down = failure.is_some();
 
-            let served = self.rounds.lock().end(probe);
-            self.metrics.count_answers(trouble.is_some(), served.len());
-            for respond in served {
-                let reply = LayoutReply::suspect_probed(trouble.clone());
-                respond.send(Ok(Reply::Layout(reply)));
+            let answered = self.table.lock().end_probe(&suspect, failure.clone());
+            for respond in answered {
+                self.send_verdict(respond, failure.clone());
+            }
+            if was_down {
+                // A closed port, or a failed disk, fails a probe at once.
+                self.clock.sleep(self.within / PAUSE_DIVISOR).await;
             }
         }
     }
 
+    fn send_verdict(&self, respond: Responder, failure: Option<String>) {
+        let outcome = match failure {
+            Some(_) => &self.metrics.failed,
+            None => &self.metrics.healthy,
+        };
+        outcome.increment(1);
+        respond.send(Ok(Reply::Layout(LayoutReply::suspect_probed(failure))));
+    }
+
     /// The failure that a probe of `suspect` finds, if any.
     async fn probe(&self, suspect: &Suspect, term: Term) -> Option<String> {
-        let until = self.expected.lock().get(&suspect.server.name).copied();
         for (request, factor) in suspect.probe() {
-            let restart = until.map_or(Duration::ZERO, |until| until.since(self.clock.now()));
-            let within = restart.max(timeout_for(self.within, factor));
-            let answer = self.ask(suspect, term, request, within).await;
+            let answer = self.ask(suspect, term, request, factor).await;
             if let Some(why) = suspect.diagnose(answer) {
                 return Some(why);
             }
@@ -161,16 +175,19 @@ impl SuspectProber {
         suspect: &Suspect,
         term: Term,
         request: Request,
-        within: Duration,
+        factor: u32,
     ) -> Result<net::NetworkResponse, CallError> {
         let began = self.clock.now();
+        let until = self.expected.lock().get(&suspect.server.name).copied();
+        let restart = until.map_or(Duration::ZERO, |until| until.since(began));
+        let longest = timeout_for(self.within, WRITE_FACTOR).max(self.within);
         let pause_max = self.within / PAUSE_DIVISOR;
         let mut pause = pause_max / 8;
         let peer = suspect.peer();
-        let mut within = within;
+        let mut within = timeout_for(self.within, factor);
         let mut stalled = Duration::ZERO;
         let remaining = |within, stalled: Duration| {
-            let within = net::probe_timeout(&*self.net, &peer, within) + stalled;
+            let within = net::probe_timeout(&*self.net, &peer, restart.max(within)) + stalled;
             within.saturating_sub(self.clock.now().since(began))
         };
 
@@ -182,12 +199,17 @@ impl SuspectProber {
                 Err(CallError::PortClosed { .. }) => !self.may_be_starting(suspect),
                 Err(CallError::Protocol { .. }) => true,
                 Err(CallError::Untrusted { .. }) => false,
-                Err(
-                    CallError::NotSent { .. } | CallError::Lost { .. } | CallError::Deadline { .. },
-                ) => {
+                Err(CallError::Lost { .. }) => {
+                    // Silence counts from the last packet, also during a durable write.
+                    if let Some(heard) = self.net.heard_at(&peer) {
+                        within = longest.min(heard.since(began) + self.within);
+                    }
+                    false
+                }
+                Err(CallError::NotSent { .. } | CallError::Deadline { .. }) => {
                     // A suspect that sends packets is slow, and gets as long as a slow disk.
                     if self.net.heard_at(&peer) > Some(began) {
-                        within = within.max(timeout_for(self.within, WRITE_FACTOR));
+                        within = longest;
                     }
                     false
                 }
@@ -268,15 +290,6 @@ impl ProbeMetrics {
             failed: counter("failed"),
             refused: counter("refused"),
         }
-    }
-
-    fn count_answers(&self, has_failed: bool, count: usize) {
-        let outcome = if has_failed {
-            &self.failed
-        } else {
-            &self.healthy
-        };
-        outcome.increment(count as u64);
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Requests are served one at a time, under one lock: a change waits for the disk, and later
 //! requests wait with it, in a queue. The change runs on another thread, or callers would take a
-//! server with a slow disk for a silent one (QUIC-4). Only failure confirmations are answered
-//! later, outside the lock, by `probe.rs`. Names of streams have a queue of their own, since any
-//! writer can send many, and confirmations must not wait for those.
+//! server with a slow disk for a silent one (QUIC-4). Failure confirmations (`probe.rs`) and
+//! waits for a layout (`decisions.rs`) are answered later, outside the lock. Names of streams have
+//! a queue of their own, since any writer can send many, and confirmations must not wait for those.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,12 +27,13 @@ use milonga_wire::{
 use tokio::sync::{Notify, mpsc};
 
 use crate::acceptor::{Acceptor, AcceptorStep, DurableChange};
+use crate::decisions::DecisionWatch;
 use crate::lease::EndLeases;
 use crate::probe::SuspectProber;
-use crate::probe_rounds::Suspect;
 use crate::progress::ProgressTable;
 use crate::store::{LayoutStore, OpenError, save_progress, save_stream_names};
 use crate::stream_names::{NameQuotas, StreamNames};
+use crate::suspect::Suspect;
 use crate::{ArchiveQuestion, GrantsQuestion, LayoutConfig, ReportList};
 
 /// Shortest interval between two writes of the log units' progress.
@@ -88,7 +89,7 @@ pub struct LayoutService {
     writing_since: Mutex<Option<Moment>>,
     /// The last result of [`LayoutService::ready`].
     readiness: Mutex<Result<(), String>>,
-    last_decided: Mutex<Option<Arc<DecidedLayout>>>,
+    decisions: DecisionWatch,
     is_set_aside: watch::Sender<bool>,
 }
 
@@ -116,6 +117,7 @@ enum PendingAnswer {
     /// Answer at once.
     Now(LayoutReply),
     AfterProbe(Suspect),
+    AfterDecision,
     /// Add these names of streams, and answer once they are saved.
     AfterSave(Vec<String>),
     /// The caretaker tells the grants of this user.
@@ -176,7 +178,7 @@ impl LayoutService {
             tasks: host.tasks.downgrade(),
             server: Weak::clone(server),
             readiness: Mutex::new(state.ready()),
-            last_decided: Mutex::new(state.acceptor.newest().cloned()),
+            decisions: DecisionWatch::new(host, state.acceptor.newest().cloned()),
             state: Mutex::new(state),
             is_set_aside,
             progress: Mutex::new(progress),
@@ -271,7 +273,7 @@ impl LayoutService {
     /// Like [`LayoutService::newest`], but never waits for the disk: a decision that is being
     /// written is missing.
     pub fn last_decided(&self) -> Option<Arc<DecidedLayout>> {
-        self.last_decided.lock().clone()
+        self.decisions.newest()
     }
 
     /// Waits until this server is set aside.
@@ -351,11 +353,7 @@ impl LayoutService {
                 self.prober.expect_restart(caller.name.clone(), within);
                 LayoutReply::Noted
             }
-            LayoutRequest::Report(report) => {
-                self.reports.note(caller.name.clone(), report)?;
-                self.metrics.reports.increment(1);
-                LayoutReply::Noted
-            }
+            LayoutRequest::Report(report) => self.note_report(caller, report)?,
             LayoutRequest::Grants {
                 user,
                 access,
@@ -376,6 +374,7 @@ impl LayoutService {
             LayoutRequest::ReadArchive { archive, query } => {
                 return Ok(PendingAnswer::ByArchiver(archive, query));
             }
+            LayoutRequest::AwaitLater => return Ok(PendingAnswer::AfterDecision),
             LayoutRequest::Newest => self.state.lock().acceptor.newest_reply(),
             LayoutRequest::At => self.state.lock().acceptor.at(term),
             LayoutRequest::Confirm => {
@@ -419,6 +418,18 @@ impl LayoutService {
             }
         };
         Ok(PendingAnswer::Now(reply))
+    }
+
+    /// Keeps a report for the caretaker, and begins to probe a suspect.
+    fn note_report(&self, caller: &Caller, report: HealthReport) -> Result<LayoutReply, Refusal> {
+        if let (HealthReport::Suspect { server, .. }, Some(newest)) = (&report, self.last_decided())
+        {
+            self.prober.note_report(&newest.layout, server);
+        }
+
+        self.reports.note(caller.name.clone(), report)?;
+        self.metrics.reports.increment(1);
+        Ok(LayoutReply::Noted)
     }
 
     /// Stops serving, even if the disk cannot record that: a caretaker would find the server again.
@@ -540,7 +551,7 @@ impl LayoutService {
             }
 
             state.acceptor.apply(change);
-            *self.last_decided.lock() = state.acceptor.newest().cloned();
+            self.decisions.set(state.acceptor.newest().cloned());
             if let Some(newest) = state.acceptor.newest() {
                 self.reports.archiver().follow(&newest.layout);
             }
@@ -651,6 +662,7 @@ impl LayoutService {
             LayoutRequest::Report(_)
             | LayoutRequest::Progress { .. }
             | LayoutRequest::Findings
+            | LayoutRequest::AwaitLater
             | LayoutRequest::Archiver(_)
             | LayoutRequest::ReadArchive { .. }
             | LayoutRequest::NameStreams { .. }
@@ -688,7 +700,10 @@ impl LayoutService {
             Request::Layout(request) => match self.answer(caller, term, request) {
                 Ok(PendingAnswer::Now(reply)) => Ok(Reply::Layout(reply)),
                 Ok(PendingAnswer::AfterProbe(suspect)) => {
-                    return self.prober.answer_after_probe(suspect, term, respond);
+                    return self.prober.answer(suspect, term, respond);
+                }
+                Ok(PendingAnswer::AfterDecision) => {
+                    return self.decisions.answer_after(term, respond);
                 }
                 Ok(PendingAnswer::ByCaretaker(user, access, streams)) => {
                     return self.reports.ask(GrantsQuestion {

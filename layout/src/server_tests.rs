@@ -411,6 +411,48 @@ async fn reports_reach_the_caretaker_with_the_name_of_their_sender() {
     assert_eq!((taken[0].by.as_str(), &taken[0].report), ("c", &report));
 }
 
+/// Has `server` learn the layout of term 1, and returns that.
+async fn learn_next(server: &LayoutService) -> Box<DecidedLayout> {
+    let mut decision = Box::new(decided(names(server, 1, "a")));
+    decision.acceptances[0].server = server.identity;
+    let decided = decision.clone();
+    let learn = LayoutRequest::Learn { decided };
+    ask(server, 1, learn).await.unwrap();
+    decision
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_for_a_layout_ends_with_a_later_one_or_after_a_while() {
+    let server = start(Handle::new(), 1);
+    initialise(&server).await;
+    let wait = |term| ask(&server, term, LayoutRequest::AwaitLater);
+
+    let (told, decision) = tokio::join!(biased; wait(0), learn_next(&server));
+
+    let decided = Some(decision);
+    assert_eq!(told, Ok(LayoutReply::At { decided }));
+    assert_eq!(wait(0).await, told);
+    assert_eq!(wait(1).await, Ok(LayoutReply::At { decided: None }));
+}
+
+/// A front end that was idle may know only an older term.
+#[tokio::test(start_paused = true)]
+async fn a_reported_suspect_is_probed_before_a_caretaker_asks() {
+    let net = Gated::new(&[]);
+    let (server, _tasks) = start_on(net.clone(), Handle::new(), 1);
+    initialise(&server).await;
+    let sequencer = learn_next(&server).await.layout.sequencer;
+    let report = LayoutRequest::Report(HealthReport::Suspect {
+        server: sequencer.name,
+        why: "silent".to_owned(),
+    });
+
+    ask(&server, 0, report).await.unwrap();
+    tokio::task::yield_now().await;
+
+    assert_eq!((server.reports().len(), net.called()), (1, 1));
+}
+
 /// A network that holds every call at a gate, and ends it as the next of `ends` says.
 struct Gated {
     arrived: Semaphore,
@@ -507,7 +549,7 @@ fn healthy() -> Reply {
 /// E1, E2, H29: two requests arrive while the probe for a first one runs. Its result may be older
 /// than they are, so they must not get it.
 #[tokio::test(start_paused = true)]
-async fn a_failure_confirmation_comes_from_a_probe_that_began_after_the_request() {
+async fn a_suspect_is_called_well_only_by_a_probe_that_began_after_the_request() {
     let failed = Refusal::DiskFailed {
         why: "the cable is out".to_owned(),
     };
@@ -719,6 +761,58 @@ async fn a_suspect_gets_more_time_only_if_it_acknowledges_or_the_prober_stalled(
             "{first:?}"
         );
     }
+}
+
+/// A network whose peer answers a description, and then falls silent.
+struct FallsSilent {
+    answered_at: Mutex<Option<Moment>>,
+    healthy: Arc<Gated>,
+}
+
+impl Network for FallsSilent {
+    fn call<'a>(
+        &'a self,
+        peer: &'a Peer,
+        request: net::NetworkRequest,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<net::NetworkResponse, CallError>> {
+        if request.head.request == Request::Describe {
+            *self.answered_at.lock() = Some(Clock::real().now());
+            return self.healthy.call(peer, request, within);
+        }
+        Box::pin(async move {
+            Clock::real()
+                .sleep(within.min(Duration::from_millis(250)))
+                .await;
+            let (peer, why) = (peer.to_string(), "it sent nothing".to_owned());
+            Err(CallError::Lost { peer, why })
+        })
+    }
+
+    fn heard_at(&self, _: &Peer) -> Option<Moment> {
+        *self.answered_at.lock()
+    }
+}
+
+/// Regression: a machine that failed during a probe got as long as a slow disk.
+#[tokio::test(start_paused = true)]
+async fn silence_during_a_durable_write_has_the_usual_timeout() {
+    let net = Arc::new(FallsSilent {
+        answered_at: Mutex::default(),
+        healthy: Gated::new(&[]),
+    });
+    let (server, _tasks) = start_on(net.clone(), Handle::new(), 1);
+    initialise(&server).await;
+    let unit = names(&server, 0, "init").units[0].clone();
+    *net.healthy.there.lock() = unit.identity;
+
+    let question = probe_request(&unit, ServerKind::LogUnit);
+    let asked = asked_by(Role::Control, &server, 0, question);
+    let verdict = Clock::real()
+        .within(Duration::from_millis(600), asked)
+        .await;
+
+    assert_ne!(verdict.unwrap().unwrap(), healthy());
 }
 
 /// 6.6: a port is closed during every restart.

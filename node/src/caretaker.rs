@@ -178,8 +178,10 @@ impl Caretaker {
                     // Readers repeat a report that finds no room.
                     let _ = fills.try_send(spans);
                 }
-                check_suspects(&log, suspects).await;
-                is_reported.notify_one();
+                // Other reports, such as those of damage, are left to the check.
+                if suspects.is_empty() || check_suspects(&log, suspects).await {
+                    is_reported.notify_one();
+                }
             }
         };
         let checks = async {

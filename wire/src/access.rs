@@ -150,6 +150,7 @@ impl RequiredRole {
                 | LayoutRequest::Propose { .. }
                 | LayoutRequest::Learn { .. }
                 | LayoutRequest::SetAside { .. }
+                | LayoutRequest::AwaitLater
                 | LayoutRequest::ProbeSuspect { .. } => Self::AtLeast(Role::Control),
                 LayoutRequest::Lease { .. } => Self::AtLeastOrServer(Role::Control),
                 LayoutRequest::Grants { .. } => Self::Server,
@@ -183,6 +184,7 @@ impl RequiredRole {
             ) | Request::Sequencer(SequencerRequest::Probe)
                 | Request::Layout(
                     LayoutRequest::ProbeSuspect { .. }
+                        | LayoutRequest::AwaitLater
                         | LayoutRequest::Lease { .. }
                         | LayoutRequest::Report(HealthReport::Progress(_))
                 )
@@ -264,6 +266,7 @@ pub fn admit(
             | Request::Layout(
                 LayoutRequest::Newest
                     | LayoutRequest::At
+                    | LayoutRequest::AwaitLater
                     | LayoutRequest::Report(_)
                     | LayoutRequest::Grants { .. }
                     | LayoutRequest::Progress { .. }
@@ -391,6 +394,7 @@ mod tests {
                 "lacking",
                 "place",
                 "confirm a failure",
+                "await a layout",
                 "lease the end",
             ];
             let changes = !access.allows(Role::Trusted)

@@ -177,6 +177,7 @@ impl<'a> BatchAppend<'a> {
             None
         };
         let began = self.log.shared.host.clock.now();
+        let first_layout = self.log.shared.layouts.known();
         // Units audit changes of users, which they recognise by the streams of a write.
         if !self.streams.iter().any(|stream| stream.is_secret()) {
             self.posted = post(self.log, self.stamp, || join_records(self.records));
@@ -254,7 +255,7 @@ impl<'a> BatchAppend<'a> {
         }
 
         let time = self.log.host().clock.now().since(began);
-        self.log.note_append_time(time);
+        self.log.note_append_time(time, first_layout.as_deref());
         self.log.shared.latency.record(time);
         let metrics = &self.log.shared.metrics;
         observe(&metrics.append, time);

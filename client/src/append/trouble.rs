@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use milonga_host::join_all;
 use milonga_wire::{
-    HealthReport, Layout, LayoutRequest, ServerKind, ServerName, Symptom, truncate,
+    DecidedLayout, HealthReport, Layout, LayoutRequest, ServerKind, ServerName, Symptom, truncate,
 };
 
 use crate::cluster::retry::Unavailable;
@@ -18,9 +18,10 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const USUAL_REPORT_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Log {
-    /// Reports an append that has taken `time`, if that is long.
-    pub(crate) fn note_append_time(&self, time: Duration) {
-        if time >= DELAY_MIN {
+    /// Reports an append that has taken `time`, if that is long. A new term since its `first`
+    /// layout explains any delay.
+    pub(crate) fn note_append_time(&self, time: Duration, first: Option<&DecidedLayout>) {
+        if time >= DELAY_MIN && first.is_none_or(|first| !self.is_newer_than(first.layout.term)) {
             let is_usual = time < self.shared.latency.usual() * 2;
             self.report_at_most_every(if is_usual {
                 USUAL_REPORT_INTERVAL
@@ -35,11 +36,14 @@ impl Log {
         self.report_at_most_every(REPORT_INTERVAL);
     }
 
-    /// Tells all caretakers of a `suspect`, unless this client has just told them of one. Each of
+    /// Tells all caretakers of a `suspect`, unless this client has just told them of it. Each of
     /// them may have the first turn.
     pub(crate) fn report_suspect_to_all(&self, suspect: &ServerName, why: &str) -> bool {
-        let reports = &self.shared.supervision.suspect_reports;
-        let is_due = reports.admit(self.host().clock.now(), self.options.call / 4);
+        let (now, interval) = (self.host().clock.now(), self.options.call / 4);
+        let is_due = self
+            .shared
+            .supervision
+            .admit_suspect(suspect, now, interval);
         if is_due {
             let (server, why) = (suspect.clone(), truncate(why.to_owned()));
             self.report_to_all(HealthReport::Suspect { server, why });
@@ -95,4 +99,43 @@ pub async fn find_broken_link(log: &Log, layout: &Layout) -> Option<Unavailable>
     let why = format!("this machine is cut off from {observer}; use another machine");
     (answer.is_err() && !log.is_newer_than(layout.term))
         .then(|| Unavailable::Deadline(clock.now().since(began), why))
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::{Request, Role};
+
+    use super::*;
+    use crate::control::caretaking::{LayoutEdit, change};
+    use crate::testing::Cluster;
+
+    /// Regression: after each failure, all caretakers examined all machines for a second.
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_append_is_reported_unless_a_term_has_begun_meanwhile() {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = cluster.client(Role::Control);
+        let old = log.layout().await.unwrap();
+        let new = change(&log, &LayoutEdit::default(), "a test").await;
+        let report = Request::Layout(LayoutRequest::Report(HealthReport::SlowAppends));
+
+        for (first, expected) in [(old, 0), (new.unwrap(), 1)] {
+            log.note_append_time(DELAY_MIN, Some(&first));
+            log.pause(REPORT_INTERVAL).await;
+
+            assert_eq!(cluster.count(|seen| seen.request == report), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_second_suspect_is_reported_at_once_and_the_same_one_later() {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = cluster.client(Role::Control);
+        let report = |name: &str| log.report_suspect_to_all(&name.parse().unwrap(), "silent");
+
+        let first = ["a.unit-1", "b.unit-1", "a.sequencer"].map(report);
+        log.pause(log.options.call).await;
+
+        assert_eq!(first, [true, true, false]);
+        assert!(report("a.sequencer"));
+    }
 }

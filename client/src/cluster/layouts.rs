@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, CallError, join_all};
-use milonga_wire::{Address, DecidedLayout, Layout, ServerKind, Term, TermProgress};
+use milonga_wire::{
+    Address, DecidedLayout, Layout, LayoutReply, LayoutRequest, ServerKind, Term, TermProgress,
+};
 use tokio::sync::Notify;
 
 use crate::cluster::calls::{Calls, ServerFailure};
@@ -141,6 +143,52 @@ impl Layouts {
             *ended = (number, self.read().await.err());
         }
         ended.1.clone().map_or(Ok(()), Err)
+    }
+
+    /// Waits until a later layout than that of `term` is known. The layout servers tell of it, so
+    /// that the many clients which wait during an outage cause no load. Never ends if none of them
+    /// does: the caller needs a timeout, and a read after it.
+    pub(crate) async fn await_later(&self, term: Term) {
+        let is_known = || self.known().is_some_and(|known| known.layout.term > term);
+        let ask = |address: Address| async move {
+            loop {
+                let asked = (self.calls).layout_at(&address, term, LayoutRequest::AwaitLater);
+                match asked.await {
+                    Ok(LayoutReply::At { decided: None }) => {}
+                    Ok(LayoutReply::At {
+                        decided: Some(decided),
+                    }) => return Some(decided),
+                    Ok(_) | Err(_) => return None,
+                }
+            }
+        };
+        let told = async {
+            let mut waits: FuturesUnordered<_> = self.addresses().into_iter().map(ask).collect();
+            while let Some(told) = waits.next().await {
+                if let Some(decided) = told {
+                    self.offer(&decided);
+                    if !is_known() {
+                        // It does not follow the known one directly. A later read reports errors.
+                        let _ = self.refresh().await;
+                    }
+                }
+            }
+            std::future::pending::<()>().await;
+        };
+        let adopted = async {
+            loop {
+                let adopted = self.adopted.notified();
+                if is_known() {
+                    return;
+                }
+                adopted.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = adopted => {}
+            () = told => {}
+        }
     }
 
     /// The error of the last [`Layouts::refresh`], if it failed.

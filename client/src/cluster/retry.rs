@@ -11,9 +11,6 @@ use milonga_wire::{ClusterId, Position, Refusal};
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::LayoutsError;
 
-/// Pause between two reads of the layout while another client is making the next.
-pub(crate) const LAYOUT_POLL: Duration = Duration::from_millis(15);
-
 /// The error of an operation that could not be carried out. The error that holds it says what is
 /// true of the log.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -147,6 +144,8 @@ pub(crate) struct Backoff {
 impl Backoff {
     const FIRST_PAUSE: Duration = Duration::from_millis(2);
     const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+    /// Longest pause early in a wait for a term.
+    const TERM_PAUSE: Duration = Duration::from_millis(15);
     /// Longest time between two checks of the cluster for one operation that only waits.
     const LONGEST_CHECK_PAUSE: Duration = Duration::from_secs(5);
 
@@ -189,7 +188,7 @@ impl Backoff {
 
     /// Keeps the next pause a small part of the time spent, since a new layout may come any moment.
     pub(crate) fn expect_layout(&mut self) {
-        self.pause = self.pause.min(LAYOUT_POLL.max(self.waited() / 8));
+        self.pause = self.pause.min(Self::TERM_PAUSE.max(self.waited() / 8));
     }
 
     /// Pauses before the next attempt, longer each time.

@@ -3,12 +3,13 @@
 //! When a server dies, each operation in flight notices. One of them attempts a change of layout,
 //! one report goes to the caretakers, and one task restores full replication.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
-use milonga_wire::Term;
+use milonga_wire::{ServerName, Term};
 
 /// A client's reactions to failures, past and in progress.
 #[derive(Default)]
@@ -24,8 +25,8 @@ pub(crate) struct Supervision {
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
     /// Limits checks of the cluster for operations that servers keep asking to wait.
     pub(crate) wait_checks: Throttle,
-    /// Limits reports of servers that do not answer.
-    pub(crate) suspect_reports: Throttle,
+    /// The sites that were reported lately, each with the time before which it is not again.
+    suspect_reports: Mutex<BTreeMap<ServerName, Moment>>,
     /// Limits reports of slow appends.
     pub(crate) delay_reports: Throttle,
     /// Limits reports of damaged records.
@@ -47,6 +48,22 @@ impl Supervision {
     /// Counts a report to the layout servers, and returns the number of earlier ones.
     pub(crate) fn count_report(&self) -> usize {
         self.reports_sent.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// True unless the site of `suspect` was reported lately. It then is not for `interval`.
+    pub(crate) fn admit_suspect(
+        &self,
+        suspect: &ServerName,
+        now: Moment,
+        interval: Duration,
+    ) -> bool {
+        let mut reported = self.suspect_reports.lock();
+        reported.retain(|_, until| *until > now);
+        let is_due = !reported.contains_key(&suspect.site());
+        if is_due {
+            reported.insert(suspect.site(), now.plus(interval));
+        }
+        is_due
     }
 
     pub(crate) fn count_attempt(&self) {

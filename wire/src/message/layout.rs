@@ -116,9 +116,9 @@ pub enum LayoutRequest {
     },
     /// Reports an observation to the caretaker beside the layout server.
     Report(HealthReport),
-    /// Asks for a failure confirmation: the layout server probes a suspect end to end, with a probe
-    /// that starts after this request arrived. Refused unless the newest decided layout lists the
-    /// server as given: nothing is sent to other servers.
+    /// Asks for a failure confirmation: the layout server probes a suspect end to end, unless its
+    /// probes are failing already. Refused unless the newest decided layout lists the server as
+    /// given: nothing is sent to other servers.
     ProbeSuspect {
         /// The suspect, as a layout lists it.
         of: Box<ServerEntry>,
@@ -176,6 +176,9 @@ pub enum LayoutRequest {
         /// The question.
         query: ArchiveQuery,
     },
+    /// Waits up to half a second for a decided layout after the head's term. The reply is
+    /// [`LayoutReply::At`], with the newest such layout if there is one.
+    AwaitLater,
 }
 
 impl LayoutRequest {
@@ -198,6 +201,7 @@ impl LayoutRequest {
         match self {
             Self::Newest => "read the layout",
             Self::At => "read a layout",
+            Self::AwaitLater => "await a layout",
             Self::Confirm => "confirm",
             Self::Prepare { .. } => "prepare a layout",
             Self::Propose { .. } => "propose a layout",

@@ -320,6 +320,7 @@ fn to_a_layout_server() -> Vec<LayoutRequest> {
             access: crate::StreamAccess::Read,
             streams: vec![],
         },
+        LayoutRequest::AwaitLater,
     ]
 }
 

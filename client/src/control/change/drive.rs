@@ -20,7 +20,6 @@ use milonga_wire::{
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
-use crate::cluster::retry::LAYOUT_POLL;
 use crate::control::change::catch_up::LastCopies;
 use crate::control::change::error::{ChangeError, TRIES, is_over};
 use crate::control::change::finish::activate;
@@ -50,14 +49,11 @@ const RIVALS_MAX: u32 = 4;
 /// Pauses for about `time`, or until a term after `term` is decided.
 pub(crate) async fn await_newer(log: &Log, term: Term, time: Duration) {
     let Host { clock, random, .. } = log.host();
-    let decided = async {
-        while !log.is_newer_than(term) {
-            log.pause(LAYOUT_POLL.max(time / 32)).await;
-            // The caller's next read reports an error that lasts.
-            let _ = log.shared.layouts.read().await;
-        }
-    };
-    let _ = clock.within(random.jittered(time), decided).await;
+    let later = Box::pin(log.shared.layouts.await_later(term));
+    if clock.within(random.jittered(time), later).await.is_err() {
+        // The caller's next read reports an error that lasts.
+        let _ = log.shared.layouts.refresh().await;
+    }
 }
 
 /// Makes the next layout now, with `change`; without any, the same servers take part in their
@@ -197,7 +193,9 @@ async fn await_rivals(
         if now.since(rival.1) >= timeout || now.since(began) >= timeout * RIVALS_MAX {
             return Ok(known);
         }
-        log.pause(LAYOUT_POLL.max(now.since(began) / 8)).await;
+        let later = Box::pin(log.shared.layouts.await_later(from));
+        let left = timeout.saturating_sub(now.since(rival.1));
+        let _ = clock.within(left, later).await;
     }
 }
 

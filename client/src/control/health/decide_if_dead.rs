@@ -221,40 +221,29 @@ mod tests {
     /// broken.
     #[tokio::test(start_paused = true)]
     async fn a_unit_that_the_layout_servers_do_not_reach_either_is_confirmed() {
+        let troubles: [fn(&Cluster); 3] = [
+            |cluster| cluster.rule(|to, _| (to == "u-00").then_some(Fault::Down)),
+            |cluster| cluster.cut("l-0", "u-00"),
+            // A gray failure: it still describes itself.
+            |cluster| {
+                cluster.rule(|to, request| {
+                    let why = "the cable is out".to_owned();
+                    let refuse = Fault::Refuse(Refusal::DiskFailed { why });
+                    (to == "u-00" && request.verb() == "probe").then_some(refuse)
+                });
+            },
+        ];
         let cluster = Cluster::new(1, 2, 1);
         let log = cluster.client(Role::Control);
-        cluster.rule(|to, _| (to == "u-00").then_some(Fault::Down));
-        let results = on_unit(&cluster, &log).await;
-        assert_eq!(
-            majority_verdict(&results),
-            DeathVerdict::Dead,
-            "{results:?}"
-        );
 
-        cluster.heal();
-        cluster.rule(|to, request| {
-            let why = "the cable is out".to_owned();
-            let refuse = Fault::Refuse(Refusal::DiskFailed { why });
-            (to == "u-00" && request.verb() == "probe").then_some(refuse)
-        });
-        assert!(reaches_unit(&cluster, &log).await, "as a gray failure does");
-        let results = on_unit(&cluster, &log).await;
-        assert_eq!(
-            majority_verdict(&results),
-            DeathVerdict::Dead,
-            "{results:?}"
-        );
+        for happen in troubles {
+            happen(&cluster);
+            assert_eq!(on_unit(&cluster, &log).await, [FAILED]);
 
-        cluster.heal();
-        cluster.cut("l-0", "u-00");
-        let results = on_unit(&cluster, &log).await;
-        assert_eq!(
-            majority_verdict(&results),
-            DeathVerdict::Dead,
-            "{results:?}"
-        );
-        cluster.heal();
-        assert_eq!(on_unit(&cluster, &log).await, [HEALTHY]);
+            cluster.heal();
+            log.pause(Duration::from_millis(100)).await;
+            assert_eq!(on_unit(&cluster, &log).await, [HEALTHY]);
+        }
     }
 
     /// H29: neither a layout server that is down nor one that refuses confirms anything, whatever

@@ -114,6 +114,8 @@ async fn units_of_closed_segments_return_to_a_short_chain() {
     done(&log, ChangeRequest::MinReplicas(1)).await;
     assert_eq!(open(&cluster), ["s-0"]);
     cluster.heal();
+    // The next probe of the layout server ends its verdict (E1).
+    log.pause(Duration::from_millis(100)).await;
     reconfigure(&log, "a test", None).await.unwrap();
 
     maintain(&log).await;

@@ -121,14 +121,6 @@ async fn survey_when_steady(
 ) -> Result<(MajorityAnswer, HealthSurvey), ChangeError> {
     let clock = &log.host().clock;
     let began = clock.now();
-    if let (Some(suspect), Some(known)) = (suspect, log.shared.layouts.known()) {
-        // A probe counts only for those who asked before it began, so the first one asks first.
-        let is_away = |machine: &ServerName| *machine == suspect.site();
-        let turn = time_until_turn(&known.layout, &log.caller().name, is_away);
-        if !turn.is_zero() {
-            await_newer(log, known.layout.term, PAUSE).await;
-        }
-    }
     let (mut known, mut survey) = survey_cluster(log, suspect).await?;
     let layout = known.decided.layout.clone();
     let term = layout.term;

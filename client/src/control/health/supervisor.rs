@@ -3,11 +3,14 @@
 
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, CallError, Peer};
-use milonga_wire::{HealthReport, Layout, Refusal, Role, ServerKind, Term};
+use milonga_host::{BoxFuture, CallError, Host, Peer};
+use milonga_wire::{
+    HealthReport, Layout, Refusal, Role, SequencerReply, SequencerRequest, ServerKind, Term,
+};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::phases::ChangeTimings;
+use crate::cluster::retry::Backoff;
 use crate::control::change::drive::{await_newer, make_layout};
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
@@ -16,10 +19,8 @@ use crate::control::health::maintenance;
 use crate::control::health::reconcile::reconfigure;
 use crate::log::{ClusterTrouble, Log};
 
-/// First pause while a sealed term is about to be decided. It doubles `DECISION_STEPS` times before
-/// the term counts as unfinished.
-const DECISION_PAUSE: Duration = Duration::from_millis(8);
-const DECISION_STEPS: u32 = 5;
+/// Time that another client gets to decide a term that it has sealed, or to put it into effect.
+const TERM_TIME: Duration = Duration::from_millis(250);
 /// Pause after a quiet server has turned out to be alive. Probes add to an overload.
 const FALSE_ALARM_PAUSE: Duration = Duration::from_secs(1);
 
@@ -108,23 +109,24 @@ async fn suspect_quiet_servers(log: Log) {
 /// Finds or makes a layout newer than `term`. A client that may not change layouts only reports the
 /// server that returned `failure`.
 async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result<(), ChangeError> {
+    let may_change = log.options.reconfigure && log.caller().may(Role::Control);
+    if may_change && has_own_caretakers(log) {
+        leave_to_caretakers(log, term, failure).await;
+        return Ok(());
+    }
+
     log.shared.layouts.read().await?;
     if log.is_newer_than(term) {
         return Ok(());
     }
-    if !log.options.reconfigure || !log.caller().may(Role::Control) {
+    if !may_change {
         log.suspect(failure).await;
         return Ok(());
     }
-
     if let Some(Refusal::StaleTerm { .. }) = failure.refusal() {
-        // A client that seals a term is about to decide it, which takes a moment.
-        for step in 0..DECISION_STEPS {
-            log.pause(DECISION_PAUSE * (1 << step)).await;
-            log.shared.layouts.read().await?;
-            if log.is_newer_than(term) {
-                return Ok(());
-            }
+        await_newer(log, term, TERM_TIME).await;
+        if log.is_newer_than(term) {
+            return Ok(());
         }
     }
 
@@ -132,19 +134,6 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
         let refusal = failure.refusal();
         refusal.is_none_or(|refusal| matches!(refusal, Refusal::DiskFailed { .. }))
     });
-    if let Some(server) = failure.server()
-        && !is_unfinished_term(failure)
-        && has_own_caretakers(log)
-    {
-        if log.report_suspect_to_all(&server, &failure.to_string()) {
-            // Calls that wait for the suspect end when this client learns of its removal.
-            log.background(
-                move |log| async move { await_newer(&log, term, log.options.call).await },
-            );
-        }
-        return Ok(());
-    }
-
     let changed = reconfigure(log, &failure.to_string(), suspect.as_ref()).await;
     if let Err(ChangeError::Unconfirmed(_)) = &changed {
         // A caretaker may reach the servers that this client does not.
@@ -153,23 +142,57 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
     changed.map(drop)
 }
 
+/// Reports `failure`, unless a term that is under way ends it soon. All front ends meet each
+/// failure, and would hold up that term if they looked into it.
+async fn leave_to_caretakers(log: &Log, term: Term, failure: &ServerFailure) {
+    match failure.refusal() {
+        Some(Refusal::StaleTerm { .. } | Refusal::Decided { .. }) => {
+            await_newer(log, term, TERM_TIME).await;
+        }
+        Some(
+            Refusal::FutureTerm { .. }
+            | Refusal::NotAnnounced { .. }
+            | Refusal::NotBootstrapped { .. },
+        ) if takes_effect(log, failure).await => return,
+        Some(_) | None => {}
+    }
+
+    if !log.is_newer_than(term)
+        && let Some(server) = failure.server()
+        && log.report_suspect_to_all(&server, &failure.to_string())
+    {
+        // Calls that wait for the suspect end when this client learns of its removal.
+        log.background(move |log| async move { await_newer(&log, term, log.options.call).await });
+    }
+}
+
+/// True if the sequencer has come to serve the known term after `failure`, within [`TERM_TIME`].
+async fn takes_effect(log: &Log, failure: &ServerFailure) -> bool {
+    let Some(known) = log.shared.layouts.known() else {
+        return false;
+    };
+    // It is the last to learn of a term. If it serves, a unit that refuses has missed the term.
+    if failure.server().as_ref() != Some(&known.layout.sequencer.name) {
+        return false;
+    }
+
+    let Host { clock, random, .. } = log.host();
+    let mut backoff = Backoff::new(clock, random, TERM_TIME);
+    while backoff.pause(String::new).await.is_ok() {
+        let probed = log.ask_sequencer(&known.layout, SequencerRequest::Probe);
+        if let Ok(SequencerReply::Probed { serving: true }) = probed.await {
+            return true;
+        }
+        backoff.expect_layout();
+    }
+    false
+}
+
 /// True for the front end of a machine. A restore runs before any caretaker does.
 fn has_own_caretakers(log: &Log) -> bool {
     let known = log.shared.layouts.known();
     let is_running = |layout: &Layout| layout.has_machines() && !layout.restore.is_unfinished;
     log.caller().role == Role::Machine && known.is_some_and(|known| is_running(&known.layout))
-}
-
-/// True if the server works, and only waits for a term. Any control client finishes that.
-fn is_unfinished_term(failure: &ServerFailure) -> bool {
-    failure.refusal().is_some_and(|refusal| {
-        !matches!(
-            refusal,
-            Refusal::DiskFailed { .. }
-                | Refusal::WrongIncarnation { .. }
-                | Refusal::WrongServer { .. }
-        )
-    })
 }
 
 /// The last layout changes made by this client, oldest first.
@@ -197,4 +220,68 @@ pub(crate) fn replace_failed_units(log: &Log) {
         maintenance::maintain(&log).await;
         log.shared.supervision.end_maintenance();
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::control::caretaking::change;
+    use crate::control::change::finish::activate;
+    use crate::testing::{Cluster, Fault};
+
+    fn refusal_of_sequencer(cluster: &Cluster, refusal: Refusal) -> ServerFailure {
+        let sequencer = Peer::listed(&cluster.layout().sequencer, ServerKind::Sequencer);
+        ServerFailure::Refused(sequencer.to_string(), refusal)
+    }
+
+    /// Regression: each front end read the layout from all its servers, 60 times a second.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_learns_of_a_term_without_polling() {
+        let cluster = Cluster::with_layout_servers(1, 3, 1, 3);
+        let (waiting, proposer) = (cluster.client(Role::Control), cluster.client(Role::Control));
+        let term = waiting.layout().await.unwrap().layout.term;
+        cluster.forget();
+        let later = async {
+            proposer.pause(Duration::from_millis(900)).await;
+            let requests = cluster.count(|seen| seen.request.verb().contains("layout"));
+            let edit = LayoutEdit::default();
+            change(&proposer, &edit, "a test").await.unwrap();
+            (requests, waiting.is_newer_than(term))
+        };
+
+        let wait = await_newer(&waiting, term, Duration::from_secs(60));
+        let ((), (requests, has_learnt)) = tokio::join!(biased; wait, later);
+
+        assert_eq!((requests, has_learnt), (2 * 3, true));
+    }
+
+    /// Regression: all front ends surveyed the cluster, and announced the term again.
+    #[tokio::test(start_paused = true)]
+    async fn a_front_end_reports_a_term_only_if_that_does_not_take_effect() {
+        for is_finished in [true, false] {
+            let cluster = Cluster::new(1, 3, 1);
+            let (front_end, proposer) =
+                (cluster.client(Role::Control), cluster.client(Role::Control));
+            cluster.rule(|_, request| (request.verb() == "bootstrap").then_some(Fault::Down));
+            let edit = LayoutEdit::default();
+            change(&proposer, &edit, "a test").await.unwrap_err();
+            cluster.heal();
+            let decided = front_end.newest_layout().await.unwrap();
+            let term = decided.layout.term;
+            let failure = refusal_of_sequencer(&cluster, Refusal::NotBootstrapped { term });
+
+            let finish = async {
+                if is_finished {
+                    let down = BTreeSet::new();
+                    activate(&proposer, &decided, &down).await.unwrap();
+                }
+            };
+            tokio::join!(biased; leave_to_caretakers(&front_end, term, &failure), finish);
+            front_end.pause(TERM_TIME).await;
+
+            assert_eq!(cluster.reports().len(), usize::from(!is_finished));
+        }
+    }
 }

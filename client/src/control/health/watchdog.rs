@@ -9,14 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, Host, Moment, PollInterval};
-use milonga_wire::{DecidedLayout, Role, ServerName, Term};
+use milonga_wire::{DecidedLayout, Layout, Role, ServerKind, ServerName, ServerState, Term};
 
 use crate::control::change::error::ChangeError;
 use crate::control::change::layout_servers::catch_up;
 use crate::control::copy::repair::repair;
+use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
+use crate::control::health::describe::{describe_soon, listed_servers};
 use crate::control::health::probe::{ClusterFingerprint, ClusterProbe};
 use crate::control::health::reconcile::reconfigure;
 use crate::control::health::supervisor::{maintain, replace_failed_units};
+use crate::control::health::turns::time_until_turn;
 use crate::log::Log;
 
 /// Pause between two checks after any trouble, before jitter.
@@ -200,10 +203,11 @@ impl ClusterWatchdog {
 }
 
 /// Has the layout servers probe the `suspects` that clients have reported, and replaces those that
-/// have failed.
-pub fn check_suspects(log: &Log, suspects: BTreeSet<ServerName>) -> BoxFuture<'_, ()> {
+/// have failed. Returns false if all reports were false alarms.
+pub fn check_suspects(log: &Log, suspects: BTreeSet<ServerName>) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         let mut sites = BTreeSet::new();
+        let mut has_trouble = false;
         for suspect in suspects {
             // Reports go on arriving for a moment after a removal.
             let is_replaced = |known: &Arc<DecidedLayout>| {
@@ -221,12 +225,38 @@ pub fn check_suspects(log: &Log, suspects: BTreeSet<ServerName>) -> BoxFuture<'_
                 continue;
             }
 
+            // A survey of all servers by each caretaker would add to the overload that causes false
+            // alarms. The first makes one all the same, to lose no time.
+            let is_away = |machine: &ServerName| *machine == suspect.site();
+            let turn = time_until_turn(&known.layout, &log.caller().name, is_away);
+            if !turn.is_zero() && is_serving(log, &known.layout, &suspect).await {
+                continue;
+            }
+            has_trouble = true;
+
             let why = format!("{suspect} was reported as failed");
             if let Err(error) = start_term(log, known.layout.term, &why, Some(&suspect)).await {
                 tracing::info!(%error, why, "no new term was started");
             }
         }
+        has_trouble
     })
+}
+
+/// True if `suspect` serves the term of `layout` as listed, and the layout servers find it alive.
+async fn is_serving(log: &Log, layout: &Layout, suspect: &ServerName) -> bool {
+    let mut listed = listed_servers(layout).filter(|(_, kind)| *kind != ServerKind::Layout);
+    let Some((server, kind)) = listed.find(|(server, _)| server.name == *suspect) else {
+        return false;
+    };
+    let (verdict, description) = tokio::join!(
+        biased;
+        decide_if_dead(log, layout, server, kind),
+        describe_soon(log, server, kind)
+    );
+    let expected = (server.incarnation, layout.term, ServerState::Serving);
+    verdict == DeathVerdict::Alive
+        && description.is_some_and(|now| (now.incarnation, now.term, now.state) == expected)
 }
 
 /// Restores appends, unless this caretaker has learnt of a term after `term` while it did so for
@@ -270,6 +300,30 @@ mod tests {
         }
 
         assert_eq!(pauses_ms, [500, 1_000, 2_000, 3_000, 3_000, 500, 500]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_suspect_that_serves_and_can_write_is_a_false_alarm() {
+        type Trouble = (bool, fn(&Cluster));
+        let troubles: [Trouble; 4] = [
+            (true, |_| {}),
+            (false, |cluster| cluster.restart_unit("u-01")),
+            (false, |cluster| {
+                cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));
+            }),
+            (false, |cluster| {
+                cluster.rule(|_, request| (request.verb() == "probe").then_some(Fault::Down));
+            }),
+        ];
+        for (number, (expected, happen)) in troubles.into_iter().enumerate() {
+            let cluster = Cluster::new(1, 3, 1);
+            let (log, layout) = (cluster.client(Role::Control), cluster.layout());
+            happen(&cluster);
+
+            let is_false_alarm = is_serving(&log, &layout, &layout.units[1].name).await;
+
+            assert_eq!(is_false_alarm, expected, "trouble {number}");
+        }
     }
 
     /// A layout server without a caretaker accepts reports, too.

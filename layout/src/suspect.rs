@@ -1,44 +1,22 @@
-//! Failure confirmation: which suspects may be probed, which requests share a probe, and the
-//! verdict on its answer.
+//! The servers that a layout server may probe, and the verdict on their answers. Pure.
 //!
-//! Pure; `probe.rs` sends the probes.
-//!
-//! ```text
-//! request ─▶ probe ────────────▶ answer
-//! request ────▶ probe ────────────▶ answer
-//! request ──────▶ probe ────────────▶ answer     the limit of concurrent probes:
-//! request ────────┬────────▶ probe ────────────▶   the next begins when one ends,
-//! request ────────┘                                and serves all requests that wait
-//! ```
-//!
-//! - E1 A request is answered by a probe that began after the request arrived.
-//! - E2 A suspect has a few concurrent probes at most. Each serves all requests that waited when it
-//!   began.
 //! - E3 Only servers that the newest decided layout lists, by name, identity and address, are
 //!   probed.
-//! - E4 The numbers of suspects and of waiting requests are bounded.
 //!
 //! A restarted server that answers is alive, even if the layout lists its old incarnation. So is a
 //! unit with a full disk: it still reads, seals and trims, and its removal would not free space in
 //! its chain.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 use milonga_host::{CallError, Peer, net};
 use milonga_wire::{
     DecidedLayout, Layout, Refusal, Reply, Request, SequencerReply, SequencerRequest, ServerEntry,
-    ServerKind, Term, UnitReply, UnitRequest,
+    ServerKind, ServerName, Term, UnitReply, UnitRequest,
 };
 
-/// Suspects under probe at a time: half a data centre need not be probed at once.
-const SUSPECTS_MAX: usize = 256;
-/// Probes of one suspect at a time.
-const PROBES_MAX: usize = 3;
 /// A durable write may take this many times longer than the probe timeout.
 pub(crate) const WRITE_FACTOR: u32 = 4;
-/// Requests that may wait at a time.
-const WAITING_MAX: usize = 4_096;
 
 /// A server under suspicion, as the newest decided layout lists it.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -50,6 +28,25 @@ pub(crate) struct Suspect {
 }
 
 impl Suspect {
+    fn new(layout: &Layout, listed: &ServerEntry, kind: ServerKind) -> Self {
+        Self {
+            server: listed.clone(),
+            kind,
+            is_placeholder: layout.is_placeholder(listed),
+        }
+    }
+
+    /// The servers of `layout` on the site of the `reported` one. They share most faults.
+    pub(crate) fn all_beside(layout: &Layout, reported: &ServerName) -> Vec<Self> {
+        let site = reported.site();
+        let of_kind = |kind| {
+            let beside = servers(layout, kind).filter(|server| server.name.site() == site);
+            beside.map(move |server| Self::new(layout, server, kind))
+        };
+        let units = of_kind(ServerKind::LogUnit);
+        units.chain(of_kind(ServerKind::Sequencer)).collect()
+    }
+
     /// The suspect `of`, which a client in `term` reports, if `newest` lists it (E3).
     ///
     /// # Errors
@@ -64,11 +61,7 @@ impl Suspect {
         let newest = newest.ok_or(Refusal::Behind { newest: None })?;
         let layout = &newest.layout;
         if let Some(listed) = listed(layout, of, kind) {
-            return Ok(Self {
-                server: listed.clone(),
-                kind,
-                is_placeholder: layout.is_placeholder(listed),
-            });
+            return Ok(Self::new(layout, listed, kind));
         }
 
         Err(match layout.term.cmp(&term) {
@@ -88,6 +81,11 @@ impl Suspect {
                 ))
             }
         })
+    }
+
+    /// True if `layout` still lists it (E3).
+    pub(crate) fn is_in(&self, layout: &Layout) -> bool {
+        listed(layout, &self.server, self.kind) == Some(&self.server)
     }
 
     /// Address and name for the connection.
@@ -134,11 +132,7 @@ impl Suspect {
 }
 
 /// The entry of `layout` for `of`, listed as a `kind` (E3).
-pub(crate) fn listed<'a>(
-    layout: &'a Layout,
-    of: &ServerEntry,
-    kind: ServerKind,
-) -> Option<&'a ServerEntry> {
+fn listed<'a>(layout: &'a Layout, of: &ServerEntry, kind: ServerKind) -> Option<&'a ServerEntry> {
     let same = |listed: &&ServerEntry| {
         (&listed.name, &listed.address, listed.identity) == (&of.name, &of.address, of.identity)
     };
@@ -169,123 +163,14 @@ fn is_alive(kind: ServerKind, refusal: &Refusal) -> bool {
     }
 }
 
-/// Outcome of a request to join the probes of a suspect.
-#[derive(Debug, Eq, PartialEq)]
-pub(crate) enum JoinOutcome<W> {
-    /// The caller must start a probe loop, which begins with [`ProbeRounds::begin`].
-    Begin,
-    /// The request waits for the next probe.
-    Waits,
-    /// The limit is reached (E4).
-    Refused(W),
-}
-
-/// Requests by the probe that will answer them. `W` is a waiting request.
-#[derive(Debug)]
-pub(crate) struct ProbeRounds<W> {
-    suspects: BTreeMap<Suspect, SuspectRound<W>>,
-    /// Requests under probe, by the number of the probe.
-    probing: BTreeMap<u64, Vec<W>>,
-    /// Probes begun.
-    begun: u64,
-    /// Requests that wait for a probe to begin or to end.
-    count: usize,
-    suspects_max: usize,
-    waiting_max: usize,
-}
-
-#[derive(Debug)]
-struct SuspectRound<W> {
-    waiting: Vec<W>,
-    /// Probe loops of this suspect.
-    probes: usize,
-}
-
-impl<W> Default for ProbeRounds<W> {
-    fn default() -> Self {
-        Self::new(SUSPECTS_MAX, WAITING_MAX)
-    }
-}
-
-impl<W> ProbeRounds<W> {
-    fn new(suspects_max: usize, waiting_max: usize) -> Self {
-        Self {
-            suspects: BTreeMap::new(),
-            probing: BTreeMap::new(),
-            begun: 0,
-            count: 0,
-            suspects_max,
-            waiting_max,
-        }
-    }
-
-    /// Adds a request about `suspect`. A probe that begins from now on answers it (E1).
-    pub(crate) fn join(&mut self, suspect: &Suspect, waiter: W) -> JoinOutcome<W> {
-        let is_new = !self.suspects.contains_key(suspect);
-        if self.count >= self.waiting_max || is_new && self.suspects.len() >= self.suspects_max {
-            return JoinOutcome::Refused(waiter);
-        }
-
-        let round = self
-            .suspects
-            .entry(suspect.clone())
-            .or_insert(SuspectRound {
-                waiting: vec![],
-                probes: 0,
-            });
-        round.waiting.push(waiter);
-        self.count += 1;
-        if round.probes >= PROBES_MAX {
-            return JoinOutcome::Waits;
-        }
-        round.probes += 1;
-        JoinOutcome::Begin
-    }
-
-    /// Begins a probe for all waiting requests and returns its number (E2). `None` if none waits:
-    /// the loop ends, and the next request starts another.
-    pub(crate) fn begin(&mut self, suspect: &Suspect) -> Option<u64> {
-        let round = self.suspects.get_mut(suspect)?;
-        let served = std::mem::take(&mut round.waiting);
-        if !served.is_empty() {
-            self.begun += 1;
-            self.probing.insert(self.begun, served);
-            return Some(self.begun);
-        }
-        round.probes -= 1;
-        if round.probes == 0 {
-            self.suspects.remove(suspect);
-        }
-        None
-    }
-
-    /// Ends a probe and returns its requests.
-    pub(crate) fn end(&mut self, probe: u64) -> Vec<W> {
-        let served = self.probing.remove(&probe).unwrap_or_default();
-        self.count -= served.len();
-        served
-    }
-
-    /// Removes and returns all requests.
-    pub(crate) fn take(&mut self) -> Vec<W> {
-        self.count = 0;
-        let probing = std::mem::take(&mut self.probing);
-        let waiting = self
-            .suspects
-            .values_mut()
-            .flat_map(|round| round.waiting.drain(..));
-        probing.into_values().flatten().chain(waiting).collect()
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use milonga_wire::{ClusterId, Identity, Incarnation, Payload};
 
     use super::*;
     use crate::acceptor::tests::layout;
 
-    fn suspect(number: u8) -> Suspect {
+    pub(crate) fn suspect(number: u8) -> Suspect {
         let server = ServerEntry {
             name: format!("u-{number}").parse().unwrap(),
             address: "host:1".parse().unwrap(),
@@ -298,81 +183,6 @@ mod tests {
             kind,
             is_placeholder: false,
         }
-    }
-
-    /// E1, E2, H29 (the mistake of H43): a request is not answered by a probe that was already
-    /// running.
-    #[test]
-    fn a_probe_serves_only_requests_that_arrived_before_it_began() {
-        let mut rounds = ProbeRounds::default();
-        let one = suspect(1);
-        let mut probes = vec![];
-        for asker in ["a", "b", "c"] {
-            assert_eq!(rounds.join(&one, asker), JoinOutcome::Begin);
-            probes.push(rounds.begin(&one).unwrap());
-        }
-        assert_eq!(rounds.join(&one, "d"), JoinOutcome::Waits);
-        assert_eq!(rounds.join(&suspect(2), "x"), JoinOutcome::Begin);
-        assert_eq!(rounds.join(&one, "e"), JoinOutcome::Waits);
-
-        assert_eq!(rounds.end(probes[1]), ["b"]);
-        let next = rounds.begin(&one).unwrap();
-        assert_eq!(rounds.end(next), ["d", "e"]);
-        assert_eq!(rounds.begin(&one), None);
-        assert_eq!(rounds.join(&one, "f"), JoinOutcome::Begin);
-        let last = rounds.begin(&one).unwrap();
-        assert_eq!(rounds.end(last), ["f"]);
-        for _ in 0..3 {
-            assert_eq!(rounds.begin(&one), None);
-        }
-        assert!(!rounds.suspects.contains_key(&one));
-    }
-
-    /// Two requests arrive before either probe has begun: one probe serves both, and the other loop
-    /// ends. A request that waits for a running probe may be answered sooner.
-    #[test]
-    fn a_round_may_find_that_another_served_its_waiters() {
-        let mut rounds = ProbeRounds::default();
-        let one = suspect(1);
-        assert_eq!(rounds.join(&one, "a"), JoinOutcome::Begin);
-        assert_eq!(rounds.join(&one, "b"), JoinOutcome::Begin);
-        let probe = rounds.begin(&one).unwrap();
-        assert_eq!(rounds.begin(&one), None);
-        assert_eq!(rounds.join(&one, "c"), JoinOutcome::Begin);
-        assert_eq!(rounds.take(), ["a", "b", "c"]);
-        assert_eq!(rounds.end(probe), Vec::<&str>::new());
-        assert_eq!(rounds.begin(&one), None);
-        assert_eq!(rounds.begin(&one), None);
-        assert!(rounds.suspects.is_empty() && rounds.probing.is_empty());
-    }
-
-    /// E4: waiting requests take memory; answers free it.
-    #[test]
-    fn suspects_and_waiting_requests_are_bounded() {
-        let mut rounds = ProbeRounds::new(2, 3);
-        for number in [1, 2] {
-            assert_eq!(rounds.join(&suspect(number), 0), JoinOutcome::Begin);
-        }
-        assert_eq!(rounds.join(&suspect(3), 7), JoinOutcome::Refused(7));
-        assert_eq!(rounds.join(&suspect(1), 1), JoinOutcome::Begin);
-        assert_eq!(rounds.join(&suspect(1), 8), JoinOutcome::Refused(8));
-
-        let probe = rounds.begin(&suspect(1)).unwrap();
-        assert_eq!(
-            rounds.join(&suspect(2), 9),
-            JoinOutcome::Refused(9),
-            "0 and 1 still wait"
-        );
-        assert_eq!(rounds.end(probe), [0, 1]);
-        assert_eq!(rounds.join(&suspect(1), 2), JoinOutcome::Begin);
-        assert_eq!(rounds.join(&suspect(2), 3), JoinOutcome::Begin);
-        assert_eq!(rounds.join(&suspect(2), 4), JoinOutcome::Refused(4));
-        assert_eq!(rounds.take(), [2, 0, 3]);
-        for _ in 0..3 {
-            assert_eq!(rounds.begin(&suspect(1)), None);
-            assert_eq!(rounds.begin(&suspect(2)), None);
-        }
-        assert_eq!((rounds.count, rounds.suspects.len()), (0, 0));
     }
 
     /// E3: a layout server must not send packets to arbitrary addresses.
