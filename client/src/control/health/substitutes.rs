@@ -52,6 +52,7 @@ pub(super) async fn find_substitutes(
         add_to_open_chain(&mut working, *number, unit);
     }
     if layout.has_machines() && working.replica_shortfall() > 0 {
+        awaited.extend(find_just_restarted(log, layout, survey).await);
         let answers = |machine: &ServerName| !survey.is_away(layout, machine);
         let blank = Box::pin(open_blank_units(
             log,
@@ -116,6 +117,27 @@ async fn find_former_members<'a>(
         (place.is_err() || place.ok()?.is_some_and(is_stopped)).then_some(unit)
     });
     join_all(members).await.into_iter().flatten().collect()
+}
+
+/// The listed units that `survey` has as down, but that have restarted and can write. A verdict may
+/// be a moment older than a start, and the next survey finds them.
+async fn find_just_restarted<'a>(
+    log: &Log,
+    layout: &'a Layout,
+    survey: &HealthSurvey,
+) -> Vec<&'a ServerEntry> {
+    let down = layout.units.iter().filter(|unit| {
+        survey.down.contains(&unit.identity)
+            && !survey.foreign.contains(&unit.identity)
+            && !survey.is_away(layout, &unit.name.site())
+    });
+    let restarted = down.map(|unit| async move {
+        describe_soon(log, unit, ServerKind::LogUnit).await?;
+        let now = describe_writable(log, unit, layout.term).await?;
+        (now.identity == unit.identity && now.incarnation != unit.incarnation).then_some(unit)
+    });
+    let restarted: Vec<_> = restarted.collect();
+    join_all(restarted).await.into_iter().flatten().collect()
 }
 
 /// `unit` if it answers soon, and can write.

@@ -48,6 +48,8 @@ pub(crate) struct HealthSurvey {
     pub descriptions: ServerDescriptions,
     /// Restarted units that have proved their history, each with its end at that time.
     proved: BTreeSet<(Incarnation, Position)>,
+    /// Restarted units that count as down, since they have another history.
+    pub foreign: BTreeSet<Identity>,
     /// The results of the restarted units that have checked their directories.
     pub directories: DirectoryChecks,
 }
@@ -190,6 +192,7 @@ impl HealthSurvey {
             match verdict {
                 Ok(true) => {
                     tracing::warn!(unit = %unit.entry.name, "a restarted unit has another history");
+                    self.foreign.insert(unit.entry.identity);
                     *health = ServerHealth::Failed;
                 }
                 Ok(false) => {
