@@ -6,7 +6,7 @@
 //! drains only while the front end spends its time on reading, so those make it refuse far more.
 //!
 //! - ETCD-19 A call is refused for overload only if it has a deadline, and the calls of its method
-//!   that wait already will take two thirds of that time; or an eighth, once clients give calls up.
+//!   that wait already will take two thirds of that time; or an eighth, while clients give calls up.
 //!   The rate is measured during that backlog, without the time in which the log has stopped.
 
 use std::time::Duration;
@@ -82,8 +82,8 @@ struct WaitForecast {
     /// The answers during that backlog, and the time that they took.
     answers: u32,
     worked: Duration,
-    /// True if a client has given up a call, although others were answered.
-    has_missed: bool,
+    /// The last time at which a client gave up a call, although others were answered.
+    missed_at: Option<Moment>,
 }
 
 impl WaitForecast {
@@ -97,7 +97,8 @@ impl WaitForecast {
         }
 
         let is_late = |timeout: Duration| {
-            let allowed = if self.has_missed {
+            // The calls that were sent before that one have ended within their own time.
+            let allowed = if self.missed_at.is_some_and(|at| now.since(at) < timeout) {
                 timeout / 8
             } else {
                 timeout / 3 * 2
@@ -119,7 +120,9 @@ impl WaitForecast {
         }
         if !is_answered {
             let is_working = self.answered_at.is_some_and(|at| now.since(at) < GAP_MAX);
-            self.has_missed |= is_working && self.worked >= MEASURED_MIN;
+            if is_working && self.worked >= MEASURED_MIN {
+                self.missed_at = Some(now);
+            }
             return;
         }
 
@@ -192,6 +195,21 @@ mod tests {
 
         assert!(!forecast.admit(now, SECOND));
         answer(&mut forecast, &mut now, 400, MS);
+        assert!(forecast.admit(now, SECOND));
+    }
+
+    /// Regression: one such call kept a busy port at its strict limit.
+    #[test]
+    fn a_call_that_was_given_up_counts_only_for_the_time_of_a_deadline() {
+        let (mut forecast, mut now) = with_backlog();
+        answer(&mut forecast, &mut now, 500, MS);
+        forecast.leave(now, false);
+
+        for _ in 0..1_000 {
+            forecast.admit(now, None);
+            answer(&mut forecast, &mut now, 1, MS);
+        }
+
         assert!(forecast.admit(now, SECOND));
     }
 
