@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use milonga_host::quic::{BindError, Transport, TransportOptions};
 use milonga_host::tls::CredentialsError;
-use milonga_host::{Clock, CredentialFiles, Credentials, Host, Random, Tasks};
+use milonga_host::{CacheDisk, Clock, CredentialFiles, Credentials, Host, Random, Tasks};
 use milonga_wire::{Address, Caller};
 
 use crate::cluster::config::ClusterConfig;
 use crate::cluster::options::Options;
 use crate::control::supervise;
 use crate::log::Log;
+
+/// The memory by which a program sizes its caches of large objects.
+const ASSUMED_MEMORY_BYTES: u64 = 8 << 30;
 
 /// The error of [`ClusterConfig::connect`]. No server was contacted.
 #[derive(Debug, thiserror::Error)]
@@ -91,6 +94,7 @@ impl ClusterConfig {
             clock,
             random,
             tasks,
+            cache: CacheDisk::temporary(ASSUMED_MEMORY_BYTES),
         };
         let log = Log::new(adapt(host), caller, self.layout.clone(), self.options());
         Ok((log, transport))

@@ -112,10 +112,19 @@ pub fn replace_file(disk: &dyn Disk, (new, name): (&str, &str), bytes: &[u8]) ->
     disk.sync_names()
 }
 
-/// Open file of fixed size.
+/// Open file of fixed size, unless it is a cache.
 pub trait File: Send + Sync + 'static {
-    /// Its size in bytes.
+    /// Its size in bytes when it was opened.
     fn size(&self) -> u64;
+
+    /// Cuts it, or adds zeros without allocating their space. Only for caches: later writes may
+    /// find the disk full.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    fn resize(&self, _size: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Writes all of `parts` in order, from `offset`.
     ///

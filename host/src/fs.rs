@@ -307,6 +307,10 @@ impl File for FsFile {
         self.size
     }
 
+    fn resize(&self, size: u64) -> io::Result<()> {
+        Ok(rustix::fs::ftruncate(&self.fd, size)?)
+    }
+
     fn write_at(&self, mut offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
         for group in parts.chunks(PARTS_MAX) {
             let mut rest: Vec<IoSlice<'_>>;

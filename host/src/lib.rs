@@ -6,6 +6,7 @@
 //! of the protocol except frames, certificates and the rights of callers.
 
 pub mod cache;
+pub mod cache_disk;
 pub mod certificates;
 pub mod clock;
 pub mod disk;
@@ -30,6 +31,7 @@ pub mod testing;
 pub mod tls;
 pub mod trust;
 
+pub use cache_disk::{CacheDisk, MemoryPool, PoolShare};
 pub use clock::{Clock, Moment};
 pub use disk::{Disk, File};
 pub use fs::FsDisk;
@@ -43,7 +45,7 @@ pub use sched::ask_for_short_slice;
 pub use server_metrics::ServerMetrics;
 pub use settings::{InRange, InvalidSettings, SettingPath, SettingsReader};
 pub use shutdown::Shutdown;
-pub use tasks::{TaskPanic, Tasks, WeakTasks, run_blocking, run_unpaused};
+pub use tasks::{TaskPanic, Tasks, WeakTasks, run_blocking, run_unpaused, start_blocking};
 pub use testing::memory_disk::{self, MemoryDisk};
 pub use tls::{CredentialFiles, Credentials};
 pub use trust::{Distrust, SharedTrust};
@@ -61,4 +63,6 @@ pub struct Host {
     pub random: Random,
     /// Background tasks, which end with the node.
     pub tasks: Tasks,
+    /// The place for large objects. Without one, they stay in memory.
+    pub cache: Option<CacheDisk>,
 }

@@ -114,14 +114,27 @@ impl Tasks {
 
 /// Runs blocking `work` on another thread. Under simulation it runs on the calling one, to keep the
 /// order. A panic of `work` becomes one of the caller.
-pub async fn run_blocking(clock: &Clock, work: impl FnOnce() + Send + 'static) {
+pub async fn run_blocking<T: Send + 'static>(
+    clock: &Clock,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     if clock.is_simulated() {
         return work();
     }
-    if let Err(error) = tokio::task::spawn_blocking(work).await
-        && error.is_panic()
-    {
-        resume_unwind(error.into_panic());
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => pending().await,
+    }
+}
+
+/// Like [`run_blocking`], without waiting for the other thread. Must be called inside a runtime.
+pub fn start_blocking(clock: &Clock, work: impl FnOnce() + Send + 'static) {
+    if clock.is_simulated() {
+        work();
+    } else {
+        tokio::task::spawn_blocking(work);
     }
 }
 

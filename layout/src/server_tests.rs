@@ -40,6 +40,7 @@ fn start_on(net: Arc<dyn Network>, disk: Arc<Handle>, seed: u64) -> (Arc<LayoutS
         clock: Clock::real(),
         random: Random::seeded(seed),
         tasks: Tasks::new(),
+        cache: None,
     };
     let config = LayoutConfig {
         name: "s-1".parse().unwrap(),

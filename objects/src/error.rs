@@ -20,6 +20,9 @@ pub enum PlayError {
         "updates from position {0} on were trimmed, and no snapshot holds them; read a later position, or in a mirror, wait until it has caught up"
     )]
     Trimmed(Position),
+    /// The local file of this copy is unusable. The next sync loads the object from the log again.
+    #[error("the local cache of the object is damaged ({0}); try again, and check the disk")]
+    DamagedCache(String),
     /// The object was removed with all its content. Opening its name again gives another object.
     #[error("the object was removed; open its name again to get a new one")]
     Removed,
@@ -103,6 +106,7 @@ impl PlayError {
         matches!(
             self,
             Self::Trimmed(_)
+                | Self::DamagedCache(_)
                 | Self::Lost(_)
                 | Self::Withheld(_)
                 | Self::Undecided { .. }

@@ -1,11 +1,14 @@
 //! Encoding of a snapshot: items in sequence, each behind its length. Pure.
 
 use std::convert::Infallible;
+use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::cache::ObjectCache;
 
 /// Bytes of the largest buffer that a writer allocates. Each is freed once it has been written.
 const BUFFER_BYTES_MAX: usize = 512 << 10;
@@ -127,6 +130,12 @@ impl ImageWriter {
         }
     }
 
+    /// Removes the encoding so far. Later items follow on it.
+    pub(crate) fn take_buffers(&mut self) -> Vec<Bytes> {
+        self.close();
+        std::mem::take(&mut self.parts)
+    }
+
     /// A reader of the items so far, unless they exceed `bytes_max`.
     pub(crate) fn read_back(&self, bytes_max: u64) -> Option<ImageReader> {
         let parts = || [&self.parts[..], &[self.open.clone().into()]].concat();
@@ -141,10 +150,17 @@ impl ImageWriter {
 }
 
 /// Reader for the items of a snapshot. It frees what was read, so a state grows in its place.
-#[derive(Debug)]
 pub struct ImageReader {
-    parts: std::vec::IntoIter<Bytes>,
+    parts: Box<dyn Iterator<Item = Bytes> + Send + Sync>,
     open: Bytes,
+    cache: Option<ObjectCache>,
+    is_checkpoint: bool,
+}
+
+impl fmt::Debug for ImageReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ImageReader").finish_non_exhaustive()
+    }
 }
 
 /// The snapshot has unexpected content. A newer program or other code of the object wrote it.
@@ -165,10 +181,40 @@ fn cut_off() -> ImageError {
 impl ImageReader {
     /// Reads the output of an [`ImageWriter`], however it was cut into parts.
     pub fn new(parts: Vec<Bytes>) -> Self {
+        Self::streaming(parts.into_iter(), None)
+    }
+
+    /// Like [`ImageReader::new`], for parts that are read when they are needed, and a copy that
+    /// gets an empty `cache`.
+    pub fn streaming(
+        parts: impl Iterator<Item = Bytes> + Send + Sync + 'static,
+        cache: Option<ObjectCache>,
+    ) -> Self {
         Self {
-            parts: parts.into_iter(),
+            parts: Box::new(parts),
             open: Bytes::new(),
+            cache,
+            is_checkpoint: false,
         }
+    }
+
+    /// Reads the `items` of [`Object::checkpoint`](crate::Object::checkpoint), whose rows are in
+    /// `cache`.
+    pub fn of_checkpoint(items: Bytes, cache: ObjectCache) -> Self {
+        Self {
+            is_checkpoint: true,
+            ..Self::streaming([items].into_iter(), Some(cache))
+        }
+    }
+
+    /// The cache for the restored copy, if it gets one.
+    pub fn cache(&self) -> Option<&ObjectCache> {
+        self.cache.as_ref()
+    }
+
+    /// True if these are the items of a checkpoint, and not those of a snapshot.
+    pub fn is_checkpoint(&self) -> bool {
+        self.is_checkpoint
     }
 
     /// Reads the next item; `None` at the end.

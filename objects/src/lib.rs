@@ -50,6 +50,7 @@
 //!
 //! Source: Balakrishnan et al., *Tango* (SOSP '13), "Tango Objects".
 
+mod cache;
 mod codec;
 mod error;
 mod follow;
@@ -79,6 +80,7 @@ mod untyped_view;
 mod view;
 mod wide;
 
+pub use cache::{CheckpointHold, ObjectCache};
 pub use codec::{
     AbortReason, FORMAT_VERSION, IdempotencyKey, ObjectId, OperationError, TransactionOutcome,
     UPDATE_BYTES_MAX, kind_of_record,

@@ -740,7 +740,7 @@ impl Objects {
         self.losses().lost.get_or_insert_with(|| lost.clone());
 
         let mut loader = Player::new(&shared.log, &shared.registry, Some(shared.log.session()));
-        loader.add_newest(opened).await?;
+        loader.add_newest(opened, lost).await?;
         loader.learn_outcomes(&shared.replay_state);
         loader.play_to_end().await?;
 
@@ -773,6 +773,11 @@ impl Objects {
             }
         }
         self.stop_removed(&mut views);
+        drop(views);
+
+        for (object, _) in opened.iter().filter(|(_, kind)| kind.uses_cache) {
+            self.keep_checkpoints(object);
+        }
         Ok(())
     }
 

@@ -15,18 +15,20 @@ mod parts;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use milonga_client::{End, Entry, EntryKind, Log};
-use milonga_host::join_all;
+use milonga_client::{End, Entry, EntryKind, Log, Unavailable};
+use milonga_host::{join_all, run_blocking};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
 pub(crate) use self::manifests::ManifestList;
 pub(crate) use self::writer::{ObjectImage, missing_bytes, prepare, publish, write};
+use crate::cache::{ImageSpool, ObjectCache};
 use crate::codec::{ObjectId, ObjectRecord, SnapshotManifest};
 use crate::error::PlayError;
-use crate::image::ImageReader;
+use crate::image::{ImageError, ImageReader};
 use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::replay::record_feed::{is_in_stream, read_stream};
 use crate::retention::ReadPin;
@@ -88,7 +90,7 @@ pub(crate) fn parts_stream_of(object: &ObjectId) -> StreamId {
 }
 
 /// Loads an object from its newest snapshot that holds nothing at or above `limit`; `None` if no
-/// snapshot is readable. Its stream has no records below `created`.
+/// snapshot is readable. Its stream has no records below `created`. The copy gets `cache`.
 ///
 /// # Errors
 /// [`PlayError::Lost`] if the object cannot do without a snapshot that no unit can read (R9);
@@ -99,6 +101,7 @@ pub(crate) async fn newest(
     kind: ObjectKind,
     created: Position,
     limit: Position,
+    cache: Option<&ObjectCache>,
 ) -> Result<Option<Box<dyn AnyObject>>, PlayError> {
     let object = kind.named(stream);
     let mut listed = list_recent(log, &object).await?;
@@ -121,10 +124,10 @@ pub(crate) async fn newest(
         }
 
         for (position, manifest) in usable {
-            match read_pinned(log, manifest).await {
-                Ok(Some(image)) => {
+            match read_pinned(log, manifest, cache).await {
+                Ok(Some(content)) => {
                     check_fallback(log, stream, manifest.as_of, unreadable).await?;
-                    let restored = (kind.restored)(manifest.as_of, image);
+                    let restored = restore(log, kind, manifest.as_of, content, cache).await;
                     let wrong = |why| PlayError::Snapshot { position, why };
                     return restored.map(Some).map_err(wrong);
                 }
@@ -142,6 +145,35 @@ pub(crate) async fn newest(
 
     check_fallback(log, stream, created, unreadable).await?;
     Ok(None)
+}
+
+/// Makes a copy from the `content` of a snapshot. One from the disk takes long, so another thread
+/// does that, and stops if this future is dropped.
+async fn restore(
+    log: &Log,
+    kind: ObjectKind,
+    as_of: Position,
+    content: ImageSpool,
+    cache: Option<&ObjectCache>,
+) -> Result<Box<dyn AnyObject>, ImageError> {
+    let (is_on_disk, waiting) = (content.is_on_disk(), Arc::new(()));
+    let wanted = Arc::downgrade(&waiting);
+    let parts = (content.into_buffers()).take_while(move |_| wanted.strong_count() > 0);
+
+    let image = ImageReader::streaming(parts, cache.cloned());
+    let restore = move || (kind.restored)(as_of, image);
+    if is_on_disk {
+        run_blocking(&log.host().clock, restore).await
+    } else {
+        restore()
+    }
+}
+
+/// The error for a snapshot that the local disk cannot hold on its way.
+pub(crate) fn spool_failure(why: impl std::fmt::Display) -> Unavailable {
+    Unavailable::Protocol(format!(
+        "a large snapshot cannot pass through the local disk: {why}"
+    ))
 }
 
 /// Fails if a record of a later snapshot is `unreadable`, and updates from `as_of` on are trimmed.
@@ -285,13 +317,17 @@ pub(crate) async fn image(
     stream: StreamId,
     position: Position,
     reset: Position,
+    cache: Option<ObjectCache>,
 ) -> Result<Option<ImageReader>, PlayError> {
     if position >= reset {
         return Ok(None);
     }
     let entry = readable(log.read(position).await?)?;
     match manifest_in(&entry) {
-        Some(manifest) if manifest.object.stream == stream => read(log, &manifest, None).await,
+        Some(manifest) if manifest.object.stream == stream => {
+            let content = read(log, &manifest, None, cache.as_ref()).await?;
+            Ok(content.map(|content| ImageReader::streaming(content.into_buffers(), cache)))
+        }
         Some(_) | None => Ok(None),
     }
 }
@@ -328,14 +364,15 @@ pub(crate) async fn find_junk(
 async fn read_pinned(
     log: &Log,
     manifest: &SnapshotManifest,
-) -> Result<Option<ImageReader>, PlayError> {
+    cache: Option<&ObjectCache>,
+) -> Result<Option<ImageSpool>, PlayError> {
     if manifest.bytes < PINNED_BYTES || !log.caller().may_write_all() {
-        return read(log, manifest, None).await;
+        return read(log, manifest, None, cache).await;
     }
     let mut pinned = ReadPin::new(log, manifest.object.stream, manifest.needs()).await;
-    let image = read(log, manifest, Some(&mut pinned)).await;
+    let content = read(log, manifest, Some(&mut pinned), cache).await;
     pinned.release().await;
-    image
+    content
 }
 
 /// Reads the parts of a snapshot; `None` if some are deleted or don't match the manifest.
@@ -343,10 +380,11 @@ async fn read(
     log: &Log,
     manifest: &SnapshotManifest,
     pinned: Option<&mut ReadPin>,
-) -> Result<Option<ImageReader>, PlayError> {
-    let mut parts = vec![];
-    let is_whole = visit_parts(log, manifest, pinned, |part| parts.push(part)).await?;
-    Ok(is_whole.then(|| ImageReader::new(parts)))
+    cache: Option<&ObjectCache>,
+) -> Result<Option<ImageSpool>, PlayError> {
+    let mut content = ImageSpool::new(cache, manifest.bytes).map_err(spool_failure)?;
+    let is_whole = visit_parts(log, manifest, pinned, Some(&mut content)).await?;
+    Ok(is_whole.then_some(content))
 }
 
 /// Reads a snapshot without keeping it. Returns false if a part is deleted, or is another one.
@@ -354,15 +392,15 @@ async fn read(
 /// # Errors
 /// [`PlayError::Lost`] for a part that no unit can read.
 pub(crate) async fn is_intact(log: &Log, manifest: &SnapshotManifest) -> Result<bool, PlayError> {
-    visit_parts(log, manifest, None, drop).await
+    visit_parts(log, manifest, None, None).await
 }
 
-/// Hands the content of a snapshot to `visit`, in order. Returns true if it matches the manifest.
+/// Reads a snapshot, into `content` if that is given. Returns true if it matches the manifest.
 async fn visit_parts(
     log: &Log,
     manifest: &SnapshotManifest,
     mut pinned: Option<&mut ReadPin>,
-    mut visit: impl FnMut(Bytes),
+    mut content: Option<&mut ImageSpool>,
 ) -> Result<bool, PlayError> {
     // With repeated parts, a few records could take any amount of memory.
     if manifest.chunks.iter().collect::<BTreeSet<_>>().len() < manifest.chunks.len() {
@@ -372,7 +410,9 @@ async fn visit_parts(
     let stream = parts_stream_of(&manifest.object);
     let mut crc = crc32fast::Hasher::new();
     crc.update(&manifest.inline);
-    visit(manifest.inline.clone());
+    if let Some(content) = &mut content {
+        content.extend([manifest.inline.clone()]);
+    }
     for group in manifest.chunks.chunks(READ_AT_ONCE * READS) {
         if let Some(pinned) = &mut pinned {
             pinned.renew_if_due().await;
@@ -399,7 +439,10 @@ async fn visit_parts(
                 return Ok(false);
             };
             crc.update(&part);
-            visit(part);
+            if let Some(content) = &mut content {
+                content.extend([part]);
+                content.store().await.map_err(spool_failure)?;
+            }
         }
     }
 

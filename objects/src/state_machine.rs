@@ -4,6 +4,7 @@ use milonga_wire::{Position, SpaceClass};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::cache::{CheckpointHold, ObjectCache};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::transaction::part::{ObjectPart, PartVersion};
 
@@ -70,6 +71,11 @@ pub trait Object: Default + Send + 'static {
     /// [`View::read_local`](crate::View::read_local) may lack a batch whose call has not returned.
     const MAY_LAG: bool = false;
 
+    /// Set this for a type whose state may exceed the memory. Each copy then gets an
+    /// [`ObjectCache`] if its host has a disk for that: by [`Object::use_cache`], or from
+    /// [`ImageReader::cache`]. Its large snapshots pass through that disk, too.
+    const USES_CACHE: bool = false;
+
     /// An update, as encoded in the log; usually an enum. It may only grow at its end, and the
     /// meaning of a variant must never change once a log contains it.
     type Update: Serialize + DeserializeOwned;
@@ -117,6 +123,21 @@ pub trait Object: Default + Send + 'static {
     /// # Errors
     /// [`ImageError`] if the items are not as expected.
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError>;
+
+    /// Takes the cache of a copy that has had no update yet.
+    fn use_cache(&mut self, _cache: ObjectCache) {}
+
+    /// The cache that this copy was given.
+    fn cache(&self) -> Option<&ObjectCache> {
+        None
+    }
+
+    /// Hands all rows of the present state to [`ObjectCache::run`], and writes the items that
+    /// [`Object::restore`] needs beside them: see [`ImageReader::is_checkpoint`]. Later rows may be
+    /// in the tables by then. Returns `None` if this copy needs no checkpoint, or allows none now.
+    fn checkpoint(&mut self, _to: &mut ImageWriter) -> Option<CheckpointHold> {
+        None
+    }
 
     /// The space that an update may use when the disks fill. [`SpaceClass::Bulk`] is refused first.
     /// Use [`SpaceClass::Essential`] for small updates that must go on, such as renewals, and

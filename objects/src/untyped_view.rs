@@ -1,5 +1,6 @@
 //! Views without the object's type.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use milonga_client::{Log, Unavailable};
@@ -7,13 +8,14 @@ use milonga_host::sync::MutexGuard;
 use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::Notify;
 
+use crate::cache::ImageSpool;
 use crate::codec::ObjectId;
 use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::image::ImageWriter;
 use crate::objects::Objects;
 use crate::replay::any_object::{AnyObject, ObjectKind, UpdateVolume};
 use crate::replay::state::ReplayState;
-use crate::snapshot::{self, ObjectImage, Snapshot};
+use crate::snapshot::{self, ObjectImage, Snapshot, spool_failure};
 use crate::state_machine::{SnapshotProgress, SnapshotSteps};
 
 /// Snapshots up to this size are restored once before they are written. Larger ones would double
@@ -21,7 +23,8 @@ use crate::state_machine::{SnapshotProgress, SnapshotSteps};
 const CHECKED_BYTES_MAX: u64 = 4 << 20;
 /// Attempts to write a valid snapshot.
 const ATTEMPTS_MAX: u32 = 8;
-/// The first attempts encode the state in steps. Later ones hold up its readers, so that they end.
+/// The first attempts encode the state in steps. Later ones hold up its readers, so that they end,
+/// unless the state may exceed the memory.
 const ATTEMPTS_IN_STEPS: u32 = 3;
 
 /// Keeps an object loaded. It is unloaded when its last view is dropped.
@@ -173,7 +176,9 @@ impl UntypedView {
             let state = self.lock_for_snapshot().await?;
             let object = state.any_playable(&self.object)?;
             let behind = state.next_position(self.object.stream, object);
-            let (items, steps) = if in_steps {
+            let spool = ImageSpool::new(object.cache(), object.snapshot_bytes().unwrap_or(0));
+            let spool = spool.map_err(|why| PlayError::from(spool_failure(why)))?;
+            let (items, steps) = if in_steps || spool.is_on_disk() {
                 object.begin_snapshot()
             } else {
                 (object.snapshot(), None)
@@ -182,6 +187,7 @@ impl UntypedView {
                 object: self.object.clone(),
                 as_of: behind,
                 is_past: false,
+                spool,
                 items,
                 refers_to: object.refers_to(),
             };
@@ -189,12 +195,14 @@ impl UntypedView {
         };
 
         if let Some(steps) = steps
-            && self.run_steps(steps, &mut image.items).await? == SnapshotProgress::Outdated
+            && self.run_steps(steps, &mut image).await? == SnapshotProgress::Outdated
         {
             return Ok(None);
         }
 
-        self.check_image(&image.items)?;
+        if !image.spool.is_on_disk() {
+            self.check_image(&image.items)?;
+        }
         self.objects
             .publish_outcomes_below(self.object.stream, image.as_of)
             .await?;
@@ -204,12 +212,26 @@ impl UntypedView {
     async fn run_steps(
         &self,
         mut step: SnapshotSteps<dyn AnyObject>,
-        to: &mut ImageWriter,
+        image: &mut ObjectImage,
     ) -> Result<SnapshotProgress, PlayError> {
         loop {
-            let progress = step(self.objects.replay_state().any_playable(&self.object)?, to);
+            let progress = {
+                let state = self.objects.replay_state();
+                let object = state.any_playable(&self.object)?;
+                let step = AssertUnwindSafe(|| step(object, &mut image.items));
+                catch_unwind(step).or_else(|panic| match object.stopped() {
+                    // CACHE-1.
+                    Some(why) => Err(why.clone()),
+                    None => resume_unwind(panic),
+                })?
+            };
             if progress != SnapshotProgress::Partial {
                 return Ok(progress);
+            }
+
+            if image.spool.is_on_disk() {
+                image.spool.extend(image.items.take_buffers());
+                image.spool.store().await.map_err(spool_failure)?;
             }
             tokio::task::yield_now().await;
         }

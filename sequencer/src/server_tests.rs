@@ -112,6 +112,7 @@ impl Fixture {
             clock,
             random: Random::seeded(1),
             tasks: Tasks::new(),
+            cache: None,
         };
         let config = SequencerConfig {
             name: "s-4".parse().unwrap(),
@@ -537,6 +538,7 @@ async fn a_restart_is_another_incarnation_of_the_same_server() {
             clock: Clock::real(),
             random: Random::seeded(2),
             tasks: Tasks::new(),
+            cache: None,
         },
         CLUSTER,
         &SequencerConfig {

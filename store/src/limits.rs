@@ -9,7 +9,6 @@ mod topics;
 use std::sync::Arc;
 
 use milonga_host::Clock;
-use milonga_host::sync::Mutex;
 use milonga_objects::limits::{
     Account, Charge, Limit, LimitError, LimitUsage, MeteredPool, RECORD_OVERHEAD_BYTES,
 };
@@ -104,7 +103,6 @@ impl StoreLimits {
         let views = NamespaceViews::new(objects, namespace);
         let keys = KeyBytesMeter {
             keyspace: KeyspaceView::new(objects, keyspace),
-            compacted_bytes: Mutex::default(),
         };
         let leases = LeaseMeter {
             keyspace: keys.keyspace.clone(),

@@ -60,7 +60,7 @@ impl StoreSetting {
         }
     }
 
-    /// Its value until one is stored: that of Kafka, or of etcd.
+    /// Its value until one is stored: that of Kafka, or of etcd. A large disk raises the quota.
     pub fn default_value(self) -> u64 {
         match self {
             Self::AutoCreateTopics | Self::Partitions => 1,
@@ -148,10 +148,14 @@ impl SettingTable {
         self.0.get(&setting).copied()
     }
 
+    /// The stored value of a setting.
+    pub fn chosen(&self, setting: StoreSetting) -> Option<u64> {
+        self.find(setting).map(|(value, _)| value)
+    }
+
     /// The stored value of a setting, or else its default.
     pub fn value(&self, setting: StoreSetting) -> u64 {
-        self.find(setting)
-            .map_or(setting.default_value(), |(value, _)| value)
+        self.chosen(setting).unwrap_or(setting.default_value())
     }
 
     pub(crate) fn apply(&mut self, update: SettingUpdate) {
@@ -194,12 +198,18 @@ impl SettingFlags {
         Self { given, is_stored }
     }
 
-    /// The value that applies at this front end. Its own flag stands in until it has stored that.
+    /// The value that applies at this front end.
     pub fn value(&self, stored: &SettingTable, setting: StoreSetting) -> u64 {
+        (self.chosen(stored, setting)).unwrap_or(setting.default_value())
+    }
+
+    /// Like [`Self::value`], without the default. The front end's own flag stands in until it has
+    /// stored that.
+    pub fn chosen(&self, stored: &SettingTable, setting: StoreSetting) -> Option<u64> {
         let is_overruled = matches!(stored.find(setting), Some((_, SettingSource::Admin)));
         match self.given.get(&setting) {
-            Some(own) if !is_overruled && !self.is_stored.load(Ordering::Relaxed) => *own,
-            Some(_) | None => stored.value(setting),
+            Some(own) if !is_overruled && !self.is_stored.load(Ordering::Relaxed) => Some(*own),
+            Some(_) | None => stored.chosen(setting),
         }
     }
 

@@ -307,6 +307,7 @@ mod tests {
             clock: Clock::real(),
             random: Random::seeded(1),
             tasks: Tasks::new(),
+            cache: None,
         }
     }
 

@@ -15,6 +15,8 @@ mod access;
 mod auth;
 mod backlog;
 #[cfg(test)]
+mod cache_tests;
+#[cfg(test)]
 mod change_feed_tests;
 mod compaction;
 #[cfg(test)]

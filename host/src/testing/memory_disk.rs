@@ -551,9 +551,22 @@ impl File for AttachedFile {
         self.size
     }
 
+    fn resize(&self, size: u64) -> io::Result<()> {
+        self.medium.medium().check(self.process)?;
+        let mut content = self.content.lock();
+        content.truncate(size);
+        content.bytes.resize(size as usize, 0);
+        // A crash puts whole sectors back.
+        for (number, old) in &mut content.dirty {
+            old.resize((size - number * SECTOR_BYTES).min(SECTOR_BYTES) as usize, 0);
+        }
+        Ok(())
+    }
+
     fn write_at(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
         let len = parts.iter().map(|part| part.len() as u64).sum::<u64>();
-        if offset.checked_add(len).is_none_or(|end| end > self.size) {
+        let size = self.content.lock().bytes.len() as u64;
+        if offset.checked_add(len).is_none_or(|end| end > size) {
             return Err(io::Error::other("a write beyond the end of a file"));
         }
         let outcome = self.outcome(|name| DiskOperation::Write { name, offset, len })?;
@@ -562,7 +575,7 @@ impl File for AttachedFile {
             OperationOutcome::Stop(bytes) => (offset, bytes.min(len)),
             OperationOutcome::Fail(kind) => return Err(kind.into()),
             OperationOutcome::Lie => (offset, 0),
-            OperationOutcome::Astray(at) => (at, len.min(self.size.saturating_sub(at))),
+            OperationOutcome::Astray(at) => (at, len.min(size.saturating_sub(at))),
         };
         let mut content = self.content.lock();
         for part in parts {
@@ -590,7 +603,7 @@ impl File for AttachedFile {
         let content = self.content.lock();
         let end = offset
             .checked_add(len)
-            .filter(|end| *end <= self.size)
+            .filter(|end| *end <= content.bytes.len() as u64)
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(&content.bytes[offset as usize..end as usize]);
         Ok(())

@@ -175,6 +175,7 @@ impl Node {
             clock,
             random: Random::seeded(5),
             tasks: Tasks::new(),
+            cache: None,
         };
         let store = TestStore::format(Identity([3; 16]));
         let config = UnitConfig {

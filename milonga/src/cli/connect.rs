@@ -77,7 +77,9 @@ impl ClusterAccess {
             config.call_ms = Some(call as u64);
         }
 
-        let (mut log, transport) = config.connect_with_transport()?;
+        let cache = crate::serve::cache::temporary_cache();
+        let (mut log, transport) =
+            config.connect_on(|host| milonga_host::Host { cache, ..host })?;
         if self.trace {
             let trace = TraceId(log.host().random.id());
             notice(format_args!(

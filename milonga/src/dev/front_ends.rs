@@ -100,7 +100,8 @@ impl DevFrontends {
         MetricsRegistry::install()?;
         let config = ClusterConfig::load(cluster_file)?;
         let budget = read_limits().budget_beside_servers(roles.len());
-        for thread in FrontendThread::for_all(roles, &config, FrontendOwner::Dev, None, false) {
+        for thread in FrontendThread::for_all(roles, &config, FrontendOwner::Dev, None, false, None)
+        {
             let front_end = SupervisedFrontend::start(thread, budget, &Clock::real(), &self.tasks);
             front_end.until_started().await?;
             self.running.push(front_end);

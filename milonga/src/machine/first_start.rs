@@ -351,6 +351,7 @@ fn connect_with(token: &JoinToken) -> Outcome<(Log, Transport)> {
         clock,
         random,
         tasks,
+        cache: None,
     };
 
     let options = Options::default().with_call(JOIN_TIMEOUT);

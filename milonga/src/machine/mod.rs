@@ -164,6 +164,7 @@ async fn start(
             FrontendOwner::Machine,
             Some(&endpoint.credentials.trust()),
             inherits_logins,
+            Some(&settings.dir),
         ),
         files: Arc::new(DirectoryInUse {
             directory,

@@ -44,6 +44,7 @@ impl Endpoint {
             clock,
             random,
             tasks,
+            cache: None,
         };
         Ok(Self {
             host,

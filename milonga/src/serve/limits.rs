@@ -14,15 +14,19 @@ pub(crate) fn read_limits() -> ProcessLimits {
         .current
         .unwrap_or(u32::MAX.into());
 
+    ProcessLimits {
+        descriptors: descriptors as usize,
+        memory_bytes: memory_bytes(),
+    }
+}
+
+/// The memory of the host, or of the process's control group if that is less.
+pub(crate) fn memory_bytes() -> usize {
     let system = rustix::system::sysinfo();
     let installed = (system.totalram as usize).saturating_mul(system.mem_unit as usize);
     let groups = Process::myself().and_then(|own| own.cgroups()).ok();
     let allowed = groups.and_then(|groups| cgroup_memory(Path::new("/sys/fs/cgroup"), &groups));
-
-    ProcessLimits {
-        descriptors: descriptors as usize,
-        memory_bytes: installed.min(allowed.unwrap_or(usize::MAX)),
-    }
+    installed.min(allowed.unwrap_or(usize::MAX))
 }
 
 /// Raises the limit of open files to its maximum. The low default exists for programs that use

@@ -5,6 +5,7 @@
 pub(crate) mod admin;
 pub(crate) mod audit;
 mod bounded;
+pub(crate) mod cache;
 mod client_audit;
 pub(crate) mod client_thread;
 pub(crate) mod endpoint;

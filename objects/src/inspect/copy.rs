@@ -73,13 +73,16 @@ impl ObjectCopy {
     ) -> BoxFuture<'a, Result<Self, PlayError>> {
         Box::pin(async move {
             let (log, kind) = (objects.log(), inspector.kind);
-            let restored = snapshot::newest(log, entry.stream, kind, entry.since, limit).await?;
+            let cache = kind.temporary_cache(log);
+            let restored =
+                snapshot::newest(log, entry.stream, kind, entry.since, limit, cache.as_ref())
+                    .await?;
             let from = restored.as_ref().map_or(Position::FIRST, |it| it.start());
 
             let mut player = Player::new(log, objects.registry(), None);
             player.add(
                 entry.stream,
-                restored.unwrap_or_else(|| (kind.fresh)(entry.since)),
+                restored.unwrap_or_else(|| kind.empty(entry.since, cache)),
             );
 
             let copy = Self {

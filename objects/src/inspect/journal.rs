@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use milonga_wire::Position;
 
 use super::effect::{Effect, Inspect, Observation};
-use crate::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion};
+use crate::{ImageError, ImageReader, ImageWriter, Object, ObjectCache, ObjectPart, PartVersion};
 
 /// Usual bytes of the journal of a small object, and of any other.
 const SMALL_BYTES: usize = 16 << 10;
@@ -58,6 +58,7 @@ pub(super) struct JournaledObject<O> {
 
 impl<O: Inspect> Object for JournaledObject<O> {
     const KIND: &'static str = O::KIND;
+    const USES_CACHE: bool = O::USES_CACHE;
     type Update = O::Update;
     type Outcome = ();
 
@@ -79,6 +80,14 @@ impl<O: Inspect> Object for JournaledObject<O> {
             state: O::restore(from)?,
             journal: Journal::default(),
         })
+    }
+
+    fn use_cache(&mut self, cache: ObjectCache) {
+        self.state.use_cache(cache);
+    }
+
+    fn cache(&self) -> Option<&ObjectCache> {
+        self.state.cache()
     }
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {

@@ -4,11 +4,13 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use milonga_client::Log;
 use milonga_wire::{Position, StreamId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Object;
+use crate::cache::{CheckpointHold, ObjectCache};
 use crate::codec::{IdempotencyKey, ObjectId, OperationError, bytes_of, decode};
 use crate::error::PlayError;
 use crate::idempotency::{KeyTable, KeyedUpdate};
@@ -67,6 +69,10 @@ pub(crate) trait AnyObject: Any + Send {
     fn begin_snapshot(&self) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>);
     fn snapshot_bytes(&self) -> Option<u64>;
     fn refers_to(&self) -> Option<Position>;
+    fn use_cache(&mut self, cache: ObjectCache);
+    fn cache(&self) -> Option<&ObjectCache>;
+    /// The items of a checkpoint, unless it needs none, or allows none now.
+    fn checkpoint(&mut self) -> Option<(ImageWriter, CheckpointHold)>;
 }
 
 /// Number and size of applied updates.
@@ -82,6 +88,8 @@ pub struct UpdateVolume {
 #[derive(Clone, Copy)]
 pub(crate) struct ObjectKind {
     pub(crate) name: &'static str,
+    /// See [`Object::USES_CACHE`].
+    pub(crate) uses_cache: bool,
     /// An empty object without updates below a position.
     pub(crate) fresh: fn(Position) -> Box<dyn AnyObject>,
     pub(crate) restored: fn(Position, ImageReader) -> Result<Box<dyn AnyObject>, ImageError>,
@@ -91,6 +99,7 @@ impl ObjectKind {
     pub(crate) fn of<O: Object>() -> Self {
         Self {
             name: O::KIND,
+            uses_cache: O::USES_CACHE,
             fresh: |from| {
                 Box::new(TypedObject::<O> {
                     from,
@@ -99,6 +108,20 @@ impl ObjectKind {
             },
             restored: |as_of, image| Ok(Box::new(TypedObject::<O>::restored(as_of, image)?)),
         }
+    }
+
+    /// A cache for a copy of this kind that ends with it.
+    pub(crate) fn temporary_cache(&self, log: &Log) -> Option<ObjectCache> {
+        self.uses_cache.then(|| ObjectCache::of(log))?
+    }
+
+    /// An empty object without updates below `from`, which uses `cache`.
+    pub(crate) fn empty(&self, from: Position, cache: Option<ObjectCache>) -> Box<dyn AnyObject> {
+        let mut object = (self.fresh)(from);
+        if let Some(cache) = cache {
+            object.use_cache(cache);
+        }
+        object
     }
 
     /// The object of this kind that `stream` feeds.
@@ -248,7 +271,12 @@ impl<O: Object> AnyObject for TypedObject<O> {
     }
 
     fn stopped(&self) -> Option<&PlayError> {
-        self.stopped.as_ref()
+        let damage = self.state.cache().and_then(ObjectCache::damage);
+        match &self.stopped {
+            Some(PlayError::Removed) => self.stopped.as_ref(),
+            // CACHE-1: an update that met the damage has stopped the copy for another reason.
+            stopped => damage.or(stopped.as_ref()),
+        }
     }
 
     fn snapshot_bytes(&self) -> Option<u64> {
@@ -378,6 +406,20 @@ impl<O: Object> AnyObject for TypedObject<O> {
 
     fn refers_to(&self) -> Option<Position> {
         self.state.refers_to()
+    }
+
+    fn use_cache(&mut self, cache: ObjectCache) {
+        self.state.use_cache(cache);
+    }
+
+    fn cache(&self) -> Option<&ObjectCache> {
+        self.state.cache()
+    }
+
+    fn checkpoint(&mut self) -> Option<(ImageWriter, CheckpointHold)> {
+        let mut image = self.write_header();
+        let hold = catch_panic(|| Ok(self.state.checkpoint(&mut image)));
+        Some((image, hold.ok()??))
     }
 }
 

@@ -13,6 +13,7 @@ use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{Backpointers, Position, Session, Span, StreamId, StreamLink, Term};
 
+use crate::cache::{self, ObjectCache};
 use crate::codec::{
     AbortReason, CommitRecord, ObjectId, ObjectRecord, TransactionDecision, TransactionOutcome,
     decision,
@@ -140,19 +141,22 @@ impl Player {
         kind: ObjectKind,
         limit: Position,
     ) -> Result<(), PlayError> {
-        let object = self.restored(stream, kind, limit).await?;
+        let cache = kind.temporary_cache(&self.log);
+        let object = self.restored(stream, kind, limit, cache).await?;
         self.add(stream, object);
         Ok(())
     }
 
-    /// Adds objects as of their newest snapshots, each of a stream of its own.
+    /// Adds objects as of their checkpoints or their newest snapshots, each of a stream of its own.
+    /// The log has declared the losses `lost`.
     pub(crate) async fn add_newest(
         &mut self,
         objects: &BTreeMap<ObjectId, ObjectKind>,
+        lost: &[Span],
     ) -> Result<(), PlayError> {
         let restored = objects
             .iter()
-            .map(|(object, kind)| self.restored(object.stream, *kind, Position(u64::MAX)));
+            .map(|(object, kind)| self.newest(object.stream, *kind, lost));
         let restored = try_join_all(restored).await?;
         for (object, state) in objects.keys().zip(restored) {
             self.add(object.stream, state);
@@ -160,16 +164,33 @@ impl Player {
         Ok(())
     }
 
+    async fn newest(
+        &self,
+        stream: StreamId,
+        kind: ObjectKind,
+        lost: &[Span],
+    ) -> Result<Box<dyn AnyObject>, PlayError> {
+        let kept = || (kind.uses_cache).then(|| ObjectCache::kept(&self.log, stream, lost))?;
+        if let Some(cache) = kept()
+            && let Some(copy) = Box::pin(cache::resume(&self.log, &cache, kind)).await?
+        {
+            return Ok(copy);
+        }
+        self.restored(stream, kind, Position(u64::MAX), kept())
+            .await
+    }
+
     async fn restored(
         &self,
         stream: StreamId,
         kind: ObjectKind,
         limit: Position,
+        cache: Option<ObjectCache>,
     ) -> Result<Box<dyn AnyObject>, PlayError> {
         // O11.
         let created = (self.known.created)(stream).unwrap_or_default();
         Ok(
-            match snapshot::newest(&self.log, stream, kind, created, limit).await {
+            match snapshot::newest(&self.log, stream, kind, created, limit, cache.as_ref()).await {
                 Err(
                     why
                     @ (PlayError::Snapshot { .. } | PlayError::Lost(_) | PlayError::Withheld(_)),
@@ -178,7 +199,7 @@ impl Player {
                     object.stop(why);
                     object
                 }
-                found => found?.unwrap_or_else(|| (kind.fresh)(created)),
+                found => found?.unwrap_or_else(|| kind.empty(created, cache)),
             },
         )
     }
@@ -404,7 +425,9 @@ impl Player {
                     at,
                     stream,
                 } => {
-                    match snapshot::image(&self.log, stream, manifest, at).await {
+                    let cache = self.replay_state.lock().cache_of(stream);
+                    let cache = cache.as_ref().map(ObjectCache::renewed);
+                    match snapshot::image(&self.log, stream, manifest, at, cache).await {
                         Ok(Some(image)) => {
                             self.replay_state.lock().add_image(stream, manifest, image);
                             Ok(())

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink, Term};
 
 use crate::Object;
+use crate::cache::ObjectCache;
 use crate::codec::{
     AbortReason, CommitRecord, EncodedChange, ObjectId, ObjectRecord, OperationError, PartHead,
     TransactionDecision, TransactionOutcome, WideId, WideRecord, is_same_set,
@@ -177,6 +178,12 @@ impl ReplayState {
         self.objects
             .get(&stream)
             .map(|objects| first_start(objects))
+    }
+
+    /// The cache of an object of `stream`, if one has any.
+    pub(crate) fn cache_of(&self, stream: StreamId) -> Option<ObjectCache> {
+        let mut objects = self.objects.get(&stream)?.iter();
+        objects.find_map(|object| object.cache()).cloned()
     }
 
     /// True if an object of any of `streams` is loaded.

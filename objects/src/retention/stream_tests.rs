@@ -510,6 +510,7 @@ async fn a_full_disk_gets_the_rest_of_an_interrupted_snapshot() {
         .unwrap()
         .snapshot();
     let image = snapshot::ObjectImage {
+        spool: crate::cache::ImageSpool::default(),
         object: map.named().clone(),
         as_of: site.end().await,
         is_past: false,

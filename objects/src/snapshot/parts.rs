@@ -41,20 +41,20 @@ impl PartSummary {
 }
 
 /// Cuts a snapshot into parts. Holds a copy of only the next few.
-pub(super) struct PartCutter<'a> {
-    rest: std::slice::Iter<'a, Bytes>,
-    open: &'a [u8],
+pub(super) struct PartCutter<I> {
+    rest: I,
+    open: Bytes,
     window: BytesMut,
     usual_bytes: usize,
 }
 
-impl<'a> PartCutter<'a> {
+impl<I: Iterator<Item = Bytes>> PartCutter<I> {
     /// Begins with the output of an image writer.
-    pub(super) fn new(buffers: &'a [Bytes], bytes: u64) -> Self {
+    pub(super) fn new(buffers: I, bytes: u64) -> Self {
         let usual_bytes = (bytes / PARTS_ENOUGH).next_power_of_two();
         Self {
-            rest: buffers.iter(),
-            open: &[],
+            rest: buffers,
+            open: Bytes::new(),
             window: BytesMut::new(),
             usual_bytes: usual_bytes.clamp(PART_BYTES, PART_BYTES_MAX as u64) as usize,
         }
@@ -67,9 +67,9 @@ impl<'a> PartCutter<'a> {
                 let Some(next) = self.rest.next() else { break };
                 self.open = next;
             }
-            let (now, later) = self.open.split_at(self.open.len().min(PART_BYTES_MAX));
-            self.window.extend_from_slice(now);
-            self.open = later;
+            let now = self.open.len().min(PART_BYTES_MAX);
+            self.window.extend_from_slice(&self.open[..now]);
+            self.open.advance(now);
         }
 
         let usual = self.usual_bytes;
@@ -132,8 +132,8 @@ mod tests {
     #[test]
     fn parts_end_where_every_release_ends_them() {
         let numbers: Vec<u32> = (0..60_000).collect();
-        let content = [Bytes::from(format!("{numbers:?}"))];
-        let mut cutter = PartCutter::new(&content, content[0].len() as u64);
+        let content = Bytes::from(format!("{numbers:?}"));
+        let mut cutter = PartCutter::new([content.clone()].into_iter(), content.len() as u64);
         let mut crc = crc32fast::Hasher::new();
 
         let parts = std::iter::from_fn(|| cutter.cut(&mut crc));

@@ -191,6 +191,7 @@ async fn a_load_that_a_trim_overtakes_starts_from_the_next_snapshot() {
             kind,
             Position::FIRST,
             Position(u64::MAX),
+            None,
         );
 
         let (loaded, next) = tokio::join!(biased; load, async {

@@ -9,7 +9,8 @@ use milonga_wire::{Position, Refusal, StreamId};
 use tokio::task::yield_now;
 
 use super::parts::{PART_BYTES_MAX, PartCutter, PartSearch, PartSummary};
-use super::{ManifestList, Snapshot, part_in, parts_stream_of, stream_of};
+use super::{ManifestList, Snapshot, part_in, parts_stream_of, spool_failure, stream_of};
+use crate::cache::ImageSpool;
 use crate::codec::{self, ObjectId, SnapshotManifest};
 use crate::error::UpdateError;
 use crate::image::{ImageReader, ImageWriter};
@@ -28,6 +29,8 @@ pub(crate) struct ObjectImage {
     pub(crate) as_of: Position,
     /// The state is an earlier one, for a roll-back.
     pub(crate) is_past: bool,
+    /// The encoding that was taken from `items`.
+    pub(crate) spool: ImageSpool,
     pub(crate) items: ImageWriter,
     pub(crate) refers_to: Option<Position>,
 }
@@ -45,6 +48,7 @@ pub(crate) async fn write(
         object,
         as_of,
         is_past,
+        spool: ImageSpool::default(),
         items,
         refers_to,
     };
@@ -61,21 +65,23 @@ pub(crate) async fn prepare(
     reuse_from: Position,
 ) -> Result<SnapshotManifest, UpdateError> {
     let stream = parts_stream_of(&image.object);
-    let (buffers, bytes) = image.items.finish();
+    let (content, bytes) = whole_content(image.spool, image.items);
     let mut crc = crc32fast::Hasher::new();
     let mut inline = Bytes::new();
     let mut chunks = vec![];
 
     // Only its parts keep a trim of the whole log from passing the snapshot of a roll-back (R3).
     if bytes <= INLINE_BYTES_MAX && !image.is_past {
-        inline = buffers.concat().into();
+        inline = content.into_buffers().collect::<Vec<_>>().concat().into();
         crc.update(&inline);
     } else {
-        let parts = cut_parts(&buffers, bytes, &mut crc).await;
+        let parts = cut_parts(&content, bytes, &mut crc).await;
+        let parts = parts.map_err(UpdateError::NotAppended)?;
         let starts = search_starts(earlier, bytes, reuse_from);
         let found = find_parts(log, stream, &parts, starts).await;
         let found = found.map_err(UpdateError::NotAppended)?;
-        chunks = write_missing(log, stream, ImageReader::new(buffers), &parts, found).await?;
+        let content = ImageReader::streaming(content.into_buffers(), None);
+        chunks = write_missing(log, stream, content, &parts, found).await?;
     }
 
     let mut manifest = SnapshotManifest {
@@ -99,12 +105,12 @@ pub(crate) async fn missing_bytes(
     image: ObjectImage,
     earlier: &ManifestList,
 ) -> Result<u64, Unavailable> {
-    let (buffers, bytes) = image.items.finish();
+    let (content, bytes) = whole_content(image.spool, image.items);
     if bytes <= INLINE_BYTES_MAX {
         return Ok(bytes);
     }
 
-    let parts = cut_parts(&buffers, bytes, &mut crc32fast::Hasher::new()).await;
+    let parts = cut_parts(&content, bytes, &mut crc32fast::Hasher::new()).await?;
     let starts = search_starts(earlier, bytes, Position::FIRST);
     let found = find_parts(log, parts_stream_of(&image.object), &parts, starts).await?;
     Ok(bytes
@@ -114,14 +120,31 @@ pub(crate) async fn missing_bytes(
             .sum::<u64>())
 }
 
-async fn cut_parts(buffers: &[Bytes], bytes: u64, crc: &mut crc32fast::Hasher) -> Vec<PartSummary> {
-    let mut cutter = PartCutter::new(buffers, bytes);
+/// The whole encoding of an image, and its size.
+fn whole_content(mut spool: ImageSpool, items: ImageWriter) -> (ImageSpool, u64) {
+    let (rest, bytes) = items.finish();
+    spool.extend(rest);
+    (spool, bytes)
+}
+
+async fn cut_parts(
+    content: &ImageSpool,
+    bytes: u64,
+    crc: &mut crc32fast::Hasher,
+) -> Result<Vec<PartSummary>, Unavailable> {
+    let mut cutter = PartCutter::new(content.clone().into_buffers(), bytes);
     let mut parts = vec![];
     while let Some(part) = cutter.cut(crc) {
         parts.push(part);
         yield_now().await;
     }
-    parts
+
+    let cut: u64 = parts.iter().map(|part| part.bytes as u64).sum();
+    (cut == bytes).then_some(parts).ok_or_else(unreadable_spool)
+}
+
+fn unreadable_spool() -> Unavailable {
+    spool_failure("its file cannot be read back")
 }
 
 pub(crate) async fn publish(
@@ -199,8 +222,9 @@ async fn write_missing(
 
     for (index, part) in parts.iter().enumerate() {
         let bytes = content.take(part.bytes).ok().flatten();
+        let bytes = bytes.ok_or_else(|| UpdateError::NotAppended(unreadable_spool()))?;
         if !found.contains_key(&index) {
-            batch.push((index, bytes.expect("the parts were cut from it")));
+            batch.push((index, bytes));
         }
         let batch_bytes: usize = batch.iter().map(|(_, part)| part.len()).sum();
         if batch_bytes >= BATCH_BYTES || batch_bytes > 0 && index + 1 == parts.len() {

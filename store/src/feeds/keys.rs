@@ -143,8 +143,7 @@ impl KeyChanges {
 
                 let from = self.next;
                 let (events, revision) = self.view.read_stale(|keyspace| {
-                    let mut events = keyspace.puts_before_history(&self.prefix, from);
-                    events.extend(keyspace.events(from.max(keyspace.dropped), READ_BYTES));
+                    let events = keyspace.events_for_feed(&self.prefix, from, READ_BYTES);
                     (events, keyspace.revision())
                 });
                 if has_loss_alarm(&self.view).await? {

@@ -180,7 +180,7 @@ pub enum EtcdError {
     Corrupt,
     /// The ranges of a transaction would return too many bytes; nothing was changed.
     #[error(
-        "milonga: the ranges of the transaction would return more than {bytes_max} bytes; read each key once"
+        "milonga: the answer would have more than {bytes_max} bytes; read each key once, and large ranges in pages or with `RangeStream`"
     )]
     AnswerTooLarge {
         /// The limit in this keyspace.

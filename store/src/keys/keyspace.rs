@@ -1,4 +1,4 @@
-//! The keys of etcd's API, with their revisions, leases and history: one replicated object. Pure.
+//! The keys of etcd's API, with their revisions, leases and history: one replicated object.
 //!
 //! Every change takes place at one record of the log. All front ends replay the same records, so
 //! they agree on every revision and every outcome.
@@ -16,6 +16,8 @@ pub mod browse;
 mod change_times;
 mod condition;
 mod copy;
+#[cfg(test)]
+mod disk_tests;
 mod effects;
 mod history;
 mod image;
@@ -24,6 +26,7 @@ mod lease_guard;
 mod lease_table;
 mod range;
 mod range_cursor;
+mod range_read;
 mod receipts;
 #[cfg(test)]
 mod tests;
@@ -31,21 +34,25 @@ mod transaction;
 mod update;
 mod usage;
 mod version;
+mod versions;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::num::NonZeroI64;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_client::SpaceClass;
+use milonga_host::sync::Mutex;
 use milonga_objects::{
-    ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion, SnapshotSteps,
+    CheckpointHold, ImageError, ImageReader, ImageWriter, Object, ObjectCache, ObjectPart,
+    PartVersion, SnapshotSteps,
 };
 use milonga_wire::{Position, Span};
 
 use self::change_times::ChangeTimes;
+use self::range_read::ListCounts;
 use self::receipts::ReceiptTable;
-use self::version::{existing, newest_content};
+use self::versions::{ContentHead, HistoryPin, Version, VersionId, VersionTable};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::KeyValue;
 use crate::settings::{Configurable, SettingTable, SettingUpdate};
@@ -58,6 +65,7 @@ pub use self::lease_guard::leased_puts;
 pub use self::lease_table::Lease;
 pub use self::range::{KeyRange, shared_prefix_len};
 pub use self::range_cursor::{RangeCursor, RangeProgress};
+pub use self::range_read::RangeRead;
 pub(crate) use self::receipts::receipt_key;
 pub use self::receipts::{StoredReceipt, TransactionReceipt};
 pub(crate) use self::transaction::is_met;
@@ -66,11 +74,13 @@ pub use self::update::{
     ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, LeaseUpdate, MemberInfo, UpdateEffect,
     has_put,
 };
-pub use self::usage::CompactedBytes;
 pub use self::version::{KeyContent, KeyVersion};
 
 /// Keys or changes that a snapshot encodes between two requests, in about a millisecond.
 const SNAPSHOT_STEP_ITEMS: usize = 2 << 10;
+/// Dropped changes whose memory an update frees: beside each of its own, and if it has none.
+const COLLECTED_PER_CHANGE: usize = 8;
+const COLLECTED_WHILE_QUIET: usize = 2 << 10;
 
 /// The state at one revision, and the changes before it that clients may need.
 #[derive(Debug)]
@@ -83,12 +93,11 @@ pub struct Keyspace {
     pub dropped: i64,
     /// Objects that get all changes, and the first revision that each may not have.
     pub retained: BTreeMap<String, i64>,
-    keys: BTreeMap<Bytes, Vec<KeyVersion>>,
-    /// Revision and key of each change, in order.
-    changes: VecDeque<(i64, Bytes)>,
+    versions: VersionTable,
+    /// True if the compacted revision has a change. Only a jump makes a revision without one.
+    has_compacted_change: bool,
+    lists: Mutex<ListCounts>,
     leases: BTreeMap<i64, Lease>,
-    /// Bytes of all versions.
-    pub bytes: usize,
     /// The import that has begun and not ended.
     import: Option<u64>,
     settings: SettingTable,
@@ -96,8 +105,6 @@ pub struct Keyspace {
     times: ChangeTimes,
     /// The lost positions of the log when an admin last ended the alarm (ETCD-17).
     pub(super) accepted_losses: Vec<Span>,
-    /// Replaced whenever versions are removed, so that a snapshot in steps notices that.
-    generation: Arc<()>,
 }
 
 impl Configurable for Keyspace {
@@ -117,16 +124,15 @@ impl Default for Keyspace {
             compacted: None,
             dropped: 0,
             retained: BTreeMap::new(),
-            keys: BTreeMap::new(),
-            changes: VecDeque::new(),
+            versions: VersionTable::default(),
+            has_compacted_change: false,
+            lists: Mutex::default(),
             leases: BTreeMap::new(),
-            bytes: 0,
             import: None,
             settings: SettingTable::EMPTY,
             receipts: ReceiptTable::default(),
             times: ChangeTimes::default(),
             accepted_losses: vec![],
-            generation: Arc::default(),
         }
     }
 }
@@ -148,16 +154,18 @@ impl Keyspace {
     }
 
     /// Open watchers that need a revision below this one end. They get compacted changes that are
-    /// not dropped yet, but pass no jump (ETCD-16). Only a jump makes a revision without a change.
+    /// not dropped yet, but pass no jump (ETCD-16).
     pub fn watchable_from(&self) -> i64 {
-        let compacted = self.readable_from();
-        let change = self.changes.binary_search_by_key(&compacted, |(at, _)| *at);
-        change.map_or(compacted, |_| self.dropped)
+        if self.has_compacted_change {
+            self.dropped
+        } else {
+            self.readable_from()
+        }
     }
 
     /// The revision at which `key` was created, if it exists.
     pub fn created(&self, key: &[u8]) -> Option<i64> {
-        newest_content(self.keys.get(key)?).map(|newest| newest.created)
+        Some(self.newest(key)?.content().created)
     }
 
     /// The result of the transaction that had the idempotency key with this digest.
@@ -177,31 +185,45 @@ impl Keyspace {
 
     /// The next value of a key, if it was put again before it was deleted.
     pub fn next_value(&self, known: &KeyValue) -> Option<KeyValue> {
-        let versions = self.keys.get(&known.key)?;
-        let index = versions.partition_point(|version| version.revision <= known.mod_revision);
-        let next = versions.get(index)?;
-        (next.content.as_ref()?.created == known.create_revision).then(|| next.to_kv(&known.key))
+        let next = self
+            .versions
+            .version_above(&known.key, known.mod_revision)?;
+        (next.head.content?.created == known.create_revision).then(|| self.kv(&known.key, &next))
     }
 
     /// The existing keys of a range, each with the revision that created it.
-    pub fn by_creation(&self, range: &KeyRange) -> impl Iterator<Item = (i64, &Bytes)> {
-        let keys = self.at(range, self.revision);
-        keys.map(|(key, _, content)| (content.created, key))
+    pub fn by_creation(&self, range: &KeyRange) -> impl Iterator<Item = (i64, Bytes)> {
+        let keys = self.versions.existing_in(range, self.revision);
+        keys.map(|(key, version)| (version.content().created, key.into_owned()))
     }
 
     /// The newest version of `key`, if it exists.
-    fn newest(&self, key: &[u8]) -> Option<&KeyVersion> {
-        existing(self.keys.get(key)?)
+    fn newest(&self, key: &[u8]) -> Option<Version<'_>> {
+        self.versions.existing(key, i64::MAX)
+    }
+
+    /// A version as clients get it.
+    fn kv(&self, key: &Bytes, version: &Version<'_>) -> KeyValue {
+        self.versions.load(version).into_kv(key)
+    }
+
+    /// Refuses a read in steps that has begun at another copy.
+    fn check_pin(&self, pin: Option<&HistoryPin>) -> Result<(), EtcdError> {
+        if pin.is_some_and(|pin| !self.versions.holds(pin)) {
+            let why = "etcdserver: the keys were loaded again during the read";
+            return Err(EtcdError::Unavailable(why.to_owned()));
+        }
+        Ok(())
     }
 
     /// Puts `key` at the revision after the current one.
     fn put_key(&mut self, key: &Bytes, value: Bytes, lease: Option<NonZeroI64>) {
         let revision = self.revision + 1;
-        self.add(key, |newest| KeyVersion {
+        self.add(key, true, |newest| KeyVersion {
             revision,
             content: Some(KeyContent {
-                created: newest.map_or(revision, |it| it.created),
-                version: newest.map_or(1, |it| it.version.saturating_add(1)),
+                created: newest.map_or(revision, |before| before.created),
+                version: newest.map_or(1, |before| before.version.saturating_add(1)),
                 lease,
                 value,
             }),
@@ -214,27 +236,21 @@ impl Keyspace {
             revision: self.revision + 1,
             content: None,
         };
-        self.add(key, |_| deletion);
+        self.add(key, true, |_| deletion);
     }
 
-    /// Adds the version that follows on the newest one of `key`, if it exists.
-    fn add(&mut self, key: &Bytes, next: impl FnOnce(Option<&KeyContent>) -> KeyVersion) {
-        // A part of a record would keep all of it in memory.
-        let entry = self.keys.entry(Bytes::copy_from_slice(key));
-        let key = entry.key().clone();
-        // Most keys are written once, and the first push would make room for four versions.
-        let versions = entry.or_insert_with(|| Vec::with_capacity(1));
-        let mut version = next(newest_content(versions));
-        if let Some(content) = &mut version.content {
-            content.value = Bytes::copy_from_slice(&content.value);
-        }
-
-        let lease_before = newest_content(versions).and_then(|it| it.lease);
-        let lease = version.content.as_ref().and_then(|it| it.lease);
-        self.bytes += version.bytes(&key);
-        self.changes.push_back((version.revision, key.clone()));
-        versions.push(version);
-        self.bind(&key, lease_before, lease);
+    /// Adds the version that follows on the content of `key`, if it exists. Unless it `is_change`,
+    /// it is from before the history.
+    fn add(
+        &mut self,
+        key: &Bytes,
+        is_change: bool,
+        next: impl FnOnce(Option<ContentHead>) -> KeyVersion,
+    ) {
+        let (key, before, added) = self.versions.add(key, is_change, next);
+        let lease = |content: Option<ContentHead>| content?.lease;
+        self.bind(&key, lease(before), lease(added.content));
+        self.versions.collect(COLLECTED_PER_CHANGE);
     }
 
     /// Makes the changes since the last revision visible as one.
@@ -242,13 +258,18 @@ impl Keyspace {
         if self.has_changes() {
             self.revision += 1;
             self.times.add(self.revision);
+        } else {
+            self.versions.collect(COLLECTED_WHILE_QUIET);
         }
     }
 
     fn has_changes(&self) -> bool {
-        self.changes
-            .back()
-            .is_some_and(|(revision, _)| *revision > self.revision)
+        self.versions.last_change().revision > self.revision
+    }
+
+    /// The revision that a transaction in progress sees.
+    fn current(&self) -> i64 {
+        self.revision + i64::from(self.has_changes())
     }
 
     fn check_compaction(&self, revision: i64) -> Result<(), EtcdError> {
@@ -264,8 +285,15 @@ impl Keyspace {
     fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
         self.check_compaction(revision)?;
         self.drop_history(self.unneeded());
-        self.compacted = Some(revision);
+        self.set_compacted(Some(revision));
         Ok(())
+    }
+
+    fn set_compacted(&mut self, revision: Option<i64>) {
+        self.compacted = revision;
+        let from = VersionId::first_of(self.readable_from());
+        let first = self.versions.changes_from(from).next();
+        self.has_compacted_change = first.is_some_and(|first| first.id.revision == from.revision);
     }
 
     /// The revision below which the next compaction removes the history.
@@ -277,50 +305,11 @@ impl Keyspace {
             .max(self.dropped)
     }
 
-    /// The next revision to compact on the way to `revision`, so that each record removes about
-    /// `step_changes`. `None` if the rest is one step, or if that compaction would be refused.
-    pub fn compaction_step(&self, revision: i64, step_changes: usize) -> Option<i64> {
-        let start = self
-            .changes
-            .partition_point(|(at, _)| *at <= self.readable_from());
-        let end = self.changes.partition_point(|(at, _)| *at < revision);
-        // The last step is a whole one: its changes stay for watchers that have not got them.
-        let is_long = revision <= self.revision && end >= start + 2 * step_changes;
-        is_long.then(|| self.changes[start + step_changes].0)
-    }
-
-    /// Removes the changes below `revision`, and the versions that were replaced up to it.
+    /// Drops the changes below `revision`, and the versions that were replaced up to it.
     fn drop_history(&mut self, revision: i64) {
-        if std::mem::replace(&mut self.dropped, revision) == revision {
-            return;
-        }
-
-        self.generation = Arc::default();
-        self.times.drop_below(revision);
-        let changes = self.changes.iter().take_while(|(at, _)| *at <= revision);
-        for (_, key) in changes {
-            let Some(versions) = self.keys.get_mut(key) else {
-                continue;
-            };
-            // The last version up to `revision` stays, unless it deleted the key before.
-            let below = versions.partition_point(|version| version.revision < revision);
-            let is_replaced = versions
-                .get(below)
-                .is_some_and(|it| it.revision == revision);
-            let keeps = !is_replaced && existing(&versions[..below]).is_some();
-            let gone = versions.drain(..below - usize::from(keeps));
-            self.bytes -= gone.map(|version| version.bytes(key)).sum::<usize>();
-            if versions.is_empty() {
-                self.keys.remove(key);
-            } else {
-                versions.shrink_to(2 * versions.len());
-            }
-        }
-
-        let gone = self.changes.partition_point(|(at, _)| *at < revision);
-        self.changes.drain(..gone);
-        if self.changes.capacity() > 4 * self.changes.len() {
-            self.changes.shrink_to(2 * self.changes.len());
+        if std::mem::replace(&mut self.dropped, revision) != revision {
+            self.times.drop_below(revision);
+            self.versions.drop_below(revision);
         }
     }
 
@@ -357,7 +346,7 @@ impl Keyspace {
                     self.receipts.add(StoredReceipt {
                         receipt,
                         position: at,
-                        revision: self.revision + i64::from(self.has_changes()),
+                        revision: self.current(),
                     });
                 }
                 Ok(UpdateEffect::Txn(response))
@@ -398,6 +387,7 @@ impl Keyspace {
 
 impl Object for Keyspace {
     const KIND: &'static str = "etcd";
+    const USES_CACHE: bool = true;
     type Update = KeyspaceUpdate;
     type Outcome = KeyspaceOutcome;
 
@@ -430,6 +420,20 @@ impl Object for Keyspace {
 
     fn snapshot_bytes(&self) -> Option<u64> {
         Some(self.image_bytes())
+    }
+
+    fn use_cache(&mut self, cache: ObjectCache) {
+        self.versions = VersionTable::new(Some(cache));
+    }
+
+    fn cache(&self) -> Option<&ObjectCache> {
+        self.versions.cache()
+    }
+
+    fn checkpoint(&mut self, to: &mut ImageWriter) -> Option<CheckpointHold> {
+        let totals = self.versions.checkpoint()?;
+        self.write_checkpoint(totals, to);
+        Some(Arc::new(self.versions.pin()))
     }
 
     fn space(update: &KeyspaceUpdate) -> SpaceClass {
@@ -473,7 +477,7 @@ impl Object for Keyspace {
             } => {
                 let keys = self.lease(*lease).into_iter().flat_map(|lease| &lease.keys);
                 Some(
-                    keys.filter_map(|key| Some(self.newest(key)?.bytes(key) as u64))
+                    keys.filter_map(|key| Some(self.newest(key)?.head.bytes(key)))
                         .sum(),
                 )
             }

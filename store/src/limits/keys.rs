@@ -10,7 +10,7 @@ use milonga_objects::limits::{Account, DiskRoom, Meter, Room};
 use milonga_objects::users::{Operation, Resource, ResourceKind};
 use milonga_objects::{Objects, OpenError, View};
 
-use crate::keys::keyspace::{CompactedBytes, Keyspace};
+use crate::keys::keyspace::Keyspace;
 use crate::settings::{Configurable, StoreSetting};
 
 /// Keys that are counted between two requests, in about a millisecond.
@@ -57,7 +57,6 @@ impl KeyspaceView {
 
 pub(super) struct KeyBytesMeter {
     pub(super) keyspace: KeyspaceView,
-    pub(super) compacted_bytes: Mutex<CompactedBytes>,
 }
 
 impl Meter for KeyBytesMeter {
@@ -65,8 +64,8 @@ impl Meter for KeyBytesMeter {
         Box::pin(async {
             let disks = DiskRoom::measure(self.keyspace.objects.log()).await?;
             let within_quota = |keyspace: &Keyspace| {
-                let quota = keyspace.settings().value(StoreSetting::QuotaBytes);
-                Room::within(quota, self.compacted_bytes.lock().bytes_in_use(keyspace))
+                let quota = keyspace.quota(keyspace.settings().chosen(StoreSetting::QuotaBytes));
+                Room::within(quota, keyspace.bytes_in_use())
             };
             let room = self.keyspace.read(within_quota).await?;
 

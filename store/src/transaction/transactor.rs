@@ -20,9 +20,7 @@ use super::plan::{self, PlanInputs, PlannedBatch, TransactionPlan};
 use super::records::confirm_copies;
 use super::request::{AccessCheck, require};
 use crate::keys::error::EtcdError;
-use crate::keys::keyspace::{
-    CompactedBytes, KeyCondition, Keyspace, KeyspaceUpdate, UpdateEffect, has_put,
-};
+use crate::keys::keyspace::{KeyCondition, Keyspace, KeyspaceUpdate, UpdateEffect, has_put};
 use crate::keys::loss::check_whole;
 use crate::keys::messages::{Compare, CompareResult, Operation, TxnRequest};
 use crate::limits::{Admitted, StoreLimits};
@@ -50,7 +48,6 @@ pub struct Transactor {
     /// Without the table, replay would wait for each of Kafka's transactions that has offsets.
     namespace: Mutex<Option<(View<Catalog>, View<TransactionTable>)>>,
     partitions: Arc<PartitionTable>,
-    compacted_bytes: Mutex<CompactedBytes>,
     traffic: TopicTraffic,
     limits: StoreLimits,
 }
@@ -93,7 +90,6 @@ impl Transactor {
             keyspace: Mutex::default(),
             namespace: Mutex::default(),
             partitions: Arc::default(),
-            compacted_bytes: Mutex::default(),
             traffic: TopicTraffic::default(),
             limits: StoreLimits::new(objects, name, DEFAULT_NAMESPACE),
         }
@@ -325,7 +321,7 @@ impl Transactor {
             success: operations.collect(),
             ..TxnRequest::default()
         };
-        self.check_quota(keyspace, &request)?;
+        Self::check_quota(keyspace, &request)?;
 
         let mut conditions = vec![keyspace.accept(&request.success, &|_| true)?];
         for (key, revision) in &writes.revisions {
@@ -375,7 +371,7 @@ impl Transactor {
             plan::complete(&mut plan.outcome, keyspace.revision(), results);
             return Ok(AttemptResult::Answered(plan.outcome));
         }
-        self.check_quota(keyspace, &plan.keys)?;
+        Self::check_quota(keyspace, &plan.keys)?;
 
         let names = plan
             .batches
@@ -422,13 +418,9 @@ impl Transactor {
     }
 
     /// As at etcd's front ends, transactions in flight may exceed the quota.
-    fn check_quota(&self, keyspace: &Keyspace, request: &TxnRequest) -> Result<(), EtcdError> {
-        if has_put(request)
-            && self.compacted_bytes.lock().exceeds(
-                keyspace,
-                keyspace.settings().value(StoreSetting::QuotaBytes),
-            )
-        {
+    fn check_quota(keyspace: &Keyspace, request: &TxnRequest) -> Result<(), EtcdError> {
+        let chosen = keyspace.settings().chosen(StoreSetting::QuotaBytes);
+        if has_put(request) && keyspace.is_full(chosen) {
             return Err(EtcdError::NoSpace);
         }
         Ok(())

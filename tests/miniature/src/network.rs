@@ -124,6 +124,7 @@ impl Cluster {
             clock: self.0.clock.clone(),
             random: Random::seeded(number),
             tasks: Tasks::new(),
+            cache: None,
         };
         (host, caller)
     }

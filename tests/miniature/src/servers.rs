@@ -280,6 +280,7 @@ impl Cluster {
             clock,
             random: Random::seeded(seed),
             tasks: Tasks::new(),
+            cache: None,
         };
         let server = Server {
             cluster: self.0.id,

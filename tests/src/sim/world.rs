@@ -243,6 +243,7 @@ impl World {
             clock,
             random: seeded(self.0.seed, name.as_str(), boot),
             tasks,
+            cache: None,
         }
     }
 

@@ -82,6 +82,7 @@ impl BareEndpoint {
             clock,
             random,
             tasks,
+            cache: None,
         };
         Ok(Self { host, transport })
     }

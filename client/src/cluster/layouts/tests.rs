@@ -129,6 +129,7 @@ fn layouts_of(answers: impl IntoIterator<Item = (u8, u64, DecidedLayout)>) -> La
         clock: Clock::real(),
         random: Random::seeded(1),
         tasks: Tasks::new(),
+        cache: None,
     };
     let calls = Calls::new(host, CLUSTER, Duration::from_secs(1));
     Layouts::new(calls, [1, 2, 3].map(address).to_vec())

@@ -11,15 +11,11 @@ use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate};
 
 use super::access::Access;
-use super::quota::Quota;
 use super::replica::{Answer, PAUSE, Replica};
 use crate::protocol::{CompactionRequest, HeaderResponse};
 
 /// Automatic compactions within the time for which history is kept, as in etcd.
 const COMPACTIONS_PER_AGE: u32 = 10;
-/// Changes that one record of a compaction removes. Every front end stops for about a microsecond
-/// for each.
-const COMPACTION_STEP_CHANGES: usize = 16 << 10;
 
 /// Time for watchers to get compacted changes, at least.
 const WATCHER_GRACE: Duration = Duration::from_secs(5);
@@ -28,12 +24,12 @@ const DROPPED_BYTES_MIN: u64 = 1 << 20;
 
 /// Removes compacted history without waiting for the next compaction, which may never come. Runs
 /// until the services are dropped. Each front end does this, and the first one has the effect.
-pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>, quota: Weak<Quota>) {
+pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>) {
     let mut due = None;
-    while let Some((replica, quota)) = replica.upgrade().zip(quota.upgrade()) {
+    while let Some(replica) = replica.upgrade() {
         // Another front end may have done it during the pause.
         if let Some(revision) = due
-            && find_due(&replica, &quota).is_some()
+            && find_due(&replica).is_some()
             && let Err(error) = drop_history(&replica, revision).await
         {
             tracing::debug!(%error, "compacted history is kept for longer");
@@ -45,16 +41,16 @@ pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>, q
             release_history(replica.view()).await;
         }
 
-        due = find_due(&replica, &quota);
-        drop((replica, quota));
+        due = find_due(&replica);
+        drop(replica);
         host.clock.sleep(due.map_or(PAUSE, |_| WATCHER_GRACE)).await;
     }
 }
 
 /// The revision up to which history is compacted, if it takes much space.
-fn find_due(replica: &Replica, quota: &Quota) -> Option<i64> {
+fn find_due(replica: &Replica) -> Option<i64> {
     replica.view().read_stale(|keyspace| {
-        let bytes = keyspace.bytes as u64 - quota.bytes_in_use(keyspace);
+        let bytes = keyspace.bytes() - keyspace.bytes_in_use();
         (bytes >= DROPPED_BYTES_MIN).then(|| keyspace.unneeded())
     })
 }
@@ -96,27 +92,12 @@ impl Compactor {
         })
     }
 
-    /// Compacts in steps, between which other requests are served. After an error, some steps may
-    /// have taken place.
     pub(super) async fn compact(
         self: Arc<Self>,
         _: Access,
         request: CompactionRequest,
     ) -> Answer<HeaderResponse> {
         let revision = request.revision;
-        let next_step = |keys: &Keyspace| keys.compaction_step(revision, COMPACTION_STEP_CHANGES);
-        while let Some(revision) = self.replica.read(next_step).await? {
-            match self
-                .replica
-                .update(&KeyspaceUpdate::Compact { revision })
-                .await
-            {
-                // Another client may compact at the same time.
-                Ok(_) | Err(EtcdError::Compacted) => {}
-                Err(error) => return Err(error),
-            }
-        }
-
         let (revision, _) = self
             .replica
             .update(&KeyspaceUpdate::Compact { revision })
@@ -182,69 +163,7 @@ mod tests {
 
     use super::*;
     use crate::Frontend;
-    use crate::protocol::{Operation, PutRequest, RequestOp, TxnRequest};
-    use crate::service::access::Access::Full;
-    use crate::service::kv::revision_of;
     use crate::service::testing::{frontend, put_key};
-
-    /// Regression: a compaction of a million changes held up all requests for seconds.
-    #[tokio::test(start_paused = true)]
-    async fn a_long_compaction_takes_place_in_steps() {
-        let cluster = Cluster::new(1, 1, 8, 1);
-        let front = frontend(&cluster).await;
-        let other = frontend(&cluster).await;
-        let put = |key: u8| RequestOp {
-            request: Some(Operation::Put(PutRequest {
-                key: vec![key].into(),
-                ..PutRequest::default()
-            })),
-        };
-        let request = TxnRequest {
-            success: (0..128).map(put).collect(),
-            ..TxnRequest::default()
-        };
-        let step = i64::try_from(COMPACTION_STEP_CHANGES / 128).unwrap();
-        let mut last = 0;
-        for _ in 0..4 * step {
-            last = revision_of(
-                front
-                    .keys
-                    .commit(Full, request.clone())
-                    .await
-                    .unwrap()
-                    .header,
-            );
-        }
-        let compact = |front: &Frontend, revision| {
-            front.compactor.clone().compact(
-                Full,
-                CompactionRequest {
-                    revision,
-                    physical: false,
-                },
-            )
-        };
-        let history = async || {
-            front
-                .replica
-                .read(|keys| (keys.compacted, keys.dropped))
-                .await
-                .unwrap()
-        };
-
-        assert_eq!(
-            compact(&front, last + 1).await,
-            Err(EtcdError::FutureRevision)
-        );
-        assert_eq!(history().await, (None, 0));
-
-        let both = tokio::join!(compact(&other, 3 * step / 2), compact(&front, last));
-        assert!(both.1.is_ok(), "{both:?}");
-        let (compacted, dropped) = history().await;
-        assert_eq!(compacted, Some(last));
-        let kept = last - dropped;
-        assert!((step - 1..=2 * step).contains(&kept), "{kept}");
-    }
 
     #[tokio::test(start_paused = true)]
     async fn revisions_are_compacted_at_the_configured_age() {

@@ -35,7 +35,7 @@ pub(super) async fn report_gauges(clock: Clock, replica: Weak<Replica>, quota: W
     );
     describe_gauge!(VERSION, "1, with the version of etcd whose API is served.");
     describe_gauge!(QUOTA, "The quota for keys and their history.");
-    describe_gauge!(SIZE, "Size of the keys and history in memory.");
+    describe_gauge!(SIZE, "Size of the keys and history.");
     describe_gauge!(
         SIZE_IN_USE,
         "The part of that size that counts for the quota."
@@ -51,7 +51,7 @@ pub(super) async fn report_gauges(clock: Clock, replica: Weak<Replica>, quota: W
     while let Some((replica, quota)) = replica.upgrade().zip(quota.upgrade()) {
         gauge!(HAS_LEADER).set(u8::from(!replica.is_cut_off()));
         let view = replica.view();
-        let (bytes, in_use) = view.read_stale(|keys| (keys.bytes as u64, quota.bytes_in_use(keys)));
+        let (bytes, in_use) = view.read_stale(|keys| (keys.bytes(), keys.bytes_in_use()));
         for (name, bytes) in [
             (QUOTA, quota.bytes_max()),
             (SIZE, bytes),

@@ -126,11 +126,7 @@ impl Frontend {
             );
             log.host().tasks.spawn_essential(
                 "compaction",
-                drop_compacted_history(
-                    log.host().clone(),
-                    Arc::downgrade(&front.replica),
-                    Arc::downgrade(&front.quota),
-                ),
+                drop_compacted_history(log.host().clone(), Arc::downgrade(&front.replica)),
             );
             log.host().tasks.spawn(report_gauges(
                 log.host().clock.clone(),

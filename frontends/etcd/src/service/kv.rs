@@ -6,7 +6,7 @@ use milonga_host::BoxFuture;
 use milonga_store::keys::check;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{
-    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
+    Keyspace, KeyspaceUpdate, LeaseUpdate, RangeRead, UpdateEffect, has_put, leased_puts,
 };
 use milonga_store::limits::{Demand, StoreLimits};
 use milonga_store::transaction::steps::{names_offset, names_send_or_offset, names_step};
@@ -53,13 +53,22 @@ impl Keys {
             return Box::pin(self.read_offset(access, request)).await;
         }
 
-        let mut response = if request.serializable {
-            self.read_serializable(|keyspace| keyspace.range(&request))
-                .await?
+        let begin = |keyspace: &Keyspace| {
+            let mut read = RangeRead::begin(keyspace, &request)?;
+            Ok(read.advance(keyspace)?.ok_or_else(|| Box::new(read)))
+        };
+        let begun = if request.serializable {
+            self.read_serializable(begin).await?
         } else {
-            self.replica
-                .read(|keyspace| keyspace.range(&request))
-                .await??
+            self.replica.read(begin).await??
+        };
+        let mut response = match begun {
+            Ok(response) => response,
+            Err(mut read) => {
+                self.replica
+                    .read_in_steps(|keys| read.advance(keys))
+                    .await?
+            }
         };
         response.header = Some(self.complete(response.header));
         Ok(response)
@@ -111,6 +120,14 @@ impl Keys {
         request: DeleteRangeRequest,
     ) -> Answer<DeleteRangeResponse> {
         check::delete(&request)?;
+        if request.prev_kv && !request.range_end.is_empty() {
+            let whole = TxnRequest {
+                success: vec![Operation::DeleteRange(request.clone()).into()],
+                ..TxnRequest::default()
+            };
+            (self.replica.view()).read_stale(|keyspace| keyspace.check_answer_size(&whole))?;
+        }
+
         let applied = self.change_if(access, vec![], Operation::DeleteRange(request));
         match only_result(applied.await?) {
             Some(OperationResult::DeleteRange(mut response)) => {

@@ -454,8 +454,7 @@ fn exists(keyspace: &Keyspace, (created, key): &QueuePlace) -> bool {
 
 fn place_before(keyspace: &Keyspace, queue: &KeyRange, own: &QueuePlace) -> Option<QueuePlace> {
     let all = keyspace.by_creation(queue);
-    let (created, key) = all.filter(|other| *other < (own.0, &own.1)).max()?;
-    Some((created, key.clone()))
+    all.filter(|other| other < own).max()
 }
 
 fn delete(key: &Bytes) -> DeleteRangeRequest {
@@ -480,7 +479,7 @@ fn keys_with(prefix: &Bytes) -> KeyRange {
 fn oldest(keyspace: &Keyspace, prefix: &Bytes) -> Option<KeyValue> {
     let (_, key) = keyspace.by_creation(&keys_with(prefix)).min()?;
     let request = RangeRequest {
-        key: key.clone(),
+        key,
         ..RangeRequest::default()
     };
     keyspace.range(&request).ok()?.kvs.pop()

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use milonga_store::keys::error::EtcdError;
-use milonga_store::keys::keyspace::Keyspace;
+use milonga_store::keys::keyspace::{Keyspace, RangeCursor, RangeProgress};
+use prost::Message;
 
 use super::access::Access;
 use super::health::Health;
@@ -11,7 +12,7 @@ use super::quota::Quota;
 use super::replica::{Answer, Replica};
 use crate::protocol::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, EmptyRequest,
-    HashKvRequest, HashKvResponse, HeaderResponse, StatusResponse,
+    HashKvRequest, HashKvResponse, HeaderResponse, RangeRequest, StatusResponse,
 };
 use crate::{API_VERSION, STORAGE_VERSION};
 
@@ -42,13 +43,7 @@ impl Maintenance {
         _: Access,
         _: EmptyRequest,
     ) -> Answer<StatusResponse> {
-        let read = |keys: &Keyspace| {
-            (
-                keys.revision(),
-                keys.bytes as u64,
-                self.quota.bytes_in_use(keys),
-            )
-        };
+        let read = |keys: &Keyspace| (keys.revision(), keys.bytes(), keys.bytes_in_use());
         let lost = self
             .replica
             .is_cut_off()
@@ -132,11 +127,28 @@ impl Maintenance {
         _: Access,
         request: HashKvRequest,
     ) -> Answer<HashKvResponse> {
-        let read = |keyspace: &Keyspace| {
-            let sum = keyspace.checksum(request.revision)?;
-            Answer::Ok((keyspace.revision(), keyspace.compacted, sum))
+        let everything = RangeRequest {
+            range_end: vec![0].into(),
+            revision: request.revision,
+            ..RangeRequest::default()
         };
-        let (revision, compacted, hash) = self.replica.read(read).await??;
+        let begin = |keyspace: &Keyspace| {
+            let cursor = RangeCursor::begin(keyspace, &everything)?;
+            Answer::Ok((keyspace.revision(), keyspace.compacted, cursor))
+        };
+        let (revision, compacted, mut cursor) = self.replica.read(begin).await??;
+
+        let mut sum = crc32fast::Hasher::new();
+        let step = |keyspace: &Keyspace| {
+            let (part, is_last) = match cursor.advance(keyspace)? {
+                RangeProgress::Paused => return Ok(None),
+                RangeProgress::Part(part) => (part, false),
+                RangeProgress::Last(part) => (part, true),
+            };
+            (part.kvs.iter()).for_each(|kv| sum.update(&kv.encode_length_delimited_to_vec()));
+            Ok(is_last.then(|| sum.clone().finalize()))
+        };
+        let hash = self.replica.read_in_steps(step).await?;
         Ok(HashKvResponse {
             header: Some(self.replica.header(revision)),
             hash,

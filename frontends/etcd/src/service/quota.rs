@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use milonga_host::sync::Mutex;
 use milonga_store::keys::error::EtcdError;
-use milonga_store::keys::keyspace::{CompactedBytes, Keyspace};
+use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::settings::StoreSetting;
 
 use super::replica::Replica;
@@ -17,7 +16,6 @@ use super::replica::Replica;
 /// The size of the keyspace, and its limit.
 pub(super) struct Quota {
     pub(super) replica: Arc<Replica>,
-    compacted_bytes: Mutex<CompactedBytes>,
     is_nearly_full: AtomicBool,
 }
 
@@ -25,19 +23,17 @@ impl Quota {
     pub(super) fn new(replica: &Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
-            compacted_bytes: Mutex::default(),
             is_nearly_full: AtomicBool::new(false),
         })
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
-        let read = |keyspace: &Keyspace| self.replica.setting(keyspace, StoreSetting::QuotaBytes);
+        let read = |keyspace: &Keyspace| keyspace.quota(self.chosen(keyspace));
         self.replica.view().read_stale(read)
     }
 
-    /// Bytes that count for the quota.
-    pub(super) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
-        self.compacted_bytes.lock().bytes_in_use(keyspace)
+    fn chosen(&self, keyspace: &Keyspace) -> Option<u64> {
+        (self.replica).chosen_setting(keyspace, StoreSetting::QuotaBytes)
     }
 
     /// True while this front end's copy exceeds the quota: etcd's alarm `NOSPACE`.
@@ -48,8 +44,7 @@ impl Quota {
     }
 
     fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
-        let bytes_max = self.replica.setting(keyspace, StoreSetting::QuotaBytes);
-        self.compacted_bytes.lock().exceeds(keyspace, bytes_max)
+        keyspace.is_full(self.chosen(keyspace))
     }
 
     /// Checks that the keyspace may grow.
@@ -66,7 +61,7 @@ impl Quota {
     pub(super) fn report_usage(&self) {
         let view = self.replica.view();
         let quota_bytes = self.bytes_max();
-        let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
+        let bytes = view.read_stale(Keyspace::bytes_in_use);
         #[allow(clippy::cast_precision_loss, reason = "a ratio")]
         let used = bytes as f64 / quota_bytes as f64;
         metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
@@ -78,7 +73,7 @@ impl Quota {
                 bytes,
                 quota_bytes,
                 feeds = (!feeds.is_empty()).then(|| tracing::field::debug(feeds)),
-                "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or run `milonga cluster set quota=SIZE`"
+                "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), add disk space, or run `milonga cluster set quota=SIZE`"
             );
         }
     }
@@ -230,11 +225,7 @@ mod tests {
             let object = "topic".to_owned();
             let retain = KeyspaceUpdate::Retain { object, from };
             front.replica.update(&retain).await.unwrap();
-            front
-                .replica
-                .read(|keys| front.quota.bytes_in_use(keys))
-                .await
-                .unwrap()
+            front.replica.read(Keyspace::bytes_in_use).await.unwrap()
         };
         in_use_from(1).await;
         while front.keys.clone().put(Full, put(0)).await.is_ok() {}

@@ -114,6 +114,11 @@ impl Replica {
         self.flags.value(keyspace.settings(), setting)
     }
 
+    /// Like [`Self::setting`], without the default.
+    pub(super) fn chosen_setting(&self, keyspace: &Keyspace, setting: StoreSetting) -> Option<u64> {
+        self.flags.chosen(keyspace.settings(), setting)
+    }
+
     pub(super) fn request_limits(&self) -> RequestLimits {
         self.view.read_stale(|keyspace| RequestLimits {
             bytes_max: self.setting(keyspace, StoreSetting::RequestBytesMax) as usize,
@@ -245,6 +250,19 @@ impl Replica {
         read.map_err(|error| unavailable(&error))
     }
 
+    /// Calls `step` until it has a result, and lets other tasks run before each call.
+    pub(super) async fn read_in_steps<T>(
+        &self,
+        mut step: impl FnMut(&Keyspace) -> Answer<Option<T>>,
+    ) -> Answer<T> {
+        loop {
+            tokio::task::yield_now().await;
+            if let Some(result) = self.read_local(&mut step)?? {
+                return Ok(result);
+            }
+        }
+    }
+
     /// True if the log has lost positions, and no admin has accepted that: etcd's alarm `CORRUPT`.
     pub(super) async fn has_loss_alarm(&self) -> Answer<bool> {
         let has_alarm = has_loss_alarm(&self.view).await;
@@ -310,7 +328,7 @@ impl KeySubscription {
     pub(super) fn wait_after(
         &self,
         revision: i64,
-        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
+        is_wanted: impl Fn(&SortedKeys) -> bool + Send + Sync + 'static,
     ) -> Arc<KeyWaiter> {
         let mut waiters = self.replica.waiters.lock();
         let add = |keyspace: &Keyspace| waiters.add(keyspace, revision, is_wanted);

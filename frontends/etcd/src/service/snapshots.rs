@@ -11,7 +11,7 @@ use milonga_frontend_server::login::Rights;
 use milonga_objects::users::{Users, UsersUpdate};
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::{ImportStep, Keyspace, KeyspaceCopy, KeyspaceUpdate};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
 use super::access::Access;
 use super::replica::{Answer, Replica, unavailable};
@@ -71,31 +71,22 @@ impl Snapshots {
                 .await
                 .map_err(GrpcError::into_status)?
                 .map_err(GrpcError::into_status)?;
-            while !self
-                .replica
-                .view()
-                .read_stale(|keyspace| copy.advance(keyspace))
-            {
-                tokio::task::yield_now().await;
-            }
+            let step = |keyspace: &Keyspace| Ok(copy.advance(keyspace)?.then_some(()));
+            let copied = self.replica.read_in_steps(step).await;
+            copied.map_err(GrpcError::into_status)?;
 
             let users = self
                 .export_users(&access)
                 .await
                 .map_err(GrpcError::into_status)?;
-            let header = self.replica.header(copy.revision());
+            let header = self.replica.header(copy.head().revision);
             let clock = &self.replica.host().clock;
-            let (reply, prepared) = oneshot::channel();
-            milonga_host::run_blocking(clock, move || {
-                drop(reply.send(blobs(copy.finish(), users)));
-            })
-            .await;
+            let prepared = milonga_host::run_blocking(clock, move || {
+                copy.finish();
+                blobs(copy, users)
+            });
 
-            for blob in prepared
-                .await
-                .or(Err(EtcdError::TimedOut))
-                .map_err(GrpcError::into_status)?
-            {
+            for blob in prepared.await {
                 let header = Some(header);
                 let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
                 if !matches!(clock.within(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {

@@ -199,7 +199,7 @@ async fn only_a_full_disk_drops_the_keys_that_the_compacted_revision_has_deleted
         wait(front.replica.view().log(), 30).await;
         front
             .replica
-            .read(|keys| (keys.revision(), keys.bytes >> 20))
+            .read(|keys| (keys.revision(), keys.bytes() >> 20))
             .await
     };
 

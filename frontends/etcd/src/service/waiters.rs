@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 /// One wait for a change.
 pub(super) struct KeyWaiter {
-    is_wanted: Box<dyn Fn(&SortedKeys<'_>) -> bool + Send + Sync>,
+    is_wanted: Box<dyn Fn(&SortedKeys) -> bool + Send + Sync>,
     unchanged: AtomicI64,
     woken: Notify,
 }
@@ -43,7 +43,7 @@ impl KeyWaiters {
         &mut self,
         keyspace: &Keyspace,
         revision: i64,
-        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
+        is_wanted: impl Fn(&SortedKeys) -> bool + Send + Sync + 'static,
     ) -> Arc<KeyWaiter> {
         let waiter = Arc::new(KeyWaiter {
             is_wanted: Box::new(is_wanted),
@@ -130,7 +130,7 @@ mod tests {
 
     fn waiter(front: &Frontend, revision: i64) -> Arc<KeyWaiter> {
         let range = KeyRange::new(&"b".into(), &"d".into());
-        let is_wanted = move |keys: &SortedKeys<'_>| keys.overlaps(&range);
+        let is_wanted = move |keys: &SortedKeys| keys.overlaps(&range);
         front.replica.subscribe().wait_after(revision, is_wanted)
     }
 

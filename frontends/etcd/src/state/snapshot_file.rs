@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_store::keys::keyspace::{
-    ImportStep, KeyContent, KeyVersion, LeaseGrant, StoredKeyspace,
+    ImportStep, KeyContent, KeyVersion, KeyspaceCopy, LeaseGrant, StoredKeyspace,
 };
 use milonga_store::keys::limits::REQUEST_BYTES_MAX;
 use milonga_store::keys::revision_jump::revision_after_restore;
@@ -39,6 +39,24 @@ const COMPACTED: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 
 /// Lists the pairs of a bucket, each time that it is called.
 type BucketSource = Box<dyn Fn() -> Pairs + Send>;
+
+/// The keys that go into a file.
+pub(crate) trait ExportedKeys: Send + Sync + 'static {
+    /// The revisions and the leases.
+    fn head(&self) -> &StoredKeyspace;
+    /// A version by its index in [`StoredKeyspace::versions`].
+    fn version(&self, index: usize) -> Option<(Bytes, KeyVersion)>;
+}
+
+impl ExportedKeys for KeyspaceCopy {
+    fn head(&self) -> &StoredKeyspace {
+        self.head()
+    }
+
+    fn version(&self, index: usize) -> Option<(Bytes, KeyVersion)> {
+        self.version(index)
+    }
+}
 
 /// Error of an import. The keys stay unusable until another import has ended.
 #[derive(Debug, thiserror::Error)]
@@ -149,11 +167,11 @@ const NO_CHECKSUM: &str = "the file has no checksum; a copy of etcd's database l
 
 /// The buckets of a database of etcd.
 fn database_pages(
-    stored: StoredKeyspace,
+    stored: impl ExportedKeys,
     users: StoredUsers,
 ) -> (u64, impl Iterator<Item = Vec<u8>> + Send) {
-    let stored = Arc::new(stored);
-    let bucket = |pairs: fn(Arc<StoredKeyspace>) -> Pairs| {
+    let stored: Arc<dyn ExportedKeys> = Arc::new(stored);
+    let bucket = |pairs: fn(Arc<dyn ExportedKeys>) -> Pairs| {
         let stored = stored.clone();
         Box::new(move || pairs(stored.clone())) as BucketSource
     };
@@ -321,11 +339,11 @@ fn stored_key(revision: i64, index: i64) -> Vec<u8> {
     [&revision, b"_".as_slice(), &index].concat()
 }
 
-fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
+fn keys(stored: Arc<dyn ExportedKeys>) -> Pairs {
     let mut next = 0;
     let mut last = (0, 0);
     Box::new(from_fn(move || {
-        let (key, version) = stored.versions.get(next)?;
+        let (key, version) = stored.version(next)?;
         next += 1;
         last = match last {
             (revision, index) if revision == version.revision => (revision, index + 1),
@@ -334,11 +352,11 @@ fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
 
         let mut stored_key = stored_key(last.0, last.1);
         let kv = if version.content.is_some() {
-            version.to_kv(key)
+            version.into_kv(&key)
         } else {
             stored_key.push(DELETED);
             KeyValue {
-                key: key.clone(),
+                key,
                 ..KeyValue::default()
             }
         };
@@ -346,8 +364,8 @@ fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
     }))
 }
 
-fn leases(stored: Arc<StoredKeyspace>) -> Pairs {
-    let mut records: Vec<Pair> = stored
+fn leases(stored: Arc<dyn ExportedKeys>) -> Pairs {
+    let mut records: Vec<Pair> = (stored.head())
         .leases
         .iter()
         .map(|&LeaseGrant { id, ttl }| {
@@ -360,10 +378,10 @@ fn leases(stored: Arc<StoredKeyspace>) -> Pairs {
     Box::new(records.into_iter())
 }
 
-fn meta(stored: Arc<StoredKeyspace>) -> Pairs {
+fn meta(stored: Arc<dyn ExportedKeys>) -> Pairs {
     let one = 1_u64.to_be_bytes().to_vec();
     let mut pairs = vec![(b"consistent_index".to_vec(), one.clone())];
-    if let Some(compacted @ 1..) = stored.compacted {
+    if let Some(compacted @ 1..) = stored.head().compacted {
         let revision = stored_key(compacted, 0);
         pairs.extend(COMPACTED.map(|key| (key.to_vec(), revision.clone())));
     }
@@ -373,7 +391,7 @@ fn meta(stored: Arc<StoredKeyspace>) -> Pairs {
 
 /// The messages of a snapshot: the file, then its checksum.
 pub(crate) fn blobs(
-    stored: StoredKeyspace,
+    stored: impl ExportedKeys,
     users: StoredUsers,
 ) -> impl Iterator<Item = SnapshotResponse> + Send {
     let (bytes, mut pages) = database_pages(stored, users);
@@ -420,7 +438,7 @@ pub(crate) mod tests {
 
     use milonga_objects::Object;
     use milonga_store::keys::error::EtcdError;
-    use milonga_store::keys::keyspace::{Keyspace, KeyspaceCopy, KeyspaceUpdate};
+    use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate};
     use milonga_wire::Position;
 
     use super::*;
@@ -495,8 +513,26 @@ pub(crate) mod tests {
 
     pub(crate) fn copied(keyspace: &Keyspace) -> StoredKeyspace {
         let mut copy = KeyspaceCopy::begin(keyspace, usize::MAX);
-        while !copy.advance(keyspace) {}
-        copy.finish()
+        while !copy.advance(keyspace).unwrap() {}
+        finished(copy)
+    }
+
+    fn finished(mut copy: KeyspaceCopy) -> StoredKeyspace {
+        copy.finish();
+        StoredKeyspace {
+            versions: (0..).map_while(|index| copy.version(index)).collect(),
+            ..copy.head().clone()
+        }
+    }
+
+    impl ExportedKeys for StoredKeyspace {
+        fn head(&self) -> &StoredKeyspace {
+            self
+        }
+
+        fn version(&self, index: usize) -> Option<(Bytes, KeyVersion)> {
+            self.versions.get(index).cloned()
+        }
     }
 
     /// Regression: deleted values stayed in backups, and the restored etcd exceeded its quota.
@@ -530,7 +566,7 @@ pub(crate) mod tests {
             let mut keyspace = filled();
             let mut states = vec![copied(&keyspace)];
             let mut copy = KeyspaceCopy::begin(&keyspace, 50);
-            while !copy.advance(&keyspace) {
+            while !copy.advance(&keyspace).unwrap() {
                 let mut txn = TxnRequest::default();
                 txn.success.push(put(states.len() * 31, 0));
                 keyspace.apply(Position(0), KeyspaceUpdate::Txn(txn));
@@ -542,10 +578,8 @@ pub(crate) mod tests {
                 assert!(states.len() < 100, "the copy never ends");
             }
 
-            let copy = copy.finish();
-            let found = states.iter().position(|state| *state == copy);
             assert!(states.len() > 2);
-            assert_eq!(found.map(|step| step > 0), Some(compacts));
+            assert!(finished(copy) == states[0]);
         }
     }
 
@@ -589,7 +623,7 @@ pub(crate) mod tests {
         let leases: Vec<_> = read
             .versions
             .iter()
-            .map(|(key, it)| it.to_kv(key).lease)
+            .map(|(key, version)| version.clone().into_kv(key).lease)
             .collect();
         assert_eq!(leases, [-5, 7, 0], "history stays as it was");
     }

@@ -160,7 +160,7 @@ impl Watchers {
     }
 
     /// The watchers with one of `keys` in their range, in the order of their ids.
-    pub(crate) fn concerned_by(&self, keys: &SortedKeys<'_>) -> Vec<i64> {
+    pub(crate) fn concerned_by(&self, keys: &SortedKeys) -> Vec<i64> {
         // Iterates over the smaller side: one deletion may have millions of keys.
         if self.all.len() <= keys.len() {
             let all = self.all.iter().filter(|(_, it)| keys.overlaps(&it.range));
@@ -173,7 +173,7 @@ impl Watchers {
     }
 
     /// The watchers that may need changes of `keys` up to `revision`, each with its next revision.
-    fn waiting_for(&self, keys: &SortedKeys<'_>, revision: i64) -> Vec<(i64, i64)> {
+    fn waiting_for(&self, keys: &SortedKeys, revision: i64) -> Vec<(i64, i64)> {
         if revision < self.synced_next {
             return self.unsynced.clone().into_iter().collect();
         }
@@ -271,7 +271,7 @@ impl Watchers {
         revision: i64,
     ) -> impl Iterator<Item = (WatchResponse, i64)> {
         // Every event has a key.
-        let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| &kv.key));
+        let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| kv.key.clone()));
         let waiting = self.waiting_for(&keys, revision);
         self.advance(revision + 1);
 

@@ -3,11 +3,12 @@
 
 use std::future::pending;
 use std::panic::AssertUnwindSafe;
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use milonga_client::{ClusterConfig, Log, SpaceClass};
-use milonga_host::{BoxFuture, SharedTrust, TaskPanic};
+use milonga_host::{BoxFuture, CacheDisk, Host, SharedTrust, TaskPanic};
 use milonga_node::{Frontend, FrontendFailure, FrontendFault, FrontendRun};
 use milonga_objects::Objects;
 use milonga_objects::users::Users;
@@ -17,6 +18,7 @@ use tokio::sync::oneshot;
 use super::role::{FrontendRole, OpenFrontend};
 use crate::failure::{Failure, FailureKind};
 use crate::output::notice;
+use crate::serve::cache::{machine_cache, temporary_cache};
 use crate::serve::{runtime_with, threads};
 
 /// Like [`classify`], for a step that reads the log: only a wrong flag is its own fault.
@@ -57,18 +59,24 @@ pub(crate) struct FrontendThread {
     /// The trust record of its machine, if it has one.
     trust: Option<SharedTrust>,
     logins: LoginDemand,
+    cache: Option<CacheDisk>,
 }
 
 impl FrontendThread {
     /// Prepares all front ends of this process. With `inherits_logins`, an earlier start or another
-    /// machine has required logins.
+    /// machine has required logins. They keep their caches in the `directory` of their machine.
     pub(crate) fn for_all(
         roles: Vec<Arc<dyn FrontendRole>>,
         config: &ClusterConfig,
         owner: FrontendOwner,
         trust: Option<&SharedTrust>,
         inherits_logins: bool,
+        directory: Option<&Path>,
     ) -> Vec<Arc<dyn Frontend>> {
+        let kept = directory
+            .filter(|_| !roles.is_empty())
+            .and_then(machine_cache);
+        let temporary = temporary_cache();
         let logins = if roles.iter().any(|role| role.asks_for_logins()) {
             LoginDemand::Flag
         } else if inherits_logins {
@@ -76,14 +84,16 @@ impl FrontendThread {
         } else {
             LoginDemand::None
         };
-        let thread = |role| -> Arc<dyn Frontend> {
+        let thread = |role: Arc<dyn FrontendRole>| -> Arc<dyn Frontend> {
             let config = config.clone();
+            let kept = kept.as_ref().map(|cache| cache.kept_for(role.name()));
             Arc::new(Self {
                 role,
                 config,
                 owner,
                 trust: trust.cloned(),
                 logins,
+                cache: kept.or_else(|| temporary.clone()),
             })
         };
         roles.into_iter().map(thread).collect()
@@ -92,7 +102,10 @@ impl FrontendThread {
     async fn connect_and_serve(&self, run: &FrontendRun) -> Result<(), FrontendFailure> {
         let (log, transport) = self
             .config
-            .connect_on(|host| run.with_local_servers(host))
+            .connect_on(|host| Host {
+                cache: self.cache.clone(),
+                ..run.with_local_servers(host)
+            })
             .map_err(|error| classify(error.into()))?;
         if let Some(trust) = &self.trust {
             transport.credentials().share_trust(trust.clone());

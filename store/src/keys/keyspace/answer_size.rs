@@ -1,7 +1,7 @@
-//! The limit on the size of a transaction's answer. Pure.
+//! The limit on the size of a transaction's answer.
 //!
 //! - ETCD-18 A transaction cannot multiply the keys: its answer is no larger than the keyspace,
-//!   unless it is small anyway.
+//!   unless it is small anyway. Nor does it read more from the disk than one range may (ETCD-21).
 
 use super::{KeyRange, Keyspace};
 use crate::keys::error::EtcdError;
@@ -17,17 +17,20 @@ impl Keyspace {
     /// # Errors
     /// [`EtcdError::AnswerTooLarge`].
     pub fn check_answer_size(&self, request: &TxnRequest) -> Result<(), EtcdError> {
+        let read_max = self.read_bytes_max().unwrap_or(u64::MAX);
+        let bytes_max = ALLOWED_BYTES.max(self.bytes()).min(read_max);
         for branch in [&request.success, &request.failure] {
             let (mut ranges, mut puts) = (vec![], vec![]);
             collect(branch, &mut ranges, &mut puts);
-            if ranges.len() < 2 {
+            let is_small =
+                |range: &RangeRequest| range.range_end.is_empty() || self.bytes() <= read_max;
+            if ranges.len() < 2 && ranges.iter().all(is_small) {
                 continue;
             }
 
-            let bytes_max = ALLOWED_BYTES.max(self.bytes as u64);
             let mut bytes = 0;
             for range in ranges {
-                bytes += self.answer_bytes(range, &puts);
+                bytes += self.answer_bytes(&range, &puts);
                 if bytes > bytes_max {
                     return Err(EtcdError::AnswerTooLarge { bytes_max });
                 }
@@ -44,13 +47,12 @@ impl Keyspace {
         let range = KeyRange::new(&request.key, &request.range_end);
         let revision = Some(request.revision).filter(|revision| *revision > 0);
 
-        let stored = self.at(&range, revision.unwrap_or(self.revision));
-        let stored = stored.map(|(key, _, content)| (key, &content.value));
+        let stored = (self.versions).existing_in(&range, revision.unwrap_or(self.revision));
+        let stored = stored.map(|(key, version)| (key.len(), version.head.value_len()));
         let written = puts.iter().filter(|put| range.contains(&put.key));
-        let pairs = stored.chain(written.map(|put| (&put.key, &put.value)));
-        let sizes = pairs.map(|(key, value)| {
-            (key.len() + if request.keys_only { 0 } else { value.len() }) as u64
-        });
+        let pairs = stored.chain(written.map(|put| (put.key.len(), put.value.len())));
+        let sizes =
+            pairs.map(|(key, value)| (key + if request.keys_only { 0 } else { value }) as u64);
 
         // With a limit, the order decides which keys it returns.
         let (all, largest) = sizes.fold((0, 0), |(all, largest), size| {
@@ -63,20 +65,26 @@ impl Keyspace {
     }
 }
 
-/// Lists the ranges and puts of `branch`, with both branches of nested transactions.
+/// Lists the ranges and puts of `branch`, with both branches of nested transactions. A deletion
+/// that returns its keys counts as a range.
 fn collect<'a>(
     branch: &'a [RequestOp],
-    ranges: &mut Vec<&'a RangeRequest>,
+    ranges: &mut Vec<RangeRequest>,
     puts: &mut Vec<&'a PutRequest>,
 ) {
     for operation in branch.iter().filter_map(|one| one.request.as_ref()) {
         match operation {
-            Operation::Range(range) => ranges.push(range),
+            Operation::Range(range) => ranges.push(range.clone()),
             Operation::Put(put) => puts.push(put),
             Operation::Txn(nested) => {
                 collect(&nested.success, ranges, puts);
                 collect(&nested.failure, ranges, puts);
             }
+            Operation::DeleteRange(delete) if delete.prev_kv => ranges.push(RangeRequest {
+                key: delete.key.clone(),
+                range_end: delete.range_end.clone(),
+                ..RangeRequest::default()
+            }),
             Operation::DeleteRange(_) => {}
         }
     }

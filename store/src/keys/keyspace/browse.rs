@@ -1,13 +1,14 @@
-//! Keyspaces for tools that show them. It changes nothing, and checks no grants. Pure.
+//! Keyspaces for tools that show them. It changes nothing, and checks no grants.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::iter::successors;
 
 use bytes::Bytes;
 use milonga_objects::inspect::{Inspector, ObjectCopy};
 use milonga_wire::Position;
 
-use super::{KeyVersion, Keyspace};
+use super::versions::{Version, VersionId};
+use super::{KeyRange, Keyspace};
 
 /// The reason in the verdict on a request that succeeded, but had nothing to change.
 pub const NO_KEY_CHANGED: &str = "it changed no key";
@@ -23,34 +24,20 @@ pub fn read<T>(copy: &ObjectCopy, read: impl FnOnce(KeyspaceReader<'_>) -> T) ->
 }
 
 /// A version of a key. A deletion has only its key and revision.
-#[derive(Clone, Copy, Debug)]
-pub struct VersionInfo<'a> {
+#[derive(Clone, Debug)]
+pub struct VersionInfo {
     /// The key.
-    pub key: &'a Bytes,
+    pub key: Bytes,
     /// The revision of this version.
     pub revision: i64,
     /// The value.
-    pub value: Option<&'a Bytes>,
+    pub value: Option<Bytes>,
     /// The revision that created the key.
     pub created: Option<i64>,
     /// The number of puts since then.
     pub version: Option<i64>,
     /// The id of its lease.
     pub lease: Option<i64>,
-}
-
-impl<'a> VersionInfo<'a> {
-    fn of(key: &'a Bytes, version: &'a KeyVersion) -> Self {
-        let content = version.content.as_ref();
-        Self {
-            key,
-            revision: version.revision,
-            value: content.map(|it| &it.value),
-            created: content.map(|it| it.created),
-            version: content.map(|it| it.version),
-            lease: content.and_then(|it| Some(it.lease?.get())),
-        }
-    }
 }
 
 /// A client's lease.
@@ -108,33 +95,42 @@ impl<'a> KeyspaceReader<'a> {
     }
 
     /// The newest version of each key from `first` on, also if that is a deletion.
-    pub fn keys_from(self, first: &[u8]) -> impl Iterator<Item = VersionInfo<'a>> + use<'a> {
-        let keys = self
-            .keyspace
-            .keys
-            .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
-        keys.filter_map(|(key, versions)| Some(VersionInfo::of(key, versions.last()?)))
+    pub fn keys_from(self, first: &[u8]) -> impl Iterator<Item = VersionInfo> + use<'a> {
+        let table = &self.keyspace.versions;
+        let range = KeyRange::ALL.starting_at(&Bytes::copy_from_slice(first));
+        table
+            .scan(&range, i64::MAX)
+            .filter_map(move |(key, newest)| {
+                let newest = newest.filter(|newest| !table.is_dropped_deletion(newest))?;
+                Some(self.describe(key.into_owned(), &newest))
+            })
     }
 
     /// The versions of a key up to a revision that clients can still read, the newest first.
-    pub fn history(
-        self,
-        key: &[u8],
-        newest: i64,
-    ) -> impl Iterator<Item = VersionInfo<'a>> + use<'a> {
-        self.keyspace
-            .keys
-            .get_key_value(key)
-            .into_iter()
-            .flat_map(move |(key, versions)| {
-                let up_to = |revision| versions.partition_point(|it| it.revision <= revision);
-                let first = up_to(self.oldest).saturating_sub(1);
-                let readable = &versions[first..up_to(newest).max(first)];
-                readable
-                    .iter()
-                    .rev()
-                    .map(move |it| VersionInfo::of(key, it))
-            })
+    pub fn history(self, key: &[u8], newest: i64) -> impl Iterator<Item = VersionInfo> + use<'a> {
+        let (table, key) = (&self.keyspace.versions, Bytes::copy_from_slice(key));
+        // Only the version that the oldest revision shows may lie below it.
+        let last = table.version_upto(&key, VersionId::last_of(newest.max(self.oldest)));
+        let last =
+            last.filter(|last| last.revision() <= newest && !table.is_dropped_deletion(last));
+
+        let own = key.clone();
+        let versions = successors(last, move |later| {
+            (later.revision() > self.oldest).then(|| table.version_before(&own, later.head.id))?
+        });
+        versions.map(move |version| self.describe(key.clone(), &version))
+    }
+
+    fn describe(self, key: Bytes, version: &Version<'_>) -> VersionInfo {
+        let content = version.head.content;
+        VersionInfo {
+            key,
+            revision: version.revision(),
+            value: content.map(|_| self.keyspace.versions.value(version)),
+            created: content.map(|content| content.created),
+            version: content.map(|content| content.version),
+            lease: content.and_then(|content| Some(content.lease?.get())),
+        }
     }
 
     /// The leases of clients from an id on.

@@ -25,7 +25,7 @@ impl ChangeTimes {
         self.readers.entry(object).or_insert(from);
     }
 
-    /// The marks stay until their history is dropped, since a snapshot may be writing them.
+    /// The marks stay until their history is dropped.
     pub(super) fn release(&mut self, object: &str) {
         self.readers.remove(object);
     }

@@ -1,10 +1,14 @@
 //! The whole keyspace as a list of versions, for the snapshots of etcd's tools.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use milonga_host::PoolShare;
 
+use super::versions::{DiskLayer, HistoryPin, StepBudget, Version, VersionHead, VersionWalk};
 use super::{KeyVersion, Keyspace, LeaseGrant};
+use crate::keys::error::EtcdError;
 
 /// All that etcd stores of a keyspace.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -19,22 +23,28 @@ pub struct StoredKeyspace {
     pub versions: Vec<(Bytes, KeyVersion)>,
 }
 
-/// A copy of the keyspace at one revision, made in steps while writes continue.
+/// A copy of the keyspace at one revision, made in steps while writes and compactions continue.
+/// Values on the disk stay there until they are asked for.
 pub struct KeyspaceCopy {
+    /// All but the versions.
     stored: StoredKeyspace,
-    /// The revision of the oldest change. Of older versions, only the revision is known.
-    known: i64,
-    /// The next key whose older versions are copied; `None` after the last one.
-    next_key: Option<Bytes>,
-    next_change: usize,
+    /// Each version with its value, if that is in memory.
+    versions: Vec<(Bytes, VersionHead, Option<Bytes>)>,
+    key_bytes: usize,
+    walk: VersionWalk,
     /// Keys or changes in one step.
     step_items: usize,
+    disk: Option<Arc<DiskLayer>>,
+    pin: HistoryPin,
+    memory: Option<PoolShare>,
 }
 
 impl KeyspaceCopy {
     /// Begins a copy at the current revision, with `step_items` keys or changes in each step.
     pub fn begin(keyspace: &Keyspace, step_items: usize) -> Self {
-        let leases = keyspace.leases().filter(|(_, it)| it.member.is_none());
+        let leases = keyspace
+            .leases()
+            .filter(|(_, lease)| lease.member.is_none());
         Self {
             stored: StoredKeyspace {
                 revision: keyspace.revision,
@@ -44,72 +54,62 @@ impl KeyspaceCopy {
                     .collect(),
                 versions: vec![],
             },
-            known: keyspace.oldest_change(),
-            next_key: Some(Bytes::new()),
-            next_change: 0,
+            versions: vec![],
+            key_bytes: 0,
+            walk: keyspace.begin_walk(),
             step_items,
+            disk: None,
+            pin: keyspace.versions.pin(),
+            memory: None,
         }
     }
 
-    /// The revision that is copied, which changes if the copy has to begin again.
-    pub fn revision(&self) -> i64 {
-        self.stored.revision
+    /// The revisions and the leases, without the versions.
+    pub fn head(&self) -> &StoredKeyspace {
+        &self.stored
     }
 
     /// Copies the next step. Returns true once the copy is complete.
-    pub fn advance(&mut self, keyspace: &Keyspace) -> bool {
-        if keyspace.oldest_change() != self.known || keyspace.revision < self.stored.revision {
-            // Versions were removed. Longer steps let the copy finish between two compactions.
-            *self = Self::begin(keyspace, self.step_items.saturating_mul(2));
+    ///
+    /// # Errors
+    /// Those of [`RangeRead::advance`](super::RangeRead::advance).
+    pub fn advance(&mut self, keyspace: &Keyspace) -> Result<bool, EtcdError> {
+        keyspace.check_pin(Some(&self.pin))?;
+        let (table, mut budget) = (&keyspace.versions, StepBudget(self.step_items));
+        let mut add = |key: &Bytes, version: &Version<'_>| {
+            self.key_bytes += key.len();
+            (self.versions).push((key.clone(), version.head, version.value.cloned()));
+        };
+        self.walk.visit_old(table, &mut budget, &mut add);
+        if !self.walk.has_old() {
+            self.walk.visit_changes(table, &mut budget, &mut add);
         }
 
-        let revision = self.stored.revision;
-        let copied = &mut self.stored.versions;
-        if let Some(from) = self.next_key.take() {
-            let mut keys = keyspace.keys.range(from..);
-            for (key, versions) in keys.by_ref().take(self.step_items) {
-                let old = versions.iter().take_while(|old| old.revision < self.known);
-                copied.extend(old.map(|old| (key.clone(), old.clone())));
-            }
-            self.next_key = keys.next().map(|(key, _)| key.clone());
-            if self.next_key.is_some() {
-                return false;
-            }
-        }
-
-        let end = keyspace.changes.partition_point(|(at, _)| *at <= revision);
-        let start = self.next_change;
-        self.next_change = end.min(start.saturating_add(self.step_items));
-        let changes = keyspace.changes.range(start..self.next_change);
-        copied.extend(changes.filter_map(|(revision, key)| {
-            let versions = keyspace.keys.get(key)?;
-            let at = versions.binary_search_by_key(revision, |version| version.revision);
-            Some((key.clone(), versions[at.ok()?].clone()))
-        }));
-        self.next_change == end
+        self.disk = table.disk().cloned();
+        let bytes = size_of_val(&self.versions[..]) + self.key_bytes;
+        keyspace.reserve_read(&mut self.memory, bytes as u64)?;
+        Ok(!self.walk.has_old() && !self.walk.has_changes())
     }
 
-    /// Sorts the whole copy, which takes long. Leaves out what is compacted, but still kept for
+    /// Sorts the complete copy, which takes long. Leaves out what is compacted, but still kept for
     /// watchers: etcd would never delete that.
-    pub fn finish(mut self) -> StoredKeyspace {
-        let compacted = self.stored.compacted;
-        let versions = &mut self.stored.versions;
-        versions.sort_by_key(|(_, it)| it.revision);
+    pub fn finish(&mut self) {
+        let (compacted, versions) = (self.stored.compacted, &mut self.versions);
+        versions.sort_by_key(|(_, head, _)| head.id.revision);
         let mut seen = BTreeSet::new();
         versions.reverse();
-        versions.retain(|(key, it)| {
-            Some(it.revision) > compacted
-                || seen.insert(key.clone())
-                    && (it.content.is_some() || Some(it.revision) == compacted)
+        versions.retain(|(key, head, _)| {
+            let revision = Some(head.id.revision);
+            revision > compacted
+                || seen.insert(key.clone()) && (head.content.is_some() || revision == compacted)
         });
         versions.reverse();
-        self.stored
     }
-}
 
-impl Keyspace {
-    pub(super) fn oldest_change(&self) -> i64 {
-        let oldest = self.changes.front();
-        oldest.map_or(self.revision + 1, |(revision, _)| *revision)
+    /// The version with this index in [`StoredKeyspace::versions`], once the copy is finished.
+    pub fn version(&self, index: usize) -> Option<(Bytes, KeyVersion)> {
+        let (key, head, value) = self.versions.get(index)?;
+        let value = (value.clone()).or_else(|| Some(self.disk.as_ref()?.value(*head)))?;
+        Some((key.clone(), head.with_value(value)))
     }
 }

@@ -1,12 +1,11 @@
-//! The updates of a keyspace, described for people. Pure.
+//! The updates of a keyspace, described for people.
 
-use bytes::Bytes;
 use milonga_objects::Object;
 use milonga_objects::inspect::{EFFECTS_MAX, Effect, Inspect, Observation, Subject};
 use milonga_wire::Position;
 
 use super::browse::NO_KEY_CHANGED;
-use super::range::version_at;
+use super::versions::{Change, VersionId};
 use super::{Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect};
 use crate::keys::messages::{Operation, TxnRequest};
 
@@ -88,21 +87,22 @@ impl Inspect for Keyspace {
 impl Keyspace {
     /// The changes of the revision after `before`, which is the last one if there is any.
     fn effects_after(&self, before: i64, is_else: bool) -> impl Iterator<Item = Effect> {
-        let changes = self
-            .changes
-            .range(self.changes.partition_point(|(at, _)| *at <= before)..);
-        let rest = Effect::rest_of(changes.len());
-        let describe = move |(revision, key): &(i64, Bytes)| {
-            let versions = self.keys.get(key).map_or(&[][..], Vec::as_slice);
-            let value_at = |revision| Some(version_at(versions, revision)?.1.value.clone());
-            let lease = version_at(versions, *revision)
-                .and_then(|it| it.1.lease)
+        let mut changes = (self.versions.changes_from(VersionId::first_of(before + 1))).peekable();
+        let last = self.versions.last_change().serial;
+        let count = changes.peek().map_or(0, |first| last + 1 - first.id.serial);
+        let rest = Effect::rest_of(count as usize);
+        let describe = move |Change { id, key, .. }| {
+            let revision = id.revision;
+            let version_at = |revision| self.versions.existing(&key, revision);
+            let value_at = |revision| Some(self.versions.value(&version_at(revision)?));
+            let lease = version_at(revision)
+                .and_then(|version| version.content().lease)
                 .map_or_default(|id| format!(", lease {id:016x}"));
             let branch = if is_else { ", else branch" } else { "" };
             Effect {
                 previous: value_at(before),
                 detail: Some(format!("revision {revision}{lease}{branch}")),
-                ..Effect::write(key.clone(), value_at(*revision))
+                ..Effect::write(key.clone(), value_at(revision))
             }
         };
         changes.take(EFFECTS_MAX).map(describe).chain(rest)

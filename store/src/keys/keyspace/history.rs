@@ -1,12 +1,17 @@
 //! The history of changes, as events for watchers.
 
+use std::collections::BTreeMap;
 use std::iter::repeat;
 
 use bytes::Bytes;
 use prost::Message;
 
+use super::versions::{Change, Version, VersionId};
 use super::{KeyRange, Keyspace};
 use crate::keys::messages::{Event, EventType};
+
+/// Bytes of puts from before the history that a feed gets at a time. Each time takes a scan.
+const OLD_PUTS_BYTES: u64 = 32 << 20;
 
 /// The next change to read. One revision may have millions, so a reader can pause within it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -26,11 +31,11 @@ impl HistoryCursor {
 }
 
 /// A list of keys, sorted so that each of many ranges finds its own without a scan.
-pub struct SortedKeys<'a>(Vec<(&'a Bytes, usize)>);
+pub struct SortedKeys(Vec<(Bytes, usize)>);
 
-impl<'a> SortedKeys<'a> {
+impl SortedKeys {
     /// Sorts `keys`, and remembers the index of each.
-    pub fn new(keys: impl Iterator<Item = &'a Bytes>) -> Self {
+    pub fn new(keys: impl Iterator<Item = Bytes>) -> Self {
         let mut keys: Vec<_> = keys.zip(0..).collect();
         keys.sort_unstable();
         Self(keys)
@@ -53,7 +58,7 @@ impl<'a> SortedKeys<'a> {
 
     /// The indexes, in the original list, of the keys in `range`.
     pub fn within(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
-        let first = self.0.partition_point(|(key, _)| *key < range.start());
+        let first = self.0.partition_point(|(key, _)| key < range.start());
         let keys = self.0[first..]
             .iter()
             .take_while(|(key, _)| range.contains(key));
@@ -74,24 +79,44 @@ impl Keyspace {
         self.events_of(from, bytes_enough, repeat(true)).0
     }
 
-    /// The puts from revision `from` on that are no longer in the history, but whose values were
-    /// current where it begins. They are ordered by revision and key.
-    pub(crate) fn puts_before_history(&self, prefix: &Bytes, from: i64) -> Vec<Event> {
-        let revisions = from..self.dropped;
-        if revisions.is_empty() {
-            return vec![];
+    /// Like [`Keyspace::events`], for a feed of the keys with `prefix`. If `from` is no longer in the
+    /// history, it begins with the puts since then whose values were current where that begins. They
+    /// are ordered by revision and key.
+    pub(crate) fn events_for_feed(
+        &self,
+        prefix: &Bytes,
+        from: i64,
+        bytes_enough: usize,
+    ) -> Vec<Event> {
+        let mut puts = BTreeMap::<i64, (u64, Vec<_>)>::new();
+        let (mut bytes, mut end) = (0, self.dropped);
+        let keys = (from < end)
+            .then(|| (self.versions).existing_in(&KeyRange::ALL.starting_at(prefix), end));
+        for (key, version) in keys.into_iter().flatten() {
+            if !key.starts_with(prefix) {
+                break;
+            }
+            if (from..end).contains(&version.revision()) {
+                let (own_bytes, own) = puts.entry(version.revision()).or_default();
+                *own_bytes += version.head.bytes(&key);
+                bytes += version.head.bytes(&key);
+                own.push((key, version));
+            }
+            while let Some(last) = puts
+                .last_entry()
+                .filter(|last| bytes - last.get().0 >= OLD_PUTS_BYTES)
+            {
+                end = *last.key();
+                bytes -= last.remove().0;
+            }
         }
-        let rest = KeyRange::new(prefix, &Bytes::from_static(&[0]));
-        let mut puts: Vec<_> = self
-            .at(&rest, self.dropped)
-            .take_while(|(key, ..)| key.starts_with(prefix))
-            .map(|(key, version, _)| (version.revision, key))
-            .filter(|(revision, _)| revisions.contains(revision))
-            .collect();
-        puts.sort_unstable();
-        puts.into_iter()
-            .filter_map(|(revision, key)| self.event(revision, key))
-            .collect()
+
+        let puts = puts.into_values().flat_map(|(_, puts)| puts);
+        let mut events: Vec<_> = puts.map(|(key, put)| self.event(&key, &put)).collect();
+        if end == self.dropped {
+            events.extend(self.events(from.max(end), bytes_enough));
+        }
+        events
     }
 
     /// Like [`Keyspace::events`], for the changes that `wanted` selects, one by one. Also stops
@@ -106,9 +131,9 @@ impl Keyspace {
         let mut events = vec![];
         let mut bytes = 0;
         let mut next = from;
-        for (revision, key) in self.changes_from(from) {
-            if *revision != next.revision {
-                next = HistoryCursor::at(*revision);
+        for Change { id, key, .. } in self.changes_from(from) {
+            if id.revision != next.revision {
+                next = HistoryCursor::at(id.revision);
                 if bytes >= bytes_enough || from.passed > 0 {
                     return (events, next);
                 }
@@ -118,7 +143,8 @@ impl Keyspace {
                 return (events, next);
             };
             next.passed += 1;
-            if is_wanted && let Some(event) = self.event(*revision, key) {
+            if is_wanted && let Some(version) = self.versions.version_upto(&key, id) {
+                let event = self.event(&key, &version);
                 bytes += event.encoded_len();
                 events.push(event);
             }
@@ -128,40 +154,34 @@ impl Keyspace {
     }
 
     /// The keys of the next changes, at most `count_max`.
-    pub fn keys_changed(&self, from: HistoryCursor, count_max: usize) -> SortedKeys<'_> {
+    pub fn keys_changed(&self, from: HistoryCursor, count_max: usize) -> SortedKeys {
         let changes = self.changes_from(from).take(count_max);
-        SortedKeys::new(changes.map(|(_, key)| key))
+        SortedKeys::new(changes.map(|change| change.key))
     }
 
-    /// The revision and key of each change. An import shows none until it has ended.
-    fn changes_from(&self, from: HistoryCursor) -> impl Iterator<Item = &(i64, Bytes)> {
-        let start = if self.is_ready() {
-            self.changes.partition_point(|(at, _)| *at < from.revision)
-        } else {
-            self.changes.len()
-        };
-        self.changes.range(start..).skip(from.passed)
+    /// The changes from a cursor on. An import shows none until it has ended.
+    fn changes_from(&self, from: HistoryCursor) -> impl Iterator<Item = Change> {
+        let mut id = VersionId::first_of(from.revision);
+        if from.passed > 0
+            && let Some(first) = self.versions.changes_from(id).next()
+        {
+            id = first.id.plus(from.passed);
+        }
+        self.versions
+            .changes_from(if self.is_ready() { id } else { VersionId::LAST })
     }
 
-    fn event(&self, revision: i64, key: &Bytes) -> Option<Event> {
-        let versions = self.keys.get(key)?;
-        let index = versions
-            .binary_search_by_key(&revision, |version| version.revision)
-            .ok()?;
-
-        let now = &versions[index];
-        let before = index.checked_sub(1).map(|before| &versions[before]);
-        let kind = if now.content.is_some() {
-            EventType::Put
-        } else {
-            EventType::Delete
+    fn event(&self, key: &Bytes, version: &Version<'_>) -> Event {
+        let before = self.versions.version_before(key, version.head.id);
+        let before = before.filter(|before| before.head.content.is_some());
+        let kind = match version.head.content {
+            Some(_) => EventType::Put,
+            None => EventType::Delete,
         };
-        Some(Event {
+        Event {
             r#type: kind as i32,
-            kv: Some(now.to_kv(key)),
-            prev_kv: before
-                .filter(|before| before.content.is_some())
-                .map(|before| before.to_kv(key)),
-        })
+            kv: Some(self.kv(key, version)),
+            prev_kv: before.map(|before| self.kv(key, &before)),
+        }
     }
 }

@@ -1,15 +1,13 @@
-//! The keyspace in a snapshot of the log: a head, the leases, and two lists of versions. Pure.
+//! The keyspace in a snapshot of the log: a head, the leases, and two lists of versions.
 //!
 //! The first list has the versions from before the history, by key. The second has those of the
 //! history, in the order of their changes. So between two compactions a snapshot only grows at its
 //! end, and reuses the parts of the previous one. Each item of a list is `Some`, and `None` ends
-//! it.
+//! it. A checkpoint has the totals of the table in place of both.
 //!
 //! Other items need a new variant of the head: see `docs/design/formats.md`.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use milonga_objects::limits::Room;
@@ -17,7 +15,8 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, Sn
 use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
-use super::{KeyVersion, Keyspace, Lease, MemberInfo};
+use super::versions::{StepBudget, TableTotals, Version, VersionId, VersionTable, VersionWalk};
+use super::{KeyRange, KeyVersion, Keyspace, Lease, MemberInfo};
 use crate::settings::SettingTable;
 
 /// Usual bytes of a lease or a version in a snapshot, without key and value.
@@ -76,56 +75,44 @@ struct LeaseItem {
     member: Option<MemberInfo>,
 }
 
-/// The versions that a snapshot has yet to write. Updates only add later ones.
-struct PendingVersions {
-    generation: Arc<()>,
-    /// The revision at which the history begins.
-    history_from: i64,
-    /// The next key of the first list; `None` after its end.
-    next_key: Option<Bytes>,
-    /// Indexes of the changes for the second list; `None` after its end.
-    changes: Option<Range<usize>>,
-    /// Indexes of the marks of times.
-    marks: Range<usize>,
+/// The items that a snapshot has yet to write after the leases.
+struct PendingItems {
+    /// `None` after the end of the second list.
+    walk: Option<VersionWalk>,
+    marks: VecDeque<(i64, u64)>,
     step_items: usize,
 }
 
-impl PendingVersions {
+impl PendingItems {
     fn write_step(&mut self, keyspace: &Keyspace, to: &mut ImageWriter) -> SnapshotProgress {
-        if !Arc::ptr_eq(&self.generation, &keyspace.generation) {
-            return SnapshotProgress::Outdated;
-        }
-
-        if let Some(from) = self.next_key.take() {
-            let mut keys = keyspace.keys.range(from..);
-            for (key, versions) in keys.by_ref().take(self.step_items) {
-                let old = versions
-                    .iter()
-                    .take_while(|it| it.revision < self.history_from);
-                old.for_each(|version| write_version(to, key, version));
+        let (table, mut budget) = (&keyspace.versions, StepBudget(self.step_items));
+        if let Some(walk) = &mut self.walk {
+            if !walk.is_of(table) {
+                return SnapshotProgress::Outdated;
             }
-            self.next_key = keys.next().map(|(key, _)| key.clone());
-            if self.next_key.is_some() {
+
+            if walk.has_old() {
+                walk.visit_old(table, &mut budget, |key, old| {
+                    write_version(to, table, key, old);
+                });
+                if walk.has_old() {
+                    return SnapshotProgress::Partial;
+                }
+                to.write(&END_OF_LIST);
+            }
+
+            walk.visit_changes(table, &mut budget, |key, new| {
+                write_version(to, table, key, new);
+            });
+            if walk.has_changes() {
                 return SnapshotProgress::Partial;
             }
             to.write(&END_OF_LIST);
+            self.walk = None;
         }
 
-        if let Some(left) = &mut self.changes {
-            let changes = left.by_ref().take(self.step_items);
-            for (key, version) in changes.filter_map(|index| keyspace.version_of_change(index)) {
-                write_version(to, key, version);
-            }
-            if left.start < left.end {
-                return SnapshotProgress::Partial;
-            }
-            to.write(&END_OF_LIST);
-            self.changes = None;
-        }
-
-        for index in self.marks.by_ref().take(self.step_items) {
-            to.write(&keyspace.times.marks[index]);
-        }
+        let count = self.step_items.min(self.marks.len());
+        self.marks.drain(..count).for_each(|mark| to.write(&mark));
         if self.marks.is_empty() {
             SnapshotProgress::Complete
         } else {
@@ -134,18 +121,22 @@ impl PendingVersions {
     }
 }
 
-fn write_version(to: &mut ImageWriter, key: &Bytes, version: &KeyVersion) {
-    let largest = version.content.as_ref().map_or(key, |it| &it.value);
-    to.write_sharing(&Some((key, version)), largest);
+fn write_version(to: &mut ImageWriter, table: &VersionTable, key: &Bytes, version: &Version<'_>) {
+    let version = table.load(version);
+    let largest = version
+        .content
+        .as_ref()
+        .map_or(key, |content| &content.value);
+    to.write_sharing(&Some((key, &version)), largest);
 }
 
 impl Keyspace {
     /// Estimated size of a snapshot.
     pub(super) fn image_bytes(&self) -> u64 {
-        let versions_min = self.keys.len().max(self.changes.len());
-        let contents = (self.bytes).saturating_sub(versions_min * size_of::<KeyVersion>());
+        let volume = self.versions.volume();
+        let contents = volume.bytes - volume.versions * size_of::<KeyVersion>() as u64;
         let others = self.receipts.all.len() * RECEIPT_BYTES + self.times.marks.len() * MARK_BYTES;
-        (contents + others + (versions_min + self.leases.len()) * ITEM_BYTES) as u64
+        contents + (others + (volume.versions as usize + self.leases.len()) * ITEM_BYTES) as u64
     }
 
     /// Estimated size of the leases in a snapshot.
@@ -164,6 +155,35 @@ impl Keyspace {
         to: &mut ImageWriter,
         step_items: usize,
     ) -> SnapshotSteps<Self> {
+        self.write_head(to);
+        let mut pending = PendingItems {
+            walk: Some(self.begin_walk()),
+            marks: self.times.marks.clone(),
+            step_items,
+        };
+        Box::new(move |keyspace, to| pending.write_step(keyspace, to))
+    }
+
+    /// Begins a pass over all versions.
+    pub(super) fn begin_walk(&self) -> VersionWalk {
+        let oldest = self
+            .versions
+            .changes_from(VersionId::first_of(i64::MIN))
+            .next();
+        let oldest = oldest.map_or(self.revision + 1, |change| change.id.revision);
+        // An import may add any revision, and all its versions are changes.
+        VersionWalk::begin(&self.versions, self.import.map_or(oldest, |_| i64::MIN))
+    }
+
+    /// Writes all but the versions, which the cache has.
+    pub(super) fn write_checkpoint(&self, totals: TableTotals, to: &mut ImageWriter) {
+        self.write_head(to);
+        to.write(&totals);
+        self.times.marks.iter().for_each(|mark| to.write(mark));
+    }
+
+    /// Writes the head, the receipts and the leases.
+    fn write_head(&self, to: &mut ImageWriter) {
         let head = HeadV1 {
             revision: self.revision,
             compacted: self.compacted,
@@ -198,34 +218,6 @@ impl Keyspace {
                 member: lease.member.clone(),
             });
         }
-
-        let mut pending = PendingVersions {
-            generation: Arc::clone(&self.generation),
-            // An import may add any revision, and all its versions are changes.
-            history_from: self.import.map_or(self.oldest_change(), |_| i64::MIN),
-            next_key: Some(Bytes::new()),
-            changes: Some(0..self.changes.len()),
-            marks: 0..self.times.marks.len(),
-            step_items,
-        };
-        Box::new(move |keyspace, to| pending.write_step(keyspace, to))
-    }
-
-    /// The key of the change with that index, and the version that it made.
-    fn version_of_change(&self, index: usize) -> Option<(&Bytes, &KeyVersion)> {
-        let (revision, key) = &self.changes[index];
-        let versions = self.keys.get(key)?;
-        let mut at = versions.partition_point(|it| it.revision < *revision);
-        // An imported revision may change a key more than once.
-        if versions
-            .get(at + 1)
-            .is_some_and(|it| it.revision == *revision)
-        {
-            let earlier = self.changes.range(..index).rev();
-            let together = earlier.take_while(|(other, _)| other == revision);
-            at += together.filter(|(_, other)| other == key).count();
-        }
-        Some((key, versions.get(at)?))
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
@@ -236,12 +228,12 @@ impl Keyspace {
         };
         let mut keyspace = Self {
             revision: head.revision,
-            compacted: head.compacted,
             dropped: head.dropped,
             retained: head.retained,
             import: head.import,
             settings: additions.settings,
             accepted_losses,
+            versions: VersionTable::new(from.cache().cloned()),
             ..Self::default()
         };
 
@@ -257,18 +249,34 @@ impl Keyspace {
             keyspace.leases.insert(item.id, lease);
         }
 
-        while let Some((key, version)) = from.read_required()? {
-            keyspace.add(&key, |_| version);
-            keyspace.changes.clear();
+        if let Some(cache) = from.cache().filter(|_| from.is_checkpoint()).cloned() {
+            keyspace.versions = VersionTable::resume(&cache, from.read_required()?);
+            keyspace.bind_leased_keys();
+        } else {
+            for is_change in [false, true] {
+                while let Some((key, version)) = from.read_required()? {
+                    keyspace.add(&key, is_change, |_| version);
+                }
+            }
         }
-        while let Some((key, version)) = from.read_required()? {
-            keyspace.add(&key, |_| version);
-        }
+        keyspace.set_compacted(head.compacted);
 
         keyspace.times.readers = additions.time_readers;
         for _ in 0..additions.mark_count {
             keyspace.times.marks.push_back(from.read_required()?);
         }
         Ok(keyspace)
+    }
+
+    fn bind_leased_keys(&mut self) {
+        if !self.has_client_leases() {
+            return;
+        }
+        let keys = self.versions.existing_in(&KeyRange::ALL, i64::MAX);
+        let leased =
+            keys.filter_map(|(key, newest)| Some((newest.content().lease?, key.into_owned())));
+        for (lease, key) in leased.collect::<Vec<_>>() {
+            self.bind(&key, None, Some(lease));
+        }
     }
 }

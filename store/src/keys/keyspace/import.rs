@@ -3,9 +3,11 @@
 //! An import takes many records. Until the last one the keys cannot be used; one that was given up
 //! is replaced by the next.
 
+use milonga_objects::ObjectCache;
 use milonga_wire::Position;
 
 use super::lease_table::Lease;
+use super::versions::VersionTable;
 use super::{ImportStep, Keyspace, UpdateEffect};
 use crate::keys::error::EtcdError;
 
@@ -24,6 +26,7 @@ impl Keyspace {
             let mut leases = std::mem::take(&mut self.leases);
             leases.retain(|_, lease| lease.member.is_some());
             *self = Self {
+                versions: VersionTable::new(self.versions.cache().map(ObjectCache::renewed)),
                 leases,
                 retained: std::mem::take(&mut self.retained),
                 import: Some(id),
@@ -49,7 +52,7 @@ impl Keyspace {
             }
             ImportStep::Versions(versions) => {
                 for (key, version) in versions {
-                    self.add(&key, |_| version);
+                    self.add(&key, true, |_| version);
                 }
             }
             ImportStep::End {
@@ -57,7 +60,7 @@ impl Keyspace {
                 compacted,
             } => {
                 self.revision = revision;
-                self.compacted = compacted;
+                self.set_compacted(compacted);
                 self.dropped = self.readable_from();
                 self.import = None;
             }

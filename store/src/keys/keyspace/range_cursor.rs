@@ -1,4 +1,4 @@
-//! A range that is read in steps, for `RangeStream`. Pure.
+//! A range that is read in steps, for `RangeStream` and checksums.
 //!
 //! The keyspace may change between two steps. The cursor holds no part of it but one message.
 //!
@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::range::version_at;
+use super::versions::StepBudget;
 use super::{KeyRange, Keyspace};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
@@ -76,18 +76,28 @@ impl RangeCursor {
     pub fn advance(&mut self, keyspace: &Keyspace) -> Result<RangeProgress, EtcdError> {
         keyspace.check_revision(self.revision)?;
 
-        let keys = keyspace.keys.range::<Bytes, _>(self.rest.bounds());
-        for (examined, (key, versions)) in keys.enumerate() {
-            if examined == EXAMINED_AT_ONCE {
-                self.rest.skip_to(key);
+        let mut budget = StepBudget(EXAMINED_AT_ONCE);
+        for (key, found) in keyspace.versions.scan(&self.rest, self.revision) {
+            if budget.is_spent() {
+                self.rest.skip_to(&key);
                 return Ok(RangeProgress::Paused);
             }
-            let Some((version, _)) = version_at(versions, self.revision) else {
+            budget.pass_key();
+            let Some(version) = found.filter(|last| last.head.content.is_some()) else {
                 continue;
             };
-            if self.count < self.limit && !self.add(version.to_kv(key)) {
-                self.rest.skip_to(key);
-                return Ok(RangeProgress::Part(self.take_message()));
+
+            if self.count < self.limit {
+                let kv = if self.keys_only {
+                    version.head.with_value(Bytes::new()).into_kv(&key)
+                } else {
+                    budget.read(&version);
+                    keyspace.kv(&key, &version)
+                };
+                if !self.add(kv) {
+                    self.rest.skip_to(&key);
+                    return Ok(RangeProgress::Part(self.take_message()));
+                }
             }
             self.count += 1;
         }
@@ -104,10 +114,7 @@ impl RangeCursor {
     }
 
     /// Adds a key to the next message. Returns false if that is full.
-    fn add(&mut self, mut kv: KeyValue) -> bool {
-        if self.keys_only {
-            kv.value = Bytes::new();
-        }
+    fn add(&mut self, kv: KeyValue) -> bool {
         let bytes = self.unsent_bytes + size_of::<KeyValue>() + kv.encoded_len();
         if bytes > MESSAGE_BYTES_MAX && !self.unsent.is_empty() {
             return false;

@@ -11,7 +11,7 @@ use crate::keys::messages::{
     RangeRequest, RequestOp, TxnRequest,
 };
 
-fn txn(operations: Vec<Operation>) -> KeyspaceUpdate {
+pub(super) fn txn(operations: Vec<Operation>) -> KeyspaceUpdate {
     let operation = |request| RequestOp {
         request: Some(request),
     };
@@ -21,7 +21,7 @@ fn txn(operations: Vec<Operation>) -> KeyspaceUpdate {
     })
 }
 
-fn put(key: &str, value: &str, lease: i64) -> Operation {
+pub(super) fn put(key: &str, value: &str, lease: i64) -> Operation {
     Operation::Put(PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::copy_from_slice(value.as_bytes()),
@@ -30,18 +30,18 @@ fn put(key: &str, value: &str, lease: i64) -> Operation {
     })
 }
 
-fn delete(key: &str) -> Operation {
+pub(super) fn delete(key: &str) -> Operation {
     Operation::DeleteRange(DeleteRangeRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
         ..DeleteRangeRequest::default()
     })
 }
 
-fn apply(keyspace: &mut Keyspace, at: u64, update: KeyspaceUpdate) -> KeyspaceOutcome {
+pub(super) fn apply(keyspace: &mut Keyspace, at: u64, update: KeyspaceUpdate) -> KeyspaceOutcome {
     keyspace.apply(Position(at), update)
 }
 
-fn all(keyspace: &Keyspace, revision: i64) -> Result<BTreeMap<Bytes, Bytes>, EtcdError> {
+pub(super) fn all(keyspace: &Keyspace, revision: i64) -> Result<BTreeMap<Bytes, Bytes>, EtcdError> {
     let request = RangeRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
@@ -52,7 +52,7 @@ fn all(keyspace: &Keyspace, revision: i64) -> Result<BTreeMap<Bytes, Bytes>, Etc
     Ok(found.map(|kv| (kv.key, kv.value)).collect())
 }
 
-fn image_of(keyspace: &Keyspace) -> Bytes {
+pub(super) fn image_of(keyspace: &Keyspace) -> Bytes {
     let mut image = ImageWriter::default();
     keyspace.snapshot(&mut image);
     image.finish().0.concat().into()
@@ -68,7 +68,7 @@ fn with_history() -> Keyspace {
     keyspace
 }
 
-fn compact_and_drop(keyspace: &mut Keyspace, revision: i64) {
+pub(super) fn compact_and_drop(keyspace: &mut Keyspace, revision: i64) {
     apply(keyspace, 0, KeyspaceUpdate::Compact { revision });
     apply(keyspace, 0, KeyspaceUpdate::DropHistory { revision });
 }
@@ -88,17 +88,22 @@ fn a_snapshot_in_steps_has_the_state_of_its_beginning() {
     assert_eq!(image.finish().0.concat(), expected);
 }
 
+/// ETCD-20. A large snapshot takes longer than the time between two compactions.
 #[test]
-fn a_snapshot_in_steps_notices_removed_versions_and_another_copy() {
+fn a_snapshot_in_steps_outlasts_a_compaction_but_not_its_copy() {
     let mut keyspace = with_history();
+    let expected = image_of(&keyspace);
     let mut image = ImageWriter::default();
     let mut step = keyspace.begin_image(&mut image, 1);
 
     compact_and_drop(&mut keyspace, 10);
 
-    for changed in [keyspace, with_history()] {
-        assert_eq!(step(&changed, &mut image), SnapshotProgress::Outdated);
-    }
+    assert_eq!(
+        step(&with_history(), &mut image),
+        SnapshotProgress::Outdated
+    );
+    while step(&keyspace, &mut image) == SnapshotProgress::Partial {}
+    assert_eq!(image.finish().0.concat(), expected);
 }
 
 #[test]
@@ -120,7 +125,7 @@ fn a_snapshot_keeps_all_imported_versions_of_one_revision() {
 
     let restored = Keyspace::restore(&mut ImageReader::new(vec![image_of(&keyspace)]));
 
-    assert_eq!(restored.unwrap().keys, keyspace.keys);
+    assert_eq!(restored.unwrap().versions.volume().versions, 2);
 }
 
 /// etcd's recipe for a full keyspace: delete, and compact to the present revision.
@@ -131,7 +136,7 @@ fn a_value_that_was_deleted_at_the_compacted_revision_is_dropped() {
 
     compact_and_drop(&mut keyspace, deleted);
 
-    assert_eq!(keyspace.keys[&b"a"[..]].len(), 1);
+    assert!(keyspace.versions.existing(b"a", deleted - 1).is_none());
     assert_eq!(keyspace.events(deleted, 1).len(), 1);
 }
 
@@ -378,7 +383,7 @@ proptest! {
                 }
                 Step::Restore => {
                     let restored = Keyspace::restore(&mut ImageReader::new(vec![image_of(&keyspace)])).unwrap();
-                    prop_assert_eq!(format!("{restored:?}"), format!("{keyspace:?}"));
+                    prop_assert_eq!((image_of(&restored), restored.bytes()), (image_of(&keyspace), keyspace.bytes()));
                     keyspace = restored;
                 }
             }

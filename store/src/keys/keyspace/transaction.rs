@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::num::NonZeroI64;
 
 use super::range::counted;
+use super::version::lease_number;
 use super::{KeyRange, Keyspace};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::{
@@ -14,6 +15,8 @@ use crate::keys::messages::{
 
 /// A transaction that can change something is refused if the ranges it reads have so many keys.
 const KEYS_READ_MAX: usize = 100_000;
+/// Keys that a deletion looks up before it deletes them.
+const DELETED_AT_ONCE: usize = 1_024;
 
 impl Keyspace {
     /// Carries out a transaction, or refuses all of it (ETCD-2).
@@ -59,9 +62,9 @@ impl Keyspace {
         for operation in operations {
             if let Operation::DeleteRange(delete) = operation {
                 let range = KeyRange::new(&delete.key, &delete.range_end);
-                let found = self.at(&range, self.revision);
+                let found = self.versions.existing_in(&range, self.revision);
                 bytes += found
-                    .map(|(key, version, _)| version.bytes(key) as u64)
+                    .map(|(key, version)| version.head.bytes(&key))
                     .sum::<u64>();
             }
         }
@@ -81,7 +84,7 @@ impl Keyspace {
 
     fn header(&self) -> ResponseHeader {
         ResponseHeader {
-            revision: self.revision + i64::from(self.has_changes()),
+            revision: self.current(),
             ..ResponseHeader::default()
         }
     }
@@ -100,22 +103,23 @@ impl Keyspace {
 
     pub(crate) fn holds(&self, compare: &Compare) -> bool {
         let range = KeyRange::new(&compare.key, &compare.range_end);
-        let current = self.revision + i64::from(self.has_changes());
-        let mut found = self.at(&range, current).peekable();
+        let mut found = self.versions.existing_in(&range, self.current()).peekable();
         if found.peek().is_none() {
             // A key that does not exist has no value, and zeros for the rest.
             let is_value = compare.target() == CompareTarget::Value;
             return !is_value && is_met(compare.result(), 0.cmp(&number(compare)));
         }
 
-        found.all(|(_, version, content)| {
-            let number = number(compare);
+        found.all(|(_, version)| {
+            let (content, number) = (version.content(), number(compare));
             let ordering = match CompareTarget::try_from(compare.target) {
                 Ok(CompareTarget::Version) => content.version.cmp(&number),
                 Ok(CompareTarget::Create) => content.created.cmp(&number),
-                Ok(CompareTarget::Mod) => version.revision.cmp(&number),
-                Ok(CompareTarget::Lease) => content.lease_number().cmp(&number),
-                Ok(CompareTarget::Value) | Err(_) => content.value[..].cmp(value(compare)),
+                Ok(CompareTarget::Mod) => version.revision().cmp(&number),
+                Ok(CompareTarget::Lease) => lease_number(content.lease).cmp(&number),
+                Ok(CompareTarget::Value) | Err(_) => {
+                    self.versions.value(&version)[..].cmp(value(compare))
+                }
             };
             is_met(compare.result(), ordering)
         })
@@ -146,7 +150,11 @@ impl Keyspace {
                 // Every front end carries out the reads of a transaction that is in the log.
                 if let Some(left) = &mut keys_left {
                     let keys = KeyRange::new(&range.key, &range.range_end);
-                    let found = self.at(&keys, self.revision).take(*left).count();
+                    let found = self
+                        .versions
+                        .existing_in(&keys, self.revision)
+                        .take(*left)
+                        .count();
                     *left -= found;
                     if *left == 0 {
                         return Err(EtcdError::RequestTooLarge);
@@ -160,11 +168,13 @@ impl Keyspace {
     fn put(&mut self, request: &PutRequest) -> PutResponse {
         let needs_newest = request.prev_kv || request.ignore_value || request.ignore_lease;
         let newest = needs_newest.then(|| self.newest(&request.key));
-        let before = newest.flatten().cloned();
+        let before = newest
+            .flatten()
+            .map(|newest| self.kv(&request.key, &newest));
 
         let mut value = request.value.clone();
-        let mut lease = NonZeroI64::new(request.lease);
-        if let Some(before) = before.as_ref().and_then(|it| it.content.as_ref()) {
+        let mut lease = request.lease;
+        if let Some(before) = &before {
             if request.ignore_value {
                 value = before.value.clone();
             }
@@ -173,25 +183,36 @@ impl Keyspace {
             }
         }
 
-        self.put_key(&request.key, value, lease);
-        let before = before.filter(|_| request.prev_kv);
+        self.put_key(&request.key, value, NonZeroI64::new(lease));
         PutResponse {
             header: Some(self.header()),
-            prev_kv: before.map(|before| before.to_kv(&request.key)),
+            prev_kv: before.filter(|_| request.prev_kv),
         }
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let range = KeyRange::new(&request.key, &request.range_end);
-        let found: Vec<_> = self
-            .at(&range, self.revision + 1)
-            .map(|(key, version, _)| version.to_kv(key))
-            .collect();
-        found.iter().for_each(|kv| self.delete_key(&kv.key));
+        let mut range = KeyRange::new(&request.key, &request.range_end);
+        let (mut deleted, mut prev_kvs) = (0, vec![]);
+        loop {
+            let mut keys = vec![];
+            let found = self.versions.existing_in(&range, self.revision + 1);
+            for (key, version) in found.take(DELETED_AT_ONCE) {
+                prev_kvs.extend(request.prev_kv.then(|| self.kv(&key, &version)));
+                keys.push(key.into_owned());
+            }
+
+            keys.iter().for_each(|key| self.delete_key(key));
+            deleted += counted(keys.len());
+            match keys.get(DELETED_AT_ONCE - 1) {
+                Some(last) => range.skip_to(last),
+                None => break,
+            }
+        }
+
         DeleteRangeResponse {
             header: Some(self.header()),
-            deleted: counted(found.len()),
-            prev_kvs: if request.prev_kv { found } else { vec![] },
+            deleted,
+            prev_kvs,
         }
     }
 }

@@ -1,47 +1,84 @@
-//! The size of a keyspace without its compacted history, as a whole and for some of its keys.
-
-use std::ops::Range;
+//! The size of a keyspace, as a whole and for some of its keys, and the limits of that size.
 
 use bytes::Bytes;
+use milonga_host::PoolShare;
+use milonga_objects::ObjectCache;
 
-use super::{KeyVersion, Keyspace, existing};
+use super::versions::VersionId;
+use super::{KeyRange, KeyVersion, Keyspace};
+use crate::keys::error::EtcdError;
 use crate::keys::messages::{Operation, TxnRequest};
+use crate::settings::StoreSetting;
 
-/// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over
-/// those changes, so the result is kept.
-#[derive(Debug, Default)]
-pub struct CompactedBytes {
-    /// The keyspace's dropped and compacted revisions when they were counted.
-    history: (i64, i64),
-    /// The first revision that was not counted.
-    next: i64,
-    bytes: usize,
-}
+/// The free space that each byte of a keyspace needs beside its cache and its records: for its
+/// next snapshot, twice, and for the updates until then.
+const FREE_BYTES_PER_BYTE: u64 = 5;
+/// The space that each further byte takes at once, in the log and in the cache.
+const USED_BYTES_PER_BYTE: u64 = 3;
+/// The largest quota that a disk gives. The manifest of a snapshot must fit a record.
+const DISK_QUOTA_MAX: u64 = 64 << 30;
 
-impl CompactedBytes {
-    /// True if the keyspace exceeds `quota_bytes`.
-    pub fn exceeds(&mut self, keyspace: &Keyspace, quota_bytes: u64) -> bool {
-        keyspace.bytes as u64 > quota_bytes && self.bytes_in_use(keyspace) > quota_bytes
+impl Keyspace {
+    /// Bytes of all versions.
+    pub fn bytes(&self) -> u64 {
+        self.versions.volume().bytes
     }
 
     /// Bytes that count for the quota. The keyspace holds compacted history until the next
     /// compaction, which needs a new revision: if that counted, a full keyspace would stay full.
-    pub fn bytes_in_use(&mut self, keyspace: &Keyspace) -> u64 {
-        let history = (keyspace.dropped, keyspace.readable_from());
-        let next = keyspace.unneeded() + 1;
-        if self.history != history || self.next > next {
-            *self = Self {
-                history,
-                ..Self::default()
-            };
-        }
-        self.bytes += keyspace.replaced_bytes(self.next..next);
-        self.next = next;
-        keyspace.bytes.saturating_sub(self.bytes) as u64
+    pub fn bytes_in_use(&self) -> u64 {
+        self.versions.volume_from(self.unneeded()).bytes
     }
-}
 
-impl Keyspace {
+    /// The quota of this copy: the one that was `chosen`, or else as much as its disk allows, and
+    /// at least etcd's default.
+    pub fn quota(&self, chosen: Option<u64>) -> u64 {
+        chosen.unwrap_or_else(|| {
+            let free = self.versions.cache().map_or(0, ObjectCache::free_bytes);
+            let room = free.saturating_add(USED_BYTES_PER_BYTE * self.bytes());
+            let allowed = room / (FREE_BYTES_PER_BYTE + USED_BYTES_PER_BYTE);
+            allowed.clamp(StoreSetting::QuotaBytes.default_value(), DISK_QUOTA_MAX)
+        })
+    }
+
+    /// True if this copy exceeds its [quota](Self::quota), or if the keys that its disk could not
+    /// take have used up the memory for that.
+    pub fn is_full(&self, chosen: Option<u64>) -> bool {
+        let disk = self.versions.cache().map(ObjectCache::disk);
+        let least = chosen.unwrap_or(StoreSetting::QuotaBytes.default_value());
+        disk.is_some_and(|disk| disk.changes().used() > disk.reads().bytes_max())
+            || self.bytes() > least && self.bytes_in_use() > self.quota(chosen)
+    }
+
+    /// The most bytes that one answer may read from the disk; `None` if all keys are in memory.
+    pub(super) fn read_bytes_max(&self) -> Option<u64> {
+        let cache = self.versions.disk().and(self.versions.cache())?;
+        Some(cache.disk().reads().bytes_max())
+    }
+
+    /// Makes `share` count the `bytes` that one request has read from the disk (ETCD-21).
+    pub(super) fn reserve_read(
+        &self,
+        share: &mut Option<PoolShare>,
+        bytes: u64,
+    ) -> Result<(), EtcdError> {
+        let Some(cache) = self.versions.disk().and(self.versions.cache()) else {
+            return Ok(());
+        };
+        let memory = cache.disk().reads();
+        let share = share.get_or_insert_with(|| memory.take(0));
+
+        let bytes_max = memory.bytes_max();
+        if bytes > bytes_max {
+            return Err(EtcdError::AnswerTooLarge { bytes_max });
+        }
+        if bytes > share.bytes() + memory.free() {
+            return Err(EtcdError::TooManyRequests);
+        }
+        share.resize(bytes);
+        Ok(())
+    }
+
     /// The bytes that the puts of a transaction add, in the branch that adds more. A put that keeps
     /// the value of its key stores that once more.
     pub fn bytes_added_by(&self, request: &TxnRequest) -> u64 {
@@ -49,7 +86,7 @@ impl Keyspace {
             let added = branch.iter().map(|operation| match &operation.request {
                 Some(Operation::Put(put)) => {
                     let kept = put.ignore_value.then(|| self.newest(&put.key)).flatten();
-                    let value_bytes = kept.map_or(put.value.len(), KeyVersion::value_len);
+                    let value_bytes = kept.map_or(put.value.len(), |kept| kept.head.value_len());
                     (size_of::<KeyVersion>() + put.key.len() + value_bytes) as u64
                 }
                 Some(Operation::Txn(nested)) => self.bytes_added_by(nested),
@@ -60,8 +97,8 @@ impl Keyspace {
         branches[0].max(branches[1])
     }
 
-    /// Looks at `count` keys from `start` on, and sums the bytes of the chosen ones. Also returns
-    /// the next key, if there is one.
+    /// Looks at `count` keys from `start` on, and sums the bytes of the chosen ones without their
+    /// compacted history. Also returns the next key, if there is one.
     pub(crate) fn count_bytes(
         &self,
         start: &Bytes,
@@ -69,34 +106,19 @@ impl Keyspace {
         is_chosen: impl Fn(&[u8]) -> bool,
     ) -> (u64, Option<Bytes>) {
         let compacted = self.unneeded();
-        let mut keys = self.keys.range::<Bytes, _>(start..);
-        let chosen = keys.by_ref().take(count).filter(|(key, _)| is_chosen(key));
-        let bytes = chosen.map(|(key, versions)| {
-            let (old, new) =
-                versions.split_at(versions.partition_point(|it| it.revision <= compacted));
-            let kept = existing(old).into_iter().chain(new);
-            kept.map(|it| it.bytes(key) as u64).sum::<u64>()
-        });
+        let mut keys = (self.versions).scan(&KeyRange::ALL.starting_at(start), i64::MAX);
+        let mut bytes = 0;
+        for (key, mut next) in keys.by_ref().take(count).filter(|(key, _)| is_chosen(key)) {
+            while let Some(version) = next {
+                let (head, is_compacted) = (version.head, version.revision() <= compacted);
+                if !is_compacted || head.content.is_some() {
+                    bytes += head.bytes(&key);
+                }
+                let before = (!is_compacted).then_some(VersionId::before(head.id));
+                next = before.and_then(|id| self.versions.version_upto(&key, id));
+            }
+        }
 
-        (bytes.sum(), keys.next().map(|(key, _)| key.clone()))
-    }
-
-    /// Bytes of the deletions at these revisions, and of the versions that they replaced.
-    fn replaced_bytes(&self, revisions: Range<i64>) -> usize {
-        let index = |revision| self.changes.partition_point(|(at, _)| *at < revision);
-        let changes = self
-            .changes
-            .range(index(revisions.start)..index(revisions.end));
-        let bytes = changes.filter_map(|(revision, key)| {
-            let versions = self.keys.get(key)?;
-            let found = versions.binary_search_by_key(revision, |version| version.revision);
-            let (earlier, [version, ..]) = versions.split_at(found.ok()?) else {
-                return None;
-            };
-            let deletion = Some(version).filter(|it| it.content.is_none());
-            let replaced = existing(earlier).into_iter().chain(deletion);
-            Some(replaced.map(|it| it.bytes(key)).sum::<usize>())
-        });
-        bytes.sum()
+        (bytes, keys.next().map(|(key, _)| key.into_owned()))
     }
 }

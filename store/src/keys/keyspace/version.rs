@@ -35,38 +35,21 @@ impl KeyVersion {
         self.content.as_ref().map_or(0, |it| it.value.len())
     }
 
-    /// Bytes that count for the quota.
-    pub(super) fn bytes(&self, key: &Bytes) -> usize {
-        size_of::<Self>() + key.len() + self.value_len()
-    }
-
     /// This version as clients get it. A deletion has only its key and revision.
-    pub fn to_kv(&self, key: &Bytes) -> KeyValue {
-        let content = self.content.clone().unwrap_or_default();
+    pub fn into_kv(self, key: &Bytes) -> KeyValue {
+        let content = self.content.unwrap_or_default();
         KeyValue {
             key: key.clone(),
             create_revision: content.created,
             mod_revision: self.revision,
             version: content.version,
-            lease: content.lease_number(),
+            lease: lease_number(content.lease),
             value: content.value,
         }
     }
 }
 
-impl KeyContent {
-    /// The lease as in etcd's API, where 0 stands for none.
-    pub(crate) fn lease_number(&self) -> i64 {
-        self.lease.map_or(0, NonZeroI64::get)
-    }
-}
-
-/// The newest of a key's versions, unless it deleted the key.
-pub(super) fn existing(versions: &[KeyVersion]) -> Option<&KeyVersion> {
-    versions.last().filter(|newest| newest.content.is_some())
-}
-
-/// The content of a key with these versions, if it exists.
-pub(super) fn newest_content(versions: &[KeyVersion]) -> Option<&KeyContent> {
-    versions.last()?.content.as_ref()
+/// A lease as in etcd's API, where 0 stands for none.
+pub(super) fn lease_number(lease: Option<NonZeroI64>) -> i64 {
+    lease.map_or(0, NonZeroI64::get)
 }

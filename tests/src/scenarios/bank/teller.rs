@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Host, Random, Service};
+use milonga_host::{BoxFuture, CacheDisk, Host, MemoryDisk, Random, Service};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError, PlayError};
 use milonga_store::keys::limits::RequestLimits;
@@ -25,11 +25,13 @@ use super::books::{
 use super::producer::FeedProducer;
 use crate::invariants::bank::{ACCOUNTS, BankState, Transfer};
 use crate::scenarios::workload::{NoService, Workload};
-use crate::sim::faults::pick;
+use crate::sim::faults::{flip, pick};
 use crate::sim::{Machine, NodeId};
 
 /// Transfers after which more of the same takes long and shows little.
 const TRANSFERS_MAX: usize = 400;
+/// The memory of a teller with a cache: a few transfers fill a layer of its keys.
+const MEMORY_BYTES: u64 = 1 << 20;
 
 /// All that clients were told.
 #[derive(Clone, Default)]
@@ -61,6 +63,7 @@ pub(super) async fn add_tellers(
             history: Arc::clone(history),
             name: name.parse().expect("a server name"),
             role,
+            disk: (number % 2 == 1).then(|| MemoryDisk::new(1 << 30)),
         };
         let client = workload.world.add_server(&name, role, 0, Arc::new(machine));
         workload.world.start(client).await?;
@@ -75,6 +78,8 @@ struct TellerMachine {
     history: SharedHistory,
     name: ServerName,
     role: Role,
+    /// The disk of its cache. Without one, its keys stay in memory.
+    disk: Option<MemoryDisk>,
 }
 
 impl TellerMachine {
@@ -100,6 +105,10 @@ impl Machine for TellerMachine {
         let options = Options::default()
             .with_deadline(Duration::from_secs(*pick(&host.random, &[2, 5, 20])))
             .with_call(Duration::from_millis(*pick(&host.random, &[200, 1_000])));
+        let cache = self.disk.as_ref().map(|disk| {
+            CacheDisk::new(disk.attach(), MEMORY_BYTES, host.random.clone()).kept_for("teller")
+        });
+        let host = Host { cache, ..host };
         let log = Log::new(host.clone(), caller, self.workload.layout.clone(), options);
 
         let store = Store::new(&log);
@@ -125,7 +134,18 @@ impl Machine for TellerMachine {
         )))
     }
 
-    fn crashed(&self, _: &Random) {}
+    fn crashed(&self, random: &Random) {
+        match &self.disk {
+            Some(disk) if random.below(3) == 0 => {
+                let loses_writes = flip(random);
+                disk.crash(usize::MAX, &mut |_, _| {
+                    !loses_writes || random.below(50) > 0
+                });
+            }
+            Some(disk) => disk.kill(),
+            None => {}
+        }
+    }
 }
 
 struct Teller {

@@ -30,10 +30,10 @@ impl KeyStore for KeyspaceReader<'_> {
     }
 }
 
-fn stored(it: VersionInfo<'_>) -> StoredVersion {
+fn stored(it: VersionInfo) -> StoredVersion {
     StoredVersion {
-        key: it.key.clone(),
-        value: it.value.cloned().map(MapValue::Here),
+        key: it.key,
+        value: it.value.map(MapValue::Here),
         revision: it.revision.cast_unsigned(),
         created: it.created,
         version: it.version,
@@ -106,14 +106,14 @@ impl OpenKeyspace<'_> {
         let mut count = 0_usize;
         for key in all.filter(|it| it.value.is_some()) {
             count += 1;
-            oldest.insert((key.created, key.key), key);
+            oldest.insert((key.created, key.key.clone()), key);
             if oldest.len() > NESTED_MAX + 1 {
                 oldest.pop_last();
             }
         }
 
         let mut claims = oldest.into_values().map(|it| LockClaim {
-            owner: Blob::new(it.value.map_or(&[], |value| value), VALUE_BYTES_MAX),
+            owner: Blob::new(it.value.as_deref().unwrap_or_default(), VALUE_BYTES_MAX),
             token: it.created.map(|it| it.to_string()),
             lease: it.lease.map(|id| self.format_lease(id)),
             ttl_ms: it

@@ -80,6 +80,7 @@ async fn a_front_end_that_panics_is_not_ready_and_starts_again() {
         FrontendOwner::Machine,
         None,
         false,
+        None,
     );
     let (clock, tasks) = (Clock::real(), Tasks::new());
     let budget = crate::serve::limits::read_limits().budget_alone();

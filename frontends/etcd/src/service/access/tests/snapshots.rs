@@ -56,7 +56,13 @@ async fn imported_users_protect_the_keys_from_the_start_at_every_front_end() {
         .await
         .unwrap_err();
     assert!(importer.logins.policy().await.unwrap().requires_login());
-    assert_eq!(importer.replica.read(|it| it.bytes).await, Ok(0));
+    assert_eq!(
+        importer
+            .replica
+            .read(milonga_store::keys::keyspace::Keyspace::bytes)
+            .await,
+        Ok(0)
+    );
     import().await.unwrap();
 
     let key = json!({"key": base64("a/7")});
