@@ -12,6 +12,7 @@
 //! ```
 
 mod access;
+mod answer_stream;
 mod auth;
 mod backlog;
 #[cfg(test)]

@@ -15,6 +15,7 @@ use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::transaction::Transactor;
 use tokio_util::sync::CancellationToken;
 
+use super::answer_stream::WatchBuffer;
 use super::auth::Auth;
 use super::compaction::{Compactor, drop_compacted_history};
 use super::config::FrontendInfo;
@@ -87,7 +88,7 @@ impl Frontend {
         request_bytes: usize,
     ) -> BoxFuture<'a, Result<Self, OpenError>> {
         Box::pin(async move {
-            let replica = Replica::open(log, name, &info).await?;
+            let replica = Replica::open(log, name, &info, WatchBuffer::default()).await?;
             let served = ServedData::Store(replica.view().stream(), DEFAULT_NAMESPACE.to_owned());
             let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
             logins.load().await?;

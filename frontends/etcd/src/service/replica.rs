@@ -20,6 +20,7 @@ use milonga_store::topics::namespace_admin;
 use milonga_wire::Refusal;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::answer_stream::WatchBuffer;
 use super::config::FrontendInfo;
 use super::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 use crate::protocol::{HeaderResponse, ResponseHeader};
@@ -59,6 +60,7 @@ pub(super) struct Replica {
     is_near: AtomicBool,
     sync_time: Mutex<Duration>,
     pub(super) waiters: Arc<Mutex<KeyWaiters>>,
+    pub(super) watch_buffer: WatchBuffer,
     /// Ends the task that wakes the waiters.
     _until_dropped: DropGuard,
 }
@@ -69,6 +71,7 @@ impl Replica {
         log: &Log,
         name: &str,
         info: &FrontendInfo,
+        watch_buffer: WatchBuffer,
     ) -> Result<Arc<Self>, OpenError> {
         let objects = Objects::new(log);
         namespace_admin::register(&objects);
@@ -91,6 +94,7 @@ impl Replica {
             is_near: AtomicBool::new(false),
             sync_time: Mutex::default(),
             waiters: Arc::default(),
+            watch_buffer,
             _until_dropped: dropped.clone().drop_guard(),
         });
 

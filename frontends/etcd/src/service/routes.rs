@@ -14,7 +14,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
 use futures_util::FutureExt;
-use futures_util::stream::{Stream, StreamExt, TryStreamExt, empty, iter, once};
+use futures_util::stream::{Stream, StreamExt, TryStreamExt, iter, once};
+use http_body::Frame;
 use metrics::Histogram;
 use milonga_frontend_server::answers::AnswerBytes;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
@@ -26,13 +27,11 @@ use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tonic::codec::CompressionEncoding;
-use tonic::server::Grpc;
-use tonic::{Code, Status, Streaming};
-use tonic_prost::ProstCodec;
-use tower::{Service, service_fn};
+use tonic::{Code, Status};
+use tower::Service;
 
 use super::access::{Access, Admission};
+use super::answer_stream::{self, WatchBuffer, body_of};
 use super::backlog::Backlog;
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
 use super::replica::Answer;
@@ -224,6 +223,8 @@ struct StreamMethod<Q, P> {
     context: Arc<CallContext>,
     counters: Arc<CallCounters>,
     without_login: UnauthenticatedRule,
+    /// Set for streams that last as long as their clients want.
+    buffer: Option<WatchBuffer>,
     call: StreamHandler<Q, P>,
 }
 
@@ -396,6 +397,8 @@ impl Methods {
                 UnauthenticatedRule::RefuseCall
             },
             counters: CallCounters::new(kind, name),
+            buffer: matches!(kind, CallKind::BidiStream)
+                .then(|| self.context.replica.watch_buffer.clone()),
             call: Box::new(call),
         });
 
@@ -408,19 +411,11 @@ impl Methods {
                 let tasks = &context.replica.host().tasks;
                 let read =
                     |memory, body, limits| ready(Ok(read_messages(tasks, &memory, body, limits)));
-                let mut answers = match method.open(incoming, read).await {
+                let answers = match method.open(incoming, read).await {
                     Ok(answers) => until_stopping(&context.stopping, answers),
                     Err(why) => return Ok(why.into_http()),
                 };
-
-                // tonic checks the headers and encodes the answers, but does not get the body.
-                let mut server = Grpc::new(ProstCodec::<P, Q>::default())
-                    .accept_compressed(CompressionEncoding::Gzip);
-                let answer = service_fn(|_: tonic::Request<Streaming<Q>>| {
-                    let answers = std::mem::replace(&mut answers, empty().boxed());
-                    ready(Ok(tonic::Response::new(answers)))
-                });
-                Ok(server.streaming(answer, request).await.map(Body::new))
+                Ok(answer_stream::response(answers, method.buffer.clone()))
             })
         });
 
@@ -444,7 +439,10 @@ impl Methods {
             if let Some(Err(why)) = Pin::new(&mut answers).peek().await {
                 return failure(why);
             }
-            json_stream(answers.map(|answer| line(answer).into_bytes()))
+            json_stream(
+                answers.map(|answer| line(answer).into_bytes()),
+                method.buffer.clone(),
+            )
         });
         self.add_json(name, paths, &json);
     }
@@ -536,14 +534,18 @@ async fn read_json<M: ApiRequest>(
 fn json_response<P: ApiResponse>(mut answer: P) -> Response {
     let whole = Extension(AnswerBytes(answer.encoded_len()));
     match LargeRange::take_from(&mut answer) {
-        Some(large) => (whole, json_stream(iter(large.into_json(&answer)))).into_response(),
+        Some(large) => (whole, json_stream(iter(large.into_json(&answer)), None)).into_response(),
         None => axum::Json(answer).into_response(),
     }
 }
 
-fn json_stream(parts: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
+fn json_stream(
+    parts: impl Stream<Item = Vec<u8>> + Unpin + Send + 'static,
+    buffer: Option<WatchBuffer>,
+) -> Response {
     let kind = [(header::CONTENT_TYPE, "application/json")];
-    (kind, Body::from_stream(parts.map(Ok::<_, Infallible>))).into_response()
+    let frames = parts.map(|part| Frame::data(part.into()));
+    (kind, body_of(frames, buffer)).into_response()
 }
 
 /// An answer in a stream.

@@ -1,7 +1,6 @@
 //! gRPC's framing of one message: a byte for compression, the length, and the message.
 //!
-//! tonic encodes the answers of streams. For a single message it would take a buffer of 8 KiB in
-//! each direction.
+//! tonic would take a buffer of 8 KiB in each direction.
 
 use std::convert::Infallible;
 use std::io::Read;
@@ -28,7 +27,7 @@ use crate::protocol::large_range::LargeRange;
 use crate::protocol::protobuf;
 
 pub(super) const PREFIX_BYTES: usize = 5;
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Reads the only message of a request.
 pub(crate) async fn read_message<M: Message + Default + 'static>(

@@ -13,6 +13,9 @@ use milonga_objects::View;
 use milonga_store::keys::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 use tokio::sync::Notify;
 
+/// Changes from which on all waiters are woken, to examine them in steps.
+const COMPARED_MAX: usize = 64 << 10;
+
 /// One wait for a change.
 pub(super) struct KeyWaiter {
     is_wanted: Box<dyn Fn(&SortedKeys) -> bool + Send + Sync>,
@@ -72,8 +75,8 @@ impl KeyWaiters {
             return;
         };
 
-        let is_known = unchanged + 1 >= keyspace.watchable_from();
-        let changed = keyspace.keys_changed(HistoryCursor::at(unchanged + 1), usize::MAX);
+        let changed = keyspace.keys_changed(HistoryCursor::at(unchanged + 1), COMPARED_MAX);
+        let is_known = unchanged + 1 >= keyspace.watchable_from() && changed.len() < COMPARED_MAX;
         self.0.retain(|waiter| {
             let Some(waiter) = waiter.upgrade() else {
                 return false;

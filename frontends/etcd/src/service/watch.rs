@@ -23,7 +23,7 @@ use crate::protocol::{WatchCommand, WatchCreateRequest, WatchRequest, WatchRespo
 use crate::state::rules::{self, Requirement};
 use crate::state::watchers::{NO_WATCHER, Watchers, refusal};
 
-/// Responses that may wait for a slow client. It gets the rest from the history.
+/// Responses of one step that may wait for their encoding.
 const RESPONSES_WAITING: usize = 16;
 /// Interval of progress responses to watchers that ask for them.
 /// With etcd's ten minutes, a quiet watcher would resume below a compaction after a failover.
@@ -277,6 +277,17 @@ impl WatchSession {
 
     /// Sends the next events. Returns a revision up to which all watchers have theirs.
     async fn deliver_some(&mut self) -> Result<i64, Status> {
+        if self
+            .watchers
+            .lowest
+            .is_some_and(|lowest| lowest <= self.revision())
+        {
+            // ETCD-22: events that wait here would be outside the buffer.
+            let drained = self.out.reserve_many(RESPONSES_WAITING).await;
+            drained.map_err(|_| client_gone())?;
+        }
+
+        let bytes_enough = self.replica.watch_buffer.allowance();
         let (events, reached, ended, revision) = loop {
             let revision = self.revision();
             let Some(lowest) = self.watchers.lowest.filter(|lowest| *lowest <= revision) else {
@@ -284,7 +295,7 @@ impl WatchSession {
             };
             let watchers = Arc::make_mut(&mut self.watchers);
             let step = self.replica.view().read_stale(|keyspace| {
-                let (events, reached) = watchers.next_events(keyspace, lowest)?;
+                let (events, reached) = watchers.next_events(keyspace, lowest, bytes_enough)?;
                 let ended =
                     watchers.end_dropped(keyspace.watchable_from(), keyspace.readable_from());
                 Some((events, reached, ended, keyspace.revision()))
@@ -366,8 +377,12 @@ impl WatchSession {
     async fn send(&self, mut response: WatchResponse, revision: i64) -> Result<(), Status> {
         response.header = Some(self.replica.header(revision));
         let sent = self.out.send(Ok(response)).await;
-        sent.map_err(|_| Status::cancelled("the client has gone"))
+        sent.map_err(|_| client_gone())
     }
+}
+
+fn client_gone() -> Status {
+    Status::cancelled("the client has gone")
 }
 
 #[cfg(test)]
@@ -595,7 +610,7 @@ mod tests {
 
         let first = front
             .replica
-            .read(|keyspace| watchers.next_events(keyspace, 1));
+            .read(|keyspace| watchers.next_events(keyspace, 1, RESPONSE_BYTES));
         assert_eq!(first.await.unwrap(), Some((vec![], last - 2)));
 
         let request = Some(WatchCommand::Create(watch("a", 1)));

@@ -12,10 +12,12 @@ use prost::Message;
 use super::prefix_index::PrefixIndex;
 use crate::protocol::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
 
-/// Bytes of events after which a response ends, with a whole revision.
+/// The most bytes of events after which a response ends, with a whole revision.
 pub(crate) const RESPONSE_BYTES: usize = 1 << 20;
 /// Changes that a stream examines before other tasks run.
 pub(crate) const EXAMINED_AT_ONCE: usize = 2_048;
+/// The size of a small event.
+const EVENT_BYTES_MIN: usize = 64;
 /// A watcher with events of at most so many revisions gets a response for each, as a synced one
 /// does in etcd: some programs read only the first event.
 const SYNCED_REVISIONS: usize = 16;
@@ -185,11 +187,13 @@ impl Watchers {
     }
 
     /// The next events that a watcher wants, from revision `from` on, and the last revision that
-    /// they cover. `None` if it has paused within a revision: call it again.
+    /// they cover: the first with which they have `bytes_enough`. `None` if it has paused within a
+    /// revision: call it again.
     pub(crate) fn next_events(
         &mut self,
         keyspace: &Keyspace,
         from: i64,
+        bytes_enough: usize,
     ) -> Option<(Vec<Event>, i64)> {
         let unfinished = self
             .unfinished
@@ -199,7 +203,9 @@ impl Watchers {
         let start = HistoryCursor::at(from.max(keyspace.dropped));
         let (mut events, from) = unfinished.unwrap_or((vec![], start));
 
-        let keys = keyspace.keys_changed(from, EXAMINED_AT_ONCE);
+        // A short step would otherwise examine the same changes again and again.
+        let count_max = EXAMINED_AT_ONCE.min(bytes_enough / EVENT_BYTES_MIN);
+        let keys = keyspace.keys_changed(from, count_max);
         let mut wanted = vec![false; keys.len()];
         for (id, _) in self.waiting_for(&keys, keyspace.revision()) {
             for index in keys.within(&self.all[&id].range) {
@@ -207,7 +213,7 @@ impl Watchers {
             }
         }
 
-        let (more, next) = keyspace.events_of(from, RESPONSE_BYTES, wanted.into_iter());
+        let (more, next) = keyspace.events_of(from, bytes_enough, wanted.into_iter());
         events.extend(more);
         if next.passed > 0 {
             self.unfinished = Some((events, next));
@@ -545,7 +551,7 @@ pub(crate) mod tests {
             watchers.create(watch(key, deleted), deleted);
         }
 
-        let steps = [(); 3].map(|()| watchers.next_events(&keyspace, deleted));
+        let steps = [(); 3].map(|()| watchers.next_events(&keyspace, deleted, RESPONSE_BYTES));
 
         let [None, None, Some((events, reached))] = steps else {
             panic!("{steps:?}");
@@ -566,14 +572,19 @@ pub(crate) mod tests {
         let mut watchers = Watchers::default();
         watchers.create(watch("0000", deleted), deleted);
         watchers.create(watch("a", 0), deleted);
-        assert_eq!(watchers.next_events(&keyspace, deleted), None);
+        assert_eq!(
+            watchers.next_events(&keyspace, deleted, RESPONSE_BYTES),
+            None
+        );
 
         for revision in [deleted + 1, deleted + 2] {
             put_in(&mut keyspace, "a");
             keyspace.apply(Position(0), KeyspaceUpdate::Compact { revision });
         }
 
-        let (events, reached) = watchers.next_events(&keyspace, deleted).unwrap();
+        let (events, reached) = watchers
+            .next_events(&keyspace, deleted, RESPONSE_BYTES)
+            .unwrap();
         let sent = revisions(&distribute(&mut watchers, &events, reached));
         assert_eq!(sent, [(1, vec![deleted + 1]), (1, vec![deleted + 2])]);
     }
@@ -586,7 +597,7 @@ pub(crate) mod tests {
         put_in(&mut keyspace, "a");
         keyspace.dropped = deleted + 1;
 
-        let step = Watchers::default().next_events(&keyspace, deleted);
+        let step = Watchers::default().next_events(&keyspace, deleted, RESPONSE_BYTES);
 
         assert_eq!(step, Some((vec![], deleted + 1)));
     }
