@@ -8,5 +8,4 @@ pub mod loss;
 pub mod messages;
 pub mod revision_jump;
 
-/// The keyspace of front ends that are given no other. Change feeds read this one.
-pub const DEFAULT_KEYSPACE: &str = "etcd";
+pub use milonga_objects::users::DEFAULT_KEYSPACE;

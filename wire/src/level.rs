@@ -42,6 +42,8 @@ impl FeatureLevel {
     pub const STREAM_SHARES: Self = Self(3);
     /// The incarnations of log units name their boot, and the layout can trust only within one.
     pub const BOOTS: Self = Self(3);
+    /// Users have keyspaces of their own, and grants name keyspaces.
+    pub const OWN_KEYSPACES: Self = Self(3);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self(3);

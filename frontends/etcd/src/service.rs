@@ -31,6 +31,7 @@ mod leases;
 mod locks;
 mod maintenance;
 mod members;
+mod own_keyspaces;
 mod quota;
 mod range_stream;
 mod replica;

@@ -12,6 +12,7 @@ use milonga_store::settings::{
 use milonga_store::topics::catalog::Catalog;
 use milonga_store::topics::namespace_admin;
 use milonga_store::{DEFAULT_KEYSPACE, DEFAULT_NAMESPACE};
+use milonga_wire::FeatureLevel;
 use milonga_wire::{Layout, Role};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -153,12 +154,7 @@ impl SettingScope {
                 "settings need a certificate of the role `control` or `admin`",
             ));
         }
-        let needed = update.setting.level();
-        if log.newest_layout().await?.layout.level < needed {
-            return Err(Failure::conflict(format!(
-                "this needs feature level {needed}; run `milonga cluster upgrade` first"
-            )));
-        }
+        require_level(log, update.setting.level()).await?;
 
         let (name, usual) = if update.setting.is_of_topics() {
             (&self.namespace, DEFAULT_NAMESPACE)
@@ -214,5 +210,15 @@ async fn store<O: Configurable + Default>(
 ) -> Outcome {
     let view: View<O> = objects.open(name).await?;
     view.append(&O::update_for(update)).await?;
+    Ok(())
+}
+
+/// Refuses a change that older programs of the cluster could not read.
+pub(super) async fn require_level(log: &milonga_client::Log, needed: FeatureLevel) -> Outcome {
+    if needed > FeatureLevel::OLDEST && log.newest_layout().await?.layout.level < needed {
+        return Err(Failure::conflict(format!(
+            "this needs feature level {needed}; run `milonga cluster upgrade` first"
+        )));
+    }
     Ok(())
 }

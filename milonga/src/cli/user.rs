@@ -9,13 +9,15 @@ use std::path::Path;
 
 use clap::Subcommand;
 use milonga_frontend_server::login::passwords::hash_password;
-use milonga_objects::Objects;
 use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, Users};
+use milonga_objects::{Object, Objects};
+use milonga_store::keys::keyspace::Keyspace;
 
-use self::grants::GrantArguments;
+use self::grants::{GrantArguments, parse_keyspace};
 use self::limits::{LimitArguments, UsageArguments};
 use super::context::CommandContext;
 use super::input::open;
+use super::settings::require_level;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 
@@ -26,8 +28,16 @@ pub(super) enum UserCommand {
     /// Adds a user without any rights. Exits 4 if it exists.
     #[command(after_help = "Example:
   milonga user add shop --password-stdin < password.txt
-  milonga user add kube-apiserver-etcd-client --no-password")]
-    Add(PasswordArguments),
+  milonga user add kube-apiserver-etcd-client --no-password
+  milonga user add team-a --keyspace team-a --no-password")]
+    Add {
+        #[command(flatten)]
+        user: PasswordArguments,
+        /// The keyspace that its etcd clients get at every port. It is created by its first use.
+        /// Other users reach it only by grants that name it [default: that of the port].
+        #[arg(long, value_name = "NAME", value_parser = parse_keyspace)]
+        keyspace: Option<String>,
+    },
     /// Changes or removes the password of a user, and ends its tokens.
     #[command(after_help = "Example:
   milonga user password shop --password-stdin < password.txt")]
@@ -35,6 +45,7 @@ pub(super) enum UserCommand {
     /// Gives rights to a user.
     #[command(after_help = "Example:
   milonga user grant shop write --topic 'shop-*' --group 'shop-*' --key '/shop/*'
+  milonga user grant team-a admin --keyspace team-a
   milonga user grant ann admin")]
     Grant(GrantArguments),
     /// Takes back all that `grant` gives with the same arguments. Exits 5 if that was not granted.
@@ -151,10 +162,17 @@ impl UserCommand {
         let editor = UserEditor { context, users };
         let users = &editor.users;
         let (done, change) = match self {
-            Self::Add(it) => (
-                format!("added {}", it.name),
-                PolicyChange::AddUser(it.name.clone(), it.read_hashes(users)?),
-            ),
+            Self::Add { user, keyspace } => {
+                let (name, hashes) = (user.name.clone(), user.read_hashes(users)?);
+                let change = match keyspace {
+                    Some(keyspace) => {
+                        check_keyspace(users, &keyspace).await?;
+                        PolicyChange::AddUserIn(name, hashes, keyspace)
+                    }
+                    None => PolicyChange::AddUser(name, hashes),
+                };
+                (format!("added {}", user.name), change)
+            }
             Self::Password(it) => (
                 format!("changed the password of {}", it.name),
                 PolicyChange::SetPassword(it.name.clone(), it.read_hashes(users)?),
@@ -202,6 +220,7 @@ impl RoleCommand {
 
 impl UserEditor<'_> {
     async fn apply(&self, change: PolicyChange, done: &str) -> Outcome {
+        require_level(self.users.log(), change.level()).await?;
         let (position, outcome) = self.users.change(change).await?;
         outcome?;
         self.context
@@ -252,6 +271,17 @@ impl PasswordArguments {
         };
         let random = &users.log().host().random;
         Ok(hash_password(password.as_bytes(), random))
+    }
+}
+
+/// Refuses a name that another kind of object has.
+async fn check_keyspace(users: &Users, name: &str) -> Outcome {
+    match users.objects().look_up(name).await? {
+        Some(entry) if entry.kind != Keyspace::KIND => Err(Failure::conflict(format!(
+            "`{name}` is a {}, not a keyspace; choose another name",
+            entry.kind
+        ))),
+        Some(_) | None => Ok(()),
     }
 }
 

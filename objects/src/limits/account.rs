@@ -90,6 +90,13 @@ impl Account {
         policy.is_some_and(|it| it.allows((&self.name, self.address), operation, resource))
     }
 
+    /// Like [`Self::allows`], where keys are those of `keyspace`.
+    pub fn allows_in(&self, keyspace: &str, operation: Operation, resource: Resource<'_>) -> bool {
+        let client = (&*self.name, self.address);
+        (self.policy.as_ref())
+            .is_some_and(|policy| policy.allows_in(keyspace, client, operation, resource))
+    }
+
     pub(super) fn policy(&self) -> Option<&AccessPolicy> {
         self.policy.as_deref()
     }

@@ -12,6 +12,7 @@ mod certificate_roles;
 mod changes;
 mod credentials;
 mod grants;
+mod keyspaces;
 mod policy;
 mod sessions;
 #[cfg(test)]
@@ -32,6 +33,8 @@ pub use self::certificate_roles::role_allows;
 pub use self::changes::{PolicyChange, UsersError};
 pub use self::credentials::{HashBytes, PasswordHash, ScramHash, ScramMechanism};
 pub use self::grants::{Effect, Grant, GrantSet, NamePattern, Operation, Resource, ResourceKind};
+pub use self::keyspaces::DEFAULT_KEYSPACE;
+use self::keyspaces::KeyspaceTable;
 pub use self::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
 use self::sessions::SessionTable;
 pub use self::sessions::{LoginSession, TokenDigest};
@@ -103,6 +106,14 @@ enum SnapshotHead {
     /// The same, and whether a port's requirement of logins still holds. Written only if one was
     /// ever stored.
     V3(Arc<AccessPolicy>, Option<HashBytes>, LimitTable, bool),
+    /// The same, and the keyspaces of users. Written only if one was ever given.
+    V4(
+        Arc<AccessPolicy>,
+        Option<HashBytes>,
+        LimitTable,
+        Option<bool>,
+        KeyspaceTable,
+    ),
 }
 
 impl UsersState {
@@ -205,7 +216,16 @@ impl Object for UsersState {
 
     fn snapshot(&self, to: &mut ImageWriter) {
         let (policy, decoy_key) = (self.policy.clone(), self.decoy_key.clone());
-        to.write(&if let Some(holds) = policy.port_requirement {
+        to.write(&if policy.keyspaces != KeyspaceTable::default() {
+            let (limits, keyspaces) = (policy.limits.clone(), policy.keyspaces.clone());
+            SnapshotHead::V4(
+                policy,
+                decoy_key,
+                limits,
+                self.policy.port_requirement,
+                keyspaces,
+            )
+        } else if let Some(holds) = policy.port_requirement {
             SnapshotHead::V3(policy, decoy_key, self.policy.limits.clone(), holds)
         } else if policy.limits.is_empty() {
             SnapshotHead::V1(policy, decoy_key)
@@ -225,6 +245,12 @@ impl Object for UsersState {
             SnapshotHead::V3(mut policy, decoy_key, limits, holds) => {
                 let edited = Arc::make_mut(&mut policy);
                 (edited.limits, edited.port_requirement) = (limits, Some(holds));
+                (policy, decoy_key)
+            }
+            SnapshotHead::V4(mut policy, decoy_key, limits, holds, keyspaces) => {
+                let edited = Arc::make_mut(&mut policy);
+                (edited.limits, edited.port_requirement) = (limits, holds);
+                edited.keyspaces = keyspaces;
                 (policy, decoy_key)
             }
         };

@@ -186,6 +186,11 @@ pub enum EtcdError {
         /// The limit in this keyspace.
         bytes_max: u64,
     },
+    /// A user with its own keyspace logs in at a port that would serve it as an anonymous client.
+    #[error(
+        "milonga: this user has its own keyspace, and the port needs no login; run `milonga user require-login`"
+    )]
+    KeyspaceNeedsLogin,
 }
 
 impl From<LimitError> for EtcdError {

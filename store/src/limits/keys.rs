@@ -84,7 +84,8 @@ impl Meter for KeyBytesMeter {
             view.sync().await?;
 
             let is_own = |key: &[u8]| {
-                account.allows(Operation::Write, Resource::Named(ResourceKind::Key, key))
+                let key = Resource::Named(ResourceKind::Key, key);
+                account.allows_in(&self.keyspace.name, Operation::Write, key)
             };
             let (mut bytes, mut next) = (0, Some(bytes::Bytes::new()));
             while let Some(start) = next {

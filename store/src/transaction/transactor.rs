@@ -417,6 +417,11 @@ impl Transactor {
         Ok(AttemptResult::Planned(plan.outcome, has_update, sent))
     }
 
+    /// The name of its keyspace.
+    pub fn keyspace_name(&self) -> &str {
+        &self.keyspace_name
+    }
+
     /// As at etcd's front ends, transactions in flight may exceed the quota.
     fn check_quota(keyspace: &Keyspace, request: &TxnRequest) -> Result<(), EtcdError> {
         let chosen = keyspace.settings().chosen(StoreSetting::QuotaBytes);

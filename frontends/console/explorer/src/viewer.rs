@@ -61,7 +61,7 @@ impl Viewer {
                 let is_granted = self.may(Read, ResourceKind::Object, &object.name);
                 (is_granted || self.certifies(stream)).then_some(Self::UNLIMITED)
             }
-            ObjectScope::Keyspace => serving(ServedData::Keyspace(stream))
+            ObjectScope::Keyspace => serving(ServedData::Keyspace(stream, object.name.clone()))
                 .filter(|it| it.allows(Read, Resource::Any(ResourceKind::Key))),
             ObjectScope::Namespace(name) => serving(ServedData::Topics(name.clone())),
             ObjectScope::Topic {
@@ -127,11 +127,13 @@ impl Viewer {
             .chain(policy.grants_of(&Grantee::AllUsers));
         let grants = sets
             .flat_map(|it| it.all())
-            .filter(|it| it.kind == ResourceKind::Key);
-        let bounds = grants.map(|it| it.pattern.bounds());
-        bounds
-            .flat_map(|(start, end)| end.into_iter().chain([start.to_vec()]))
-            .collect()
+            .map(|grant| grant.split_keyspace().1)
+            .filter(|grant| grant.kind == ResourceKind::Key);
+        let bounds = grants.flat_map(|grant| {
+            let (start, end) = grant.pattern.bounds();
+            end.into_iter().chain([start.to_vec()])
+        });
+        bounds.collect()
     }
 
     /// True if it may know about an object as a whole, such as its size.

@@ -173,7 +173,9 @@ async fn create_topic(
 async fn write_key(objects: &Objects, change: KeyChange, rights: &Rights) -> Changed {
     let name = change.keyspace.clone();
     let found = objects.look_up(&name).await?;
-    let served = found.as_ref().map(|it| ServedData::Keyspace(it.stream));
+    let served = found
+        .as_ref()
+        .map(|entry| ServedData::Keyspace(entry.stream, name.clone()));
     let rights = rights.serving(served.unwrap_or(ServedData::Streams));
 
     let transaction = change.into_transaction();

@@ -55,6 +55,7 @@ impl GrpcError for EtcdError {
             | Self::RoleNotGranted
             | Self::PermissionNotGranted
             | Self::SecretInPlainText
+            | Self::KeyspaceNeedsLogin
             | Self::ImpossibleStep(_)
             | Self::LoginsRequiredByPort => Code::FailedPrecondition,
             Self::TimedOut

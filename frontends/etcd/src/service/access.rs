@@ -55,19 +55,36 @@ pub(super) struct Admission(Option<(Arc<CallCredentials>, Rights)>);
 
 impl Access {
     pub(super) fn of(logins: &Arc<Logins>, request: &Request) -> Self {
-        let headers = request.headers();
-        let token = headers
-            .get(TOKEN)
-            .or_else(|| headers.get(header::AUTHORIZATION));
         let peer = request.extensions().get::<Arc<Peer>>().cloned();
         Self::Client(Arc::new(CallCredentials {
             logins: Arc::clone(logins),
             peer: peer.unwrap_or_else(|| Arc::new(Peer::LOCAL)),
-            token: token.filter(|it| !it.is_empty()).cloned(),
+            token: token_in(request).cloned(),
             cache: request.extensions().get().cloned().unwrap_or_default(),
             connection: UnauthenticatedCalls::of(request.extensions()),
             account: OnceLock::new(),
         }))
+    }
+
+    /// True if a request has a token, or the certificate of a user.
+    pub(super) fn may_name_user(request: &Request) -> bool {
+        let is_user = |peer: &Arc<Peer>| matches!(peer.certificate, Some(CertifiedName::User(_)));
+        token_in(request).is_some() || request.extensions().get().is_some_and(is_user)
+    }
+
+    /// The own keyspace of the client, if it is a user with another one than this front end's.
+    pub(super) async fn other_keyspace(self) -> Option<String> {
+        let Self::Client(credentials) = self else {
+            return None;
+        };
+        Some(
+            credentials
+                .identify()
+                .await
+                .ok()?
+                .other_keyspace()?
+                .to_owned(),
+        )
     }
 
     /// Lets the connection stay open, since its client has given its password (AUTH-9).
@@ -242,8 +259,21 @@ impl Access {
 }
 
 impl CallCredentials {
-    /// A token takes precedence over a certificate. It is ignored while no logins are required.
     async fn rights(&self) -> Answer<Rights> {
+        let rights = self.identify().await?;
+        // AUTH-45: the user was not known yet when the call was routed.
+        if rights.other_keyspace().is_some() {
+            let why = "etcdserver: the keyspace of the user was not known yet";
+            return Err(EtcdError::Unavailable(why.to_owned()));
+        }
+        if self.token.is_some() && !rights.requires_login() && rights.policy().has_keyspaces() {
+            return Err(EtcdError::InvalidToken);
+        }
+        Ok(rights)
+    }
+
+    /// A token takes precedence over a certificate. It is ignored while no logins are required.
+    async fn identify(&self) -> Answer<Rights> {
         let token = self.token.as_ref().map(HeaderValue::as_bytes);
         let token = token.map(|it| it.strip_prefix(b"Bearer ").unwrap_or(it));
         let known =
@@ -385,6 +415,14 @@ impl Admission {
             .await;
         refusal
     }
+}
+
+fn token_in(request: &Request) -> Option<&HeaderValue> {
+    let headers = request.headers();
+    let token = headers
+        .get(TOKEN)
+        .or_else(|| headers.get(header::AUTHORIZATION));
+    token.filter(|token| !token.is_empty())
 }
 
 pub(super) fn anonymous(peer: &Peer) -> Client {

@@ -42,8 +42,13 @@ impl Auth {
         access: Access,
         request: AuthenticateRequest,
     ) -> Answer<AuthenticateResponse> {
-        if !self.newest(&access).await?.requires_login() {
-            return Err(EtcdError::AuthNotEnabled);
+        let newest = self.newest(&access).await?;
+        if !newest.requires_login() {
+            // AUTH-45: after the usual error, clients go on without a login.
+            return Err(match newest.policy().keyspace_of(&request.name) {
+                Some(_) => EtcdError::KeyspaceNeedsLogin,
+                None => EtcdError::AuthNotEnabled,
+            });
         }
 
         let peer = access.peer();

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
+use futures_util::FutureExt;
 use milonga_client::Log;
 use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_frontend_server::request_memory::{self, RequestMemory};
@@ -11,6 +12,7 @@ use milonga_host::{BoxFuture, Host, Moment};
 use milonga_objects::OpenError;
 use milonga_objects::retention::RetentionTask;
 use milonga_store::DEFAULT_NAMESPACE;
+use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::transaction::Transactor;
 use tokio_util::sync::CancellationToken;
@@ -26,8 +28,9 @@ use super::leases::Leases;
 use super::locks::Locks;
 use super::maintenance::Maintenance;
 use super::members::{MEMBER_TTL, Members};
+use super::own_keyspaces::{OpenKeyspace, OwnKeyspaces};
 use super::quota::Quota;
-use super::replica::{PAUSE, Replica};
+use super::replica::{Answer, PAUSE, Replica};
 use super::routes::{EtcdRoutes, Methods};
 use super::screening::CallContext;
 use super::snapshots::Snapshots;
@@ -37,6 +40,8 @@ use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// Pause between two renewals in the list of members.
 const JOIN_EVERY: Duration = Duration::from_secs(MEMBER_TTL as u64 / 3);
+/// The own keyspace of a user stays open from this size on: its next call would wait for its load.
+const KEPT_OPEN_BYTES: u64 = 16 << 20;
 
 /// Serves etcd's API. Clones share everything. Any number of front ends serve the same keys.
 #[derive(Clone)]
@@ -53,10 +58,24 @@ pub struct Frontend {
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) logins: Arc<Logins>,
     auth: Arc<Auth>,
-    keyspace: Arc<str>,
+    /// `None` in the front end of such a keyspace.
+    pub(super) own_keyspaces: Option<Arc<OwnKeyspaces>>,
     request_memory: RequestMemory,
     /// Cancelled by [`Frontend::end_waiting_calls`].
     stopping: CancellationToken,
+}
+
+/// All that the keyspaces of one port share.
+#[derive(Clone)]
+struct PortSettings {
+    log: Log,
+    info: FrontendInfo,
+    logins: LoginOptions,
+    request_memory: RequestMemory,
+    watch_buffer: WatchBuffer,
+    stopping: CancellationToken,
+    /// The copy of the port's own keyspace, once that is open.
+    replica: Option<Arc<Replica>>,
 }
 
 impl Frontend {
@@ -88,56 +107,105 @@ impl Frontend {
         request_bytes: usize,
     ) -> BoxFuture<'a, Result<Self, OpenError>> {
         Box::pin(async move {
-            let replica = Replica::open(log, name, &info, WatchBuffer::default()).await?;
-            let served = ServedData::Store(replica.view().stream(), DEFAULT_NAMESPACE.to_owned());
-            let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
-            logins.load().await?;
-
-            let quota = Quota::new(&replica);
-            let keys = Keys::new(&replica, &quota, name);
-            let members = Members::new(&replica, &info);
-            let leases = Leases::new(&replica, &quota, &members, keys.limits());
-            let health = Health::new(&replica, &quota);
-            let stopping = CancellationToken::new();
-            let front = Self {
-                compactor: Compactor::new(&replica),
-                locks: Locks::new(&replica, &keys, &leases, &stopping),
-                maintenance: Maintenance::new(&replica, &quota, &health),
-                snapshots: Snapshots::new(&replica),
-                auth: Auth::new(&replica, &logins),
-                logins,
-                keyspace: name.into(),
-                request_memory: RequestMemory::new(request_bytes, &log.host().clock),
-                replica,
-                quota,
-                keys,
-                members,
-                leases,
-                health,
-                stopping,
+            let host = log.host();
+            let mut port = PortSettings {
+                log: log.clone(),
+                info,
+                logins: options,
+                request_memory: RequestMemory::new(request_bytes, &host.clock),
+                watch_buffer: WatchBuffer::default(),
+                stopping: CancellationToken::new(),
+                replica: None,
             };
-
-            log.host().tasks.spawn_essential(
-                "periodic checks",
-                run_periodic_checks(
-                    log.host().clone(),
-                    Arc::downgrade(&front.leases),
-                    Arc::downgrade(&front.quota),
-                ),
-            );
-            log.host().tasks.spawn_essential(
-                "compaction",
-                drop_compacted_history(log.host().clone(), Arc::downgrade(&front.replica)),
-            );
-            log.host().tasks.spawn(report_gauges(
-                log.host().clock.clone(),
+            let mut front = Self::open_keyspace(&port, name).await?;
+            host.tasks.spawn(report_gauges(
+                host.clock.clone(),
                 Arc::downgrade(&front.replica),
                 Arc::downgrade(&front.quota),
             ));
-            if let Some(age) = info.history_max {
-                front.compactor.compact_at_age(age);
-            }
+
+            port.replica = Some(Arc::clone(&front.replica));
+            port.stopping = front.stopping.clone();
+            let open = move |name| Self::open_for_user(port.clone(), name).boxed();
+            front.own_keyspaces = Some(OwnKeyspaces::new(host, &front.logins, Box::new(open)));
             Ok(front)
+        })
+    }
+
+    async fn open_keyspace(port: &PortSettings, name: &str) -> Result<Self, OpenError> {
+        let PortSettings { log, info, .. } = port;
+        let replica = Replica::open(log, name, info, port.watch_buffer.clone()).await?;
+        let stream = replica.view().stream();
+        let served = ServedData::Store(stream, name.to_owned(), DEFAULT_NAMESPACE.to_owned());
+        let logins = Arc::new(Logins::new(
+            replica.view().objects(),
+            served,
+            port.logins.clone(),
+        ));
+        logins.load().await?;
+
+        let quota = Quota::new(&replica);
+        let keys = Keys::new(&replica, &quota, name);
+        let members = Members::new(&replica, port.replica.as_ref().unwrap_or(&replica), info);
+        let leases = Leases::new(&replica, &quota, &members, keys.limits());
+        let health = Health::new(&replica, &quota);
+        let stopping = port.stopping.child_token();
+        let front = Self {
+            compactor: Compactor::new(&replica),
+            locks: Locks::new(&replica, &keys, &leases, &stopping),
+            maintenance: Maintenance::new(&replica, &quota, &health),
+            snapshots: Snapshots::new(&replica),
+            auth: Auth::new(&replica, &logins),
+            logins,
+            own_keyspaces: None,
+            request_memory: port.request_memory.clone(),
+            replica,
+            quota,
+            keys,
+            members,
+            leases,
+            health,
+            stopping,
+        };
+
+        let host = log.host();
+        let (leases, quota) = (Arc::downgrade(&front.leases), Arc::downgrade(&front.quota));
+        let checks = run_periodic_checks(host.clone(), leases, quota, port.replica.is_none());
+        host.tasks.spawn_essential("periodic checks", checks);
+        let dropping = drop_compacted_history(host.clone(), Arc::downgrade(&front.replica));
+        host.tasks.spawn_essential("compaction", dropping);
+        if let Some(age) = info.history_max {
+            front.compactor.compact_at_age(age);
+        }
+        Ok(front)
+    }
+
+    /// Opens the own keyspace of a user. Its streams end when it is closed.
+    async fn open_for_user(port: PortSettings, name: String) -> Answer<OpenKeyspace> {
+        let front = Self::open_keyspace(&port, &name).await.map_err(|why| {
+            EtcdError::Unavailable(format!("etcdserver: the keyspace cannot be opened: {why}"))
+        })?;
+
+        let (view, compacts) = (
+            front.replica.view().clone(),
+            port.info.history_max.is_some(),
+        );
+        let is_needed = move |keyspace: &Keyspace| {
+            keyspace.has_client_leases()
+                || keyspace.bytes() >= KEPT_OPEN_BYTES
+                || compacts && keyspace.readable_from().max(1) < keyspace.revision()
+        };
+        Ok(OpenKeyspace {
+            handler: front.routes(Router::new()).into_handler(),
+            is_needed: Box::new(move || view.read_stale(is_needed)),
+            work: Box::pin(async move {
+                let _closed = front.stopping.clone().drop_guard();
+                tokio::select! {
+                    biased;
+                    () = front.removed() => {}
+                    () = front.retention().run() => {}
+                }
+            }),
         })
     }
 
@@ -146,8 +214,10 @@ impl Frontend {
     ///
     /// `others` are served beside them, to the same clients.
     pub fn routes(&self, others: Router) -> EtcdRoutes {
-        self.methods()
-            .into_routes(others.merge(self.health.routes()))
+        self.methods().into_routes(
+            others.merge(self.health.routes()),
+            self.own_keyspaces.clone(),
+        )
     }
 
     pub(super) fn methods(&self) -> Methods {
@@ -222,7 +292,7 @@ impl Frontend {
     /// The background work that writes snapshots of this front end's copy, so that old updates give
     /// their space back and the next front end starts soon. The tasks of several take turns.
     pub fn retention(&self) -> RetentionTask {
-        let task = RetentionTask::new(self.replica.view().objects()).named(&self.keyspace);
+        let task = RetentionTask::new(self.replica.view().objects()).named(self.replica.name());
         // With a limit, one large snapshot would be the last, and block all trims.
         task.only::<Keyspace>().memory(u64::MAX)
     }
@@ -271,15 +341,23 @@ impl Frontend {
 }
 
 /// Renews the membership, stores the flags, reports the quota and ends leases, until the services
-/// are dropped.
-async fn run_periodic_checks(host: Host, leases: Weak<Leases>, quota: Weak<Quota>) {
+/// are dropped. Only the keyspace of the port `has_gauge`.
+async fn run_periodic_checks(
+    host: Host,
+    leases: Weak<Leases>,
+    quota: Weak<Quota>,
+    has_gauge: bool,
+) {
     let mut joined: Option<Moment> = None;
     while let Some((leases, quota)) = leases.upgrade().zip(quota.upgrade()) {
         if joined.is_none_or(|at| host.clock.now().since(at) >= JOIN_EVERY) {
             joined = leases.renew_membership().await.then(|| host.clock.now());
         }
         quota.replica.store_flags().await;
-        quota.report_usage();
+        let used = quota.report_usage();
+        if has_gauge {
+            metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
+        }
         leases.expire_leases().await;
         drop((leases, quota));
         host.clock.sleep(host.random.jittered(PAUSE)).await;

@@ -23,15 +23,22 @@ pub(super) const MEMBER_TTL: i64 = 30;
 /// Serves `MemberList`, and enters this front end there.
 pub(super) struct Members {
     replica: Arc<Replica>,
+    /// The copy of the port's keyspace. Others are open only at the front ends that have clients.
+    listing: Arc<Replica>,
     own: MemberInfo,
     listeners: Vec<Listener>,
     front_ends: tokio::sync::Mutex<FrontEndList>,
 }
 
 impl Members {
-    pub(super) fn new(replica: &Arc<Replica>, info: &FrontendInfo) -> Arc<Self> {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        listing: &Arc<Replica>,
+        info: &FrontendInfo,
+    ) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
+            listing: Arc::clone(listing),
             own: MemberInfo {
                 id: replica.member_id(),
                 cluster_id: replica.cluster_id(),
@@ -64,11 +71,9 @@ impl Members {
         access: Access,
         _: MemberListRequest,
     ) -> Answer<MemberListResponse> {
-        let read = |keyspace: &Keyspace| {
-            let members: Vec<MemberInfo> = keyspace.members().cloned().collect();
-            (keyspace.revision(), members)
-        };
-        let (revision, mut members) = self.replica.read(read).await?;
+        let read = |keyspace: &Keyspace| keyspace.members().cloned().collect();
+        let mut members: Vec<MemberInfo> = self.listing.read(read).await?;
+        let revision = self.replica.view().read_stale(Keyspace::revision);
 
         let mut this = self.own.clone();
         // Clients that follow the list would go on to write at the source of a copied log.

@@ -57,25 +57,26 @@ impl Quota {
         Ok(())
     }
 
-    /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
-    pub(super) fn report_usage(&self) {
+    /// Warns when the keyspace passes four fifths of the quota. Returns the share that it uses.
+    pub(super) fn report_usage(&self) -> f64 {
         let view = self.replica.view();
         let quota_bytes = self.bytes_max();
         let bytes = view.read_stale(Keyspace::bytes_in_use);
         #[allow(clippy::cast_precision_loss, reason = "a ratio")]
         let used = bytes as f64 / quota_bytes as f64;
-        metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
 
         let is_nearly_full = used > 0.8;
         if !self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed) && is_nearly_full {
             let feeds = view.read_stale(|keyspace| keyspace.retained.clone());
             tracing::warn!(
+                keyspace = self.replica.name(),
                 bytes,
                 quota_bytes,
                 feeds = (!feeds.is_empty()).then(|| tracing::field::debug(feeds)),
                 "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), add disk space, or run `milonga cluster set quota=SIZE`"
             );
         }
+        used
     }
 }
 

@@ -50,6 +50,7 @@ pub(super) type Answer<M> = Result<M, EtcdError>;
 /// The local copy of the keyspace, and the identity under which it answers.
 pub(super) struct Replica {
     view: View<Keyspace>,
+    name: String,
     cluster_id: u64,
     member_id: u64,
     term: AtomicU64,
@@ -86,6 +87,7 @@ impl Replica {
         let dropped = CancellationToken::new();
         let replica = Arc::new(Self {
             view,
+            name: name.to_owned(),
             cluster_id,
             member_id: member_id(cluster_id, &info.client_urls()),
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
@@ -111,6 +113,11 @@ impl Replica {
 
     pub(super) fn view(&self) -> &View<Keyspace> {
         &self.view
+    }
+
+    /// The name of the keyspace.
+    pub(super) fn name(&self) -> &str {
+        &self.name
     }
 
     /// The value of a setting that applies here, given this copy of the `keyspace`.

@@ -34,6 +34,7 @@ use super::access::{Access, Admission};
 use super::answer_stream::{self, WatchBuffer, body_of};
 use super::backlog::Backlog;
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
+use super::own_keyspaces::{CallHandler, OwnKeyspaces};
 use super::replica::Answer;
 use super::request_stream::read_messages;
 use super::screening::{CallContext, IncomingCall, UnauthenticatedRule};
@@ -72,6 +73,25 @@ pub struct EtcdRoutes {
     methods: Arc<BTreeMap<String, GrpcMethod>>,
     /// Everything but gRPC.
     pub others: Router,
+    /// `None` in the routes of such a keyspace.
+    own_keyspaces: Option<Arc<OwnKeyspaces>>,
+}
+
+impl EtcdRoutes {
+    /// Answers from this front end's keyspace.
+    fn call_here(&self, request: Request) -> ResponseFuture {
+        match self.methods.get(request.uri().path()) {
+            Some(method) if request.version() == Version::HTTP_2 => method(request),
+            Some(_) | None => Box::pin(self.others.clone().call(request)),
+        }
+    }
+
+    pub(super) fn into_handler(self) -> CallHandler {
+        Arc::new(move |request| {
+            let answer = self.call_here(request);
+            Box::pin(answer.map(|Ok(response)| response))
+        })
+    }
 }
 
 impl Service<Request> for EtcdRoutes {
@@ -89,10 +109,22 @@ impl Service<Request> for EtcdRoutes {
             let status = Status::permission_denied(refused.to_string());
             return Box::pin(ready(Ok(refuse(&request, &status))));
         }
-        match self.methods.get(request.uri().path()) {
-            Some(method) if request.version() == Version::HTTP_2 => method(request),
-            Some(_) | None => Box::pin(self.others.call(request)),
-        }
+        let own = self.own_keyspaces.as_ref();
+        let Some((keyspaces, client)) =
+            own.and_then(|all| Some((all.clone(), all.client_of(&request)?)))
+        else {
+            return self.call_here(request);
+        };
+
+        let routes = self.clone();
+        Box::pin(async move {
+            let Some(keyspace) = client.other_keyspace().await else {
+                return routes.call_here(request).await;
+            };
+            let is_grpc = is_grpc(&request);
+            let answer = keyspaces.call(keyspace, request).await;
+            Ok(answer.unwrap_or_else(|why| refuse_as(is_grpc, &why.into_status())))
+        })
     }
 }
 
@@ -275,7 +307,11 @@ impl Methods {
     }
 
     /// The routes of all methods that were added, with `others` beside them.
-    pub(super) fn into_routes(self, others: Router) -> EtcdRoutes {
+    pub(super) fn into_routes(
+        self,
+        others: Router,
+        own_keyspaces: Option<Arc<OwnKeyspaces>>,
+    ) -> EtcdRoutes {
         let version = json!({
             "etcdserver": API_VERSION,
             "etcdcluster": STORAGE_VERSION,
@@ -283,6 +319,7 @@ impl Methods {
         });
         EtcdRoutes {
             methods: Arc::new(self.grpc),
+            own_keyspaces,
             others: self
                 .router
                 .merge(others)
@@ -510,8 +547,16 @@ pub(super) async fn not_offered(request: Request) -> Response {
 
 /// An error in the form in which the client asks.
 fn refuse(request: &Request, status: &Status) -> Response {
+    refuse_as(is_grpc(request), status)
+}
+
+fn is_grpc(request: &Request) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+fn refuse_as(is_grpc: bool, status: &Status) -> Response {
+    if is_grpc {
         return status.clone().into_http::<Body>();
     }
     failure(status)

@@ -108,14 +108,17 @@ impl Snapshots {
             .rights()
             .map_or(policy.requires_login(), Rights::requires_login);
 
-        let mut users = StoredUsers::of(&policy, requires_login);
+        let mut users = StoredUsers::of(&policy, self.replica.name(), requires_login);
         let is_admin = admission
             .rights()
             .is_none_or(|it| Requirement::Admin.is_met(it));
         if !is_admin || !access.peer().may_send_secrets {
             users.remove_hashes();
         }
-        if !admission.rights().is_none_or(Rights::may_see_users) {
+        // Other users than admins are here for their keyspace alone.
+        let sees_users =
+            |rights: &Rights| rights.may_see_users() && (is_admin || rights.user().is_none());
+        if !admission.rights().is_none_or(sees_users) {
             users.remove_names();
         }
         Ok(users)

@@ -31,7 +31,8 @@ pub(crate) enum Requirement {
     /// Any user, or a certificate of the cluster that may write keys.
     LeaseHolder,
     Keys(Vec<KeyUse>),
-    /// An admin, or a certificate of the cluster; either must be allowed this for all keys.
+    /// An admin of the cluster or of the keyspace, or a certificate of the cluster; each must be
+    /// allowed this for all keys.
     Operator(Action),
     /// A client that may alter the cluster, as those with the role `root` may.
     Admin,
@@ -87,7 +88,10 @@ impl Requirement {
             Self::Nothing | Self::Login => true,
             Self::LeaseHolder => !is_member || rights.allows(Write, ALL_KEYS),
             Self::Keys(uses) => uses.iter().all(|it| it.is_allowed(rights)),
-            Self::Operator(action) => (is_member || is_admin()) && rights.allows(*action, ALL_KEYS),
+            Self::Operator(action) => {
+                (is_member || rights.administers_keyspace() || is_admin())
+                    && rights.allows(*action, ALL_KEYS)
+            }
             Self::Admin => is_admin(),
             Self::AdminOrUser(name) => is_admin() || user == Some(name.as_str()),
             Self::AdminOrRole(role) => {

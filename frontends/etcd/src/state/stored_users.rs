@@ -38,8 +38,8 @@ pub(crate) enum UsersConflict {
 }
 
 impl StoredUsers {
-    /// The users as far as etcd can express them. None gets more rights than it has.
-    pub(crate) fn of(policy: &AccessPolicy, requires_login: bool) -> Self {
+    /// The users as far as etcd can express them. None gets more rights than it has in `keyspace`.
+    pub(crate) fn of(policy: &AccessPolicy, keyspace: &str, requires_login: bool) -> Self {
         let roles = policy.roles().iter();
         let denying: BTreeSet<_> = roles
             .clone()
@@ -63,8 +63,9 @@ impl StoredUsers {
             roles.extend(stored.add_role(format!("user-{name}"), &user.grants));
             roles.extend(common.clone());
 
-            // etcd has no denials.
+            // etcd has no denials, and no keyspaces.
             if denies_all
+                || !policy.has_plain_grants(name, keyspace)
                 || denies_keys(&user.grants)
                 || roles.iter().any(|it| denying.contains(it))
             {
@@ -232,10 +233,10 @@ fn has_password(user: &UserRecord) -> bool {
 }
 
 fn denies_keys(grants: &GrantSet) -> bool {
-    grants
-        .all()
-        .iter()
-        .any(|it| it.kind == ResourceKind::Key && it.effect == Effect::Deny)
+    grants.all().iter().any(|grant| {
+        matches!(grant.kind, ResourceKind::Key | ResourceKind::KeyOfKeyspace)
+            && grant.effect == Effect::Deny
+    })
 }
 
 fn user_record(name: &str, user: &User, roles: BTreeSet<String>) -> UserRecord {

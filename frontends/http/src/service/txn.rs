@@ -31,7 +31,8 @@ pub(super) async fn transact(
 
     // The client decides how long its body takes, so its rights are read again.
     let keyspace = api.transactor.keyspace().await.map_err(Box::new)?;
-    let served = ServedData::Store(keyspace.stream(), DEFAULT_NAMESPACE.to_owned());
+    let name = api.transactor.keyspace_name().to_owned();
+    let served = ServedData::Store(keyspace.stream(), name, DEFAULT_NAMESPACE.to_owned());
     let check = |rights: &Rights| transaction.check_rights(&|action, it| rights.allows(action, it));
     let client = access.rights().client();
     let mut rights = api.logins.rights(client).await?.serving(served.clone());

@@ -182,7 +182,10 @@ fn check_rights(
     let Some(rights) = access.rights() else {
         return Ok(());
     };
-    let rights = rights.serving(ServedData::Keyspace(keyspace.stream()));
+    let rights = rights.serving(ServedData::Keyspace(
+        keyspace.stream(),
+        milonga_store::DEFAULT_KEYSPACE.to_owned(),
+    ));
     Transactor::check_key_rights(writes, &|action, it: Resource<'_>| {
         rights.require(action, it)
     })

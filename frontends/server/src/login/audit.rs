@@ -45,6 +45,9 @@ pub fn describe(change: &PolicyChange) -> String {
         PolicyChange::AddUser(user, _) | PolicyChange::EnsureUser(user) => {
             format!("add user {user}")
         }
+        PolicyChange::AddUserIn(user, _, keyspace) => {
+            format!("add user {user} with keyspace {keyspace}")
+        }
         PolicyChange::RemoveUser(user) => format!("remove user {user}"),
         PolicyChange::SetPassword(user, _)
         | PolicyChange::SetScramHash(user, _)
@@ -94,7 +97,9 @@ pub fn describe_pattern(pattern: &NamePattern) -> String {
 }
 
 fn describe_grant(grant: &Grant) -> String {
-    let names = describe_pattern(&grant.pattern);
+    let (keyspace, grant) = grant.split_keyspace();
+    let names =
+        describe_pattern(&grant.pattern) + &keyspace.map_or_default(|name| format!(" in {name}"));
     let host = grant.host.map_or_default(|it| format!(" from {it}"));
     format!(
         "{:?} {:?} {:?} {names}{host}",

@@ -136,7 +136,7 @@ fn kind_word(kind: ResourceKind) -> &'static str {
         ResourceKind::Topic => "topic",
         ResourceKind::Group => "group",
         ResourceKind::TransactionalId => "transactional-id",
-        ResourceKind::Key => "key",
+        ResourceKind::Key | ResourceKind::KeyOfKeyspace => "key",
         ResourceKind::Object => "object",
         ResourceKind::Stream => "stream",
         ResourceKind::Cluster => "cluster",

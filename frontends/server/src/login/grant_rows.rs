@@ -3,7 +3,7 @@
 use core::net::IpAddr;
 use std::collections::BTreeMap;
 
-use milonga_objects::users::{Effect, GrantSet, Operation, ResourceKind};
+use milonga_objects::users::{Effect, Grant, GrantSet, Operation, ResourceKind};
 use serde::Serialize;
 
 use super::audit::describe_pattern;
@@ -22,25 +22,37 @@ pub struct GrantRow {
     /// The only address for which they count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<IpAddr>,
+    /// The only keyspace in which they count.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keyspace: Option<String>,
 }
 
 /// Lists a set of grants, by kind and pattern.
 pub fn merge_grants(grants: &GrantSet) -> Vec<GrantRow> {
     let mut merged: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for it in grants.all() {
+    for (keyspace, grant) in grants.all().iter().map(Grant::split_keyspace) {
         merged
-            .entry((it.kind, &it.pattern, it.effect, it.host))
+            .entry((
+                grant.kind,
+                keyspace,
+                grant.pattern,
+                grant.effect,
+                grant.host,
+            ))
             .or_default()
-            .push(it.operation);
+            .push(grant.operation);
     }
     merged
         .into_iter()
-        .map(|((kind, pattern, effect, host), operations)| GrantRow {
-            effect,
-            kind,
-            pattern: describe_pattern(pattern),
-            operations,
-            host,
-        })
+        .map(
+            |((kind, keyspace, pattern, effect, host), operations)| GrantRow {
+                effect,
+                kind,
+                pattern: describe_pattern(&pattern),
+                operations,
+                host,
+                keyspace,
+            },
+        )
         .collect()
 }

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use milonga_host::sync::Mutex;
 use milonga_objects::limits::{Account, RefusalObserver};
-use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind, role_allows};
+use milonga_objects::users::{
+    AccessPolicy, DEFAULT_KEYSPACE, Operation, Resource, ResourceKind, role_allows,
+};
 use milonga_wire::{Caller, DEFAULT_LISTENER, Position, Role, StreamId};
 
 use super::auditor::Auditor;
@@ -137,12 +139,22 @@ pub struct Client {
 pub enum ServedData {
     /// The topics of this namespace. A certificate names them as `NAMESPACE/TOPIC`.
     Topics(String),
-    /// The keys in this stream.
-    Keyspace(StreamId),
-    /// The keys in this stream, and the topics of that namespace.
-    Store(StreamId, String),
+    /// The keyspace with this stream and this name.
+    Keyspace(StreamId, String),
+    /// The same, and the topics of the namespace with the second name.
+    Store(StreamId, String, String),
     /// Only streams.
     Streams,
+}
+
+impl ServedData {
+    /// The name of the keyspace whose keys are meant.
+    pub fn keyspace(&self) -> &str {
+        match self {
+            Self::Keyspace(_, name) | Self::Store(_, name, _) => name,
+            Self::Topics(_) | Self::Streams => DEFAULT_KEYSPACE,
+        }
+    }
 }
 
 /// The rights of a client under one state of the users. Get new ones for each request.
@@ -213,7 +225,8 @@ impl Rights {
                     role_allows(caller, operation, resource)
                         && self.is_in_scope(caller, operation, resource)
                 }
-                Principal::User(login) => self.policy.allows(
+                Principal::User(login) => self.policy.allows_in(
+                    self.keyspace(),
                     (&login.name, Some(self.client.address)),
                     operation,
                     resource,
@@ -289,6 +302,26 @@ impl Rights {
             .filter(|_| matches!(principal, Principal::User(_)))
     }
 
+    /// The name of the keyspace whose keys these rights are about.
+    pub fn keyspace(&self) -> &str {
+        self.served.keyspace()
+    }
+
+    /// The own keyspace of the client, if it is a user with one, and that is another.
+    pub fn other_keyspace(&self) -> Option<&str> {
+        let own = self
+            .policy
+            .keyspace_of(self.user().filter(|_| self.is_admitted)?)?;
+        (own != self.keyspace()).then_some(own)
+    }
+
+    /// True for a user that is an admin of this keyspace by a grant which names it.
+    pub fn administers_keyspace(&self) -> bool {
+        let user = self.user().filter(|_| self.is_admitted);
+        let address = Some(self.client.address);
+        user.is_some_and(|name| self.policy.administers(self.keyspace(), (name, address)))
+    }
+
     /// The account of the client, if it is a user with limits. Its refusals are audited.
     pub fn account(&self) -> Option<Account> {
         let Principal::User(login) = &self.client.principal else {
@@ -341,12 +374,12 @@ impl Rights {
         match (resource, &*self.served) {
             (
                 Resource::Named(ResourceKind::Topic, name),
-                ServedData::Topics(namespace) | ServedData::Store(_, namespace),
+                ServedData::Topics(namespace) | ServedData::Store(_, _, namespace),
             ) => has_text(&format!("{namespace}/{}", String::from_utf8_lossy(name))),
             (Resource::Named(ResourceKind::Stream, name), _) => {
                 str::from_utf8(name).is_ok_and(has_text)
             }
-            (_, ServedData::Keyspace(stream) | ServedData::Store(stream, _))
+            (_, ServedData::Keyspace(stream, _) | ServedData::Store(stream, ..))
                 if resource.kind() == ResourceKind::Key =>
             {
                 caller.may_write_to(*stream)

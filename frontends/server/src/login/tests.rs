@@ -284,7 +284,7 @@ fn a_certificate_for_one_topic_reaches_nothing_else() {
         "orders"
     ));
     assert!(!reads(
-        ServedData::Keyspace(StreamId::of_name("keys")),
+        ServedData::Keyspace(StreamId::of_name("keys"), "keys".to_owned()),
         ResourceKind::Key,
         "kafka/orders"
     ));

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use milonga_objects::users::{
-    AccessPolicy, Grant, Grantee, NamePattern, Operation, PolicyChange, ROOT, Resource,
-    ResourceKind, UsersError,
+    AccessPolicy, DEFAULT_KEYSPACE, Grant, Grantee, NamePattern, Operation, PolicyChange, ROOT,
+    Resource, ResourceKind, UsersError,
 };
 
 use crate::failure::{Failure, Outcome};
+
+const KEYSPACE_BYTES_MAX: usize = 200;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct GrantArguments {
@@ -27,6 +29,10 @@ pub(in crate::cli) struct GrantArguments {
     /// Keys of etcd.
     #[arg(long, value_name = "P", value_parser = parse_pattern)]
     key: Vec<NamePattern>,
+    /// The only keyspace in which the keys are granted; without --key, all its keys. For all of
+    /// them, `admin` includes its compaction and its snapshots [default: that of the user].
+    #[arg(long, value_name = "NAME", value_parser = parse_keyspace)]
+    keyspace: Option<String>,
     /// Objects, such as the map behind a change feed.
     #[arg(long, value_name = "P", value_parser = parse_pattern)]
     object: Vec<NamePattern>,
@@ -103,12 +109,14 @@ impl GrantArguments {
 
     /// True if the user may read or write all names of one of the patterns.
     pub(super) fn is_still_usable(&self, policy: &AccessPolicy) -> bool {
+        let keyspace = self.keyspace.as_deref().or(policy.keyspace_of(&self.name));
+        let keyspace = keyspace.unwrap_or(DEFAULT_KEYSPACE);
         self.resources().any(|(kind, pattern)| {
             let (start, end) = pattern.bounds();
             let names = Resource::Range(kind, start, end.as_deref());
             [Operation::Read, Operation::Write]
                 .into_iter()
-                .any(|it| policy.allows((&self.name, None), it, names))
+                .any(|operation| policy.allows_in(keyspace, (&self.name, None), operation, names))
         })
     }
 
@@ -117,7 +125,7 @@ impl GrantArguments {
             (Some(_), ..) => Ok(false),
             (None, AccessLevel::Admin, Grantee::User(_)) => Ok(true),
             (None, ..) => Err(Failure::usage(
-                "expected at least one of --topic, --group, --transactional-id, --key, --object and --stream; '*' stands for all names",
+                "expected at least one of --topic, --group, --transactional-id, --key, --keyspace, --object and --stream; '*' stands for all names",
             )),
         }
     }
@@ -128,12 +136,18 @@ impl GrantArguments {
             self.access
                 .operations(kind)
                 .iter()
-                .map(|it| Grant::allow(*it, kind, pattern.clone()))
+                .map(|operation| Grant::allow(*operation, kind, pattern.clone()))
+                .map(|grant| match &self.keyspace {
+                    Some(keyspace) => grant.in_keyspace(keyspace),
+                    None => grant,
+                })
                 .collect()
         })
     }
 
     fn resources(&self) -> impl Iterator<Item = (ResourceKind, &NamePattern)> {
+        static ALL_KEYS: NamePattern = NamePattern::Prefix(vec![]);
+        let is_whole_keyspace = self.keyspace.is_some() && self.key.is_empty();
         [
             (ResourceKind::Topic, &self.topic),
             (ResourceKind::Group, &self.group),
@@ -143,8 +157,15 @@ impl GrantArguments {
             (ResourceKind::Stream, &self.stream),
         ]
         .into_iter()
-        .flat_map(|(kind, patterns)| patterns.iter().map(move |it| (kind, it)))
+        .flat_map(|(kind, patterns)| patterns.iter().map(move |pattern| (kind, pattern)))
+        .chain(is_whole_keyspace.then_some((ResourceKind::Key, &ALL_KEYS)))
     }
+}
+
+pub(super) fn parse_keyspace(text: &str) -> Result<String, &'static str> {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    let is_valid = (1..=KEYSPACE_BYTES_MAX).contains(&text.len()) && text.chars().all(is_allowed);
+    (is_valid.then(|| text.to_owned())).ok_or("expected 1 to 200 letters, digits, `-`, `_` and `.`")
 }
 
 fn parse_pattern(text: &str) -> Result<NamePattern, &'static str> {

@@ -33,9 +33,9 @@ pub(in crate::cli) struct LimitArguments {
 pub(in crate::cli) struct UsageArguments {
     /// Name of the user.
     name: String,
-    /// Name of the keyspace whose keys are counted.
-    #[arg(long, value_name = "NAME", default_value = DEFAULT_KEYSPACE)]
-    keyspace: String,
+    /// Name of the keyspace whose keys are counted [default: the user's own, or else etcd].
+    #[arg(long, value_name = "NAME")]
+    keyspace: Option<String>,
     /// Name of the namespace whose partitions and groups are counted.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE)]
     namespace: String,
@@ -110,7 +110,13 @@ impl UsageArguments {
     ) -> Result<BTreeMap<Limit, LimitUsage>, OpenError> {
         let objects = users.objects();
         namespace_admin::register(objects);
-        let limits = StoreLimits::new(objects, &self.keyspace, &self.namespace);
+        let own = users.read_stale(|all| all.policy().keyspace_of(&self.name).map(str::to_owned));
+        let keyspace = self.keyspace.as_deref().or(own.as_deref());
+        let limits = StoreLimits::new(
+            objects,
+            keyspace.unwrap_or(DEFAULT_KEYSPACE),
+            &self.namespace,
+        );
         let mut all = limits.usage(account).await?;
 
         let cursors = MeteredPool::of_cursors(&Cursors::of(objects));

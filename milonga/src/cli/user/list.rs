@@ -14,6 +14,8 @@ use crate::output::{notice, printed};
 struct PrintedUser<'a> {
     name: &'a str,
     has_password: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keyspace: Option<&'a str>,
     roles: BTreeSet<String>,
     grants: Vec<GrantRow>,
 }
@@ -24,6 +26,7 @@ pub(super) async fn print_users(context: &CommandContext, users: &Users) -> Outc
     let named = policy.users().iter().map(|(name, user)| PrintedUser {
         name,
         has_password: !user.password.is_empty(),
+        keyspace: policy.keyspace_of(name),
         roles: user.roles.clone(),
         grants: merge_grants(&user.grants),
     });
@@ -33,6 +36,7 @@ pub(super) async fn print_users(context: &CommandContext, users: &Users) -> Outc
         .map(|it| PrintedUser {
             name: "*",
             has_password: false,
+            keyspace: None,
             roles: BTreeSet::new(),
             grants: merge_grants(it),
         });
@@ -48,7 +52,10 @@ pub(super) async fn print_users(context: &CommandContext, users: &Users) -> Outc
         .output
         .list(&all, &["user", "password", "roles", "grants"], |user| {
             vec![
-                user.name.to_owned(),
+                user.name.to_owned()
+                    + &user
+                        .keyspace
+                        .map_or_default(|own| format!(" (keyspace {own})")),
                 if user.has_password { "yes" } else { "no" }.to_owned(),
                 Vec::from_iter(user.roles.clone()).join(", "),
                 format_grants(&user.grants),
@@ -71,8 +78,9 @@ pub(super) async fn print_roles(context: &CommandContext, users: &Users) -> Outc
 fn format_grants(grants: &[GrantRow]) -> String {
     let lines = grants.iter().map(|it| {
         let host = it.host.map_or_default(|it| format!(" from {it}"));
+        let keyspace = (it.keyspace.as_ref()).map_or_default(|name| format!(" in {name}"));
         format!(
-            "{:?} {}{host}: {:?} {:?}",
+            "{:?} {}{keyspace}{host}: {:?} {:?}",
             it.kind, it.pattern, it.effect, it.operations
         )
     });

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use milonga_wire::{Position, SpaceClass};
+use milonga_wire::{FeatureLevel, Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use super::credentials::{PasswordHash, ScramHash, ScramMechanism};
-use super::grants::{Effect, Grant};
+use super::grants::{Effect, Grant, ResourceKind};
 use super::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
 use crate::limits::{Limit, LimitValue};
 
@@ -63,9 +63,24 @@ pub enum PolicyChange {
     /// Makes all front ends act as if they had `--require-login`, until `RequireLogin(false)`.
     /// Needs no user, but the feature level `STORED_LOGIN_REQUIREMENT`.
     RequireLoginForPort,
+    /// Like [`Self::AddUser`], for a user whose etcd clients get the keyspace with the second name.
+    AddUserIn(String, Vec<PasswordHash>, String),
 }
 
 impl PolicyChange {
+    /// The feature level from which it may be written.
+    pub fn level(&self) -> FeatureLevel {
+        let names_keyspace = |grant: &Grant| grant.kind == ResourceKind::KeyOfKeyspace;
+        match self {
+            Self::ChangeGrants {
+                revoked, granted, ..
+            } if revoked.iter().chain(granted).any(names_keyspace) => FeatureLevel::OWN_KEYSPACES,
+            Self::AddUserIn(..) => FeatureLevel::OWN_KEYSPACES,
+            Self::RequireLoginForPort => FeatureLevel::STORED_LOGIN_REQUIREMENT,
+            _ => FeatureLevel::OLDEST,
+        }
+    }
+
     /// The reserve is for changes that can take rights away, or let an admin back in.
     pub(super) fn space(&self) -> SpaceClass {
         match self {
@@ -74,7 +89,7 @@ impl PolicyChange {
             } if revoked.is_empty() && granted.iter().all(|it| it.effect == Effect::Allow) => {
                 SpaceClass::Essential
             }
-            Self::AddRole(_) | Self::SetRates(..) => SpaceClass::Essential,
+            Self::AddRole(_) | Self::AddUserIn(..) | Self::SetRates(..) => SpaceClass::Essential,
             Self::AddUser(..)
             | Self::EnsureUser(_)
             | Self::RemoveUser(_)
@@ -137,10 +152,16 @@ impl AccessPolicy {
             PolicyChange::EnsureUser(name) if self.users.contains_key(&name) => return Ok(()),
             PolicyChange::EnsureUser(name) => self.add_user(at, name, vec![])?,
             PolicyChange::AddUser(name, password) => self.add_user(at, name, password)?,
+            PolicyChange::AddUserIn(name, password, keyspace) => {
+                require(is_valid_name(&keyspace), UsersError::InvalidName)?;
+                self.add_user(at, name.clone(), password)?;
+                self.keyspaces.add(name, keyspace);
+            }
             PolicyChange::RemoveUser(name) => {
                 self.check_other_root(&name)?;
                 let user = self.users.remove(&name).ok_or(UsersError::UnknownUser)?;
                 self.grant_bytes -= bytes_of(user.grants.all());
+                self.keyspaces.of_user.remove(&name);
                 self.limits.remove_user(name);
             }
             PolicyChange::SetPassword(name, password) => {
@@ -215,6 +236,7 @@ impl AccessPolicy {
             PolicyChange::AddUser(..) | PolicyChange::EnsureUser(_) | PolicyChange::AddRole(_) => {
                 name_bytes
             }
+            PolicyChange::AddUserIn(..) => name_bytes + 2 * NAME_BYTES_MAX as u64,
             PolicyChange::AssignRole(_, role) if role != ROOT => role.len() as u64,
             PolicyChange::ChangeGrants { granted, .. } if !granted.is_empty() => bytes_of(granted),
             _ => return 0,
@@ -323,10 +345,7 @@ impl AccessPolicy {
     }
 
     fn check_new_name(&self, name: &str) -> Result<(), UsersError> {
-        let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
-            && name != "*"
-            && !name.contains(char::is_control);
-        require(is_valid, UsersError::InvalidName)?;
+        require(is_valid_name(name), UsersError::InvalidName)?;
         require(
             self.users.len() + self.roles.len() < NAMES_MAX,
             UsersError::TooLarge,
@@ -369,6 +388,10 @@ impl User {
         }
         self.set_password(at, hashes, self.has_separate_hashes)
     }
+}
+
+fn is_valid_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name != "*" && !name.contains(char::is_control)
 }
 
 fn require(condition: bool, error: UsersError) -> Result<(), UsersError> {

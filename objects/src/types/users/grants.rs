@@ -19,7 +19,7 @@ pub enum ResourceKind {
     Group,
     /// The id of a transactional producer.
     TransactionalId,
-    /// A key of etcd, in any keyspace.
+    /// A key of etcd. A grant holds in the keyspace of its user (AUTH-44).
     Key,
     /// An object with a name, such as a map.
     Object,
@@ -27,6 +27,8 @@ pub enum ResourceKind {
     Stream,
     /// The cluster as a whole. Its name is [`Resource::CLUSTER_NAME`].
     Cluster,
+    /// Only in grants: a key in one keyspace. See [`Grant::in_keyspace`].
+    KeyOfKeyspace,
 }
 
 /// An action on a resource. These are Kafka's. Keys, objects and streams are read or written.

@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::credentials::PasswordHash;
-use super::grants::{Effect, GrantSet, NameIntervals, NameLimit, Operation, Resource};
+use super::grants::{
+    Effect, GrantSet, NameIntervals, NameLimit, Operation, Resource, ResourceKind,
+};
+use super::keyspaces::{DEFAULT_KEYSPACE, KeyspaceTable, qualified, qualified_end};
 use crate::limits::LimitTable;
 
 /// The role that allows everything. It can be given without having been added.
@@ -73,6 +76,9 @@ pub struct AccessPolicy {
     /// it beside the other fields, too.
     #[serde(skip)]
     pub(super) port_requirement: Option<bool>,
+    /// A snapshot has it beside the other fields, too.
+    #[serde(skip)]
+    pub(super) keyspaces: KeyspaceTable,
 }
 
 impl AccessPolicy {
@@ -80,17 +86,56 @@ impl AccessPolicy {
     ///
     /// A range must be allowed as a whole, by any number of grants together, and no part of it may
     /// be denied. As in Kafka, a user that may use or change a resource may also describe it.
+    /// Keys are those of the [`DEFAULT_KEYSPACE`].
     pub fn allows(
         &self,
+        client: (&str, Option<IpAddr>),
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> bool {
+        self.allows_in(DEFAULT_KEYSPACE, client, operation, resource)
+    }
+
+    /// Like [`Self::allows`], where keys are those of `keyspace` (AUTH-44). A range must be allowed
+    /// by the grants that name it, or by the others.
+    pub fn allows_in(
+        &self,
+        keyspace: &str,
         (name, host): (&str, Option<IpAddr>),
         operation: Operation,
         resource: Resource<'_>,
     ) -> bool {
         let user = self.users.get(name);
-        if user.is_some_and(|it| it.roles.contains(ROOT)) {
+        if user.is_some_and(|user| user.roles.contains(ROOT)) {
             return true;
         }
 
+        let sets = self.grant_sets(user.map(Arc::as_ref));
+        let plain = MatchingGrants::of(sets.clone(), host, operation, resource.kind());
+        if resource.kind() != ResourceKind::Key {
+            return plain.judge(resource) == Verdict::Allowed;
+        }
+
+        let named = MatchingGrants::of(sets, host, operation, ResourceKind::KeyOfKeyspace);
+        match (plain.judge(resource), named.judge_in(keyspace, resource)) {
+            (Verdict::Denied, _) | (_, Verdict::Denied) | (Verdict::Open, Verdict::Open) => false,
+            (_, Verdict::Allowed) => true,
+            (Verdict::Allowed, Verdict::Open) => self.has_plain_grants(name, keyspace),
+        }
+    }
+
+    /// True if grants that name `keyspace` let a user do everything with all its keys. That includes
+    /// its compaction and its snapshots.
+    pub fn administers(&self, keyspace: &str, (name, host): (&str, Option<IpAddr>)) -> bool {
+        let sets = self.grant_sets(self.users.get(name).map(Arc::as_ref));
+        let named = MatchingGrants::of(sets, host, Operation::Alter, ResourceKind::KeyOfKeyspace);
+        named.judge_in(keyspace, Resource::Range(ResourceKind::Key, &[], None)) == Verdict::Allowed
+    }
+
+    fn grant_sets<'a>(
+        &'a self,
+        user: Option<&'a User>,
+    ) -> impl Iterator<Item = &'a GrantSet> + Clone {
         let roles = user
             .into_iter()
             .flat_map(|user| &user.roles)
@@ -98,7 +143,22 @@ impl AccessPolicy {
         let sets = roles
             .chain(user.map(|user| &user.grants))
             .chain([&self.common]);
-        grants_allow(sets.map(|set| &**set), host, operation, resource)
+        sets.map(Arc::as_ref)
+    }
+
+    /// The keyspace that the etcd clients of a user get, if it has its own.
+    pub fn keyspace_of(&self, user: &str) -> Option<&str> {
+        self.keyspaces.of_user.get(user).map(String::as_str)
+    }
+
+    /// True if any user has its own keyspace.
+    pub fn has_keyspaces(&self) -> bool {
+        !self.keyspaces.of_user.is_empty()
+    }
+
+    /// True if the user's grants on keys that name no keyspace hold in this one (AUTH-44).
+    pub fn has_plain_grants(&self, user: &str, keyspace: &str) -> bool {
+        self.keyspaces.has_plain_grants(user, keyspace)
     }
 
     /// The number of changes so far, as etcd counts them: requiring logins is none.
@@ -180,32 +240,92 @@ pub(super) fn grants_allow<'a>(
     operation: Operation,
     resource: Resource<'_>,
 ) -> bool {
-    let mut allowed = SmallVec::<_, 8>::new();
-    let mut denied = SmallVec::<_, 8>::new();
-    for grants in sets {
-        grants.visit(resource.kind(), host, |it| {
-            let is_named = it.operation == operation || it.operation == Operation::All;
-            match it.effect {
-                Effect::Allow if is_named || implying(operation).contains(&it.operation) => {
-                    allowed.push(&it.names);
+    MatchingGrants::of(sets, host, operation, resource.kind()).judge(resource) == Verdict::Allowed
+}
+
+/// The names of one kind for which a client's grants allow an operation, and those that they deny.
+#[derive(Default)]
+struct MatchingGrants<'a> {
+    allowed: SmallVec<&'a NameIntervals, 8>,
+    denied: SmallVec<&'a NameIntervals, 8>,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Verdict {
+    Allowed,
+    Denied,
+    /// Other grants may decide.
+    Open,
+}
+
+impl<'a> MatchingGrants<'a> {
+    fn of(
+        sets: impl Iterator<Item = &'a GrantSet>,
+        host: Option<IpAddr>,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> Self {
+        let mut found = Self::default();
+        for grants in sets {
+            grants.visit(kind, host, |merged| {
+                let is_named = merged.operation == operation || merged.operation == Operation::All;
+                match merged.effect {
+                    Effect::Allow
+                        if is_named || implying(operation).contains(&merged.operation) =>
+                    {
+                        found.allowed.push(&merged.names);
+                    }
+                    Effect::Deny if is_named => found.denied.push(&merged.names),
+                    Effect::Allow | Effect::Deny => {}
                 }
-                Effect::Deny if is_named => denied.push(&it.names),
-                Effect::Allow | Effect::Deny => {}
-            }
-        });
+            });
+        }
+        found
     }
 
-    let names = match resource {
-        Resource::Named(_, name) => (name, NameLimit::Below(name)),
-        Resource::Range(_, start, end) => (start, NameLimit::of(end)),
-        Resource::Any(_) => {
-            return allowed
-                .iter()
-                .flat_map(|it| it.above(&[]))
-                .any(|it| !covers(&denied, it));
+    fn judge(&self, resource: Resource<'_>) -> Verdict {
+        let names = match resource {
+            Resource::Named(_, name) => (name, NameLimit::Below(name)),
+            Resource::Range(_, start, end) => (start, NameLimit::of(end)),
+            Resource::Any(_) => return self.judge_any(&[], NameLimit::Unlimited),
+        };
+        if touches(&self.denied, names) {
+            Verdict::Denied
+        } else if covers(&self.allowed, names) {
+            Verdict::Allowed
+        } else {
+            Verdict::Open
         }
-    };
-    covers(&allowed, names) && !touches(&denied, names)
+    }
+
+    /// Allows at least one of the names from `start` to `end`, or not.
+    fn judge_any(&self, start: &[u8], end: NameLimit<'_>) -> Verdict {
+        let allowed = self.allowed.iter().flat_map(|names| names.above(start));
+        let mut within = allowed.filter(|(first, _)| NameLimit::Below(first) < end);
+        if within.any(|names| !covers(&self.denied, names)) {
+            Verdict::Allowed
+        } else {
+            Verdict::Open
+        }
+    }
+
+    /// Judges `keys` of a keyspace by grants of the kind [`ResourceKind::KeyOfKeyspace`].
+    fn judge_in(&self, keyspace: &str, keys: Resource<'_>) -> Verdict {
+        if self.allowed.is_empty() && self.denied.is_empty() {
+            return Verdict::Open;
+        }
+        let (name, end) = (
+            |key| qualified(keyspace, key),
+            |end| qualified_end(keyspace, end),
+        );
+        match keys {
+            Resource::Named(kind, key) => self.judge(Resource::Named(kind, &name(key))),
+            Resource::Range(kind, first, last) => {
+                self.judge(Resource::Range(kind, &name(first), Some(&end(last))))
+            }
+            Resource::Any(_) => self.judge_any(&name(&[]), NameLimit::Below(&end(None))),
+        }
+    }
 }
 
 /// The other operations whose permission includes that of `operation`.

@@ -1,6 +1,7 @@
 //! A cluster with users, for tests of their rights.
 
 mod changes;
+mod keyspaces;
 mod limits;
 mod losses;
 mod methods;
