@@ -25,6 +25,7 @@ mod import;
 mod lease_guard;
 mod lease_table;
 mod range;
+mod range_checks;
 mod range_cursor;
 mod range_read;
 mod receipts;
@@ -431,8 +432,8 @@ impl Object for Keyspace {
     }
 
     fn checkpoint(&mut self, to: &mut ImageWriter) -> Option<CheckpointHold> {
-        let totals = self.versions.checkpoint()?;
-        self.write_checkpoint(totals, to);
+        let table = self.versions.checkpoint()?;
+        self.write_checkpoint(&table, to);
         Some(Arc::new(self.versions.pin()))
     }
 

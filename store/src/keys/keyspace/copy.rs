@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use milonga_host::PoolShare;
 
-use super::versions::{DiskLayer, HistoryPin, StepBudget, Version, VersionHead, VersionWalk};
+use super::versions::walk::{StepBudget, VersionWalk};
+use super::versions::{DiskLayer, HistoryPin, Version, VersionHead};
 use super::{KeyVersion, Keyspace, LeaseGrant};
 use crate::keys::error::EtcdError;
 

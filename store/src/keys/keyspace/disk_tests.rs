@@ -258,18 +258,28 @@ async fn the_quota_follows_the_disk_unless_one_is_chosen() {
 
 /// Each answer has the count of its whole range.
 #[test]
-fn only_the_first_page_of_a_list_counts_the_keys() {
+fn a_list_counts_its_keys_once_at_most() {
     let mut keyspace = Keyspace::default();
     (0..20_000).for_each(|key| keyspace.put_key(&format!("{key:05}").into(), Bytes::new(), None));
     keyspace.finish_revision();
-    let page = |keyspace: &Keyspace, first| {
-        let (answer, steps) = read(keyspace, &keys_from(first, 100)).unwrap();
-        (answer.count, answer.more, steps)
+    let (first, every_third) = (keyspace.revision, (0..20_000).step_by(3));
+    let deleted = every_third
+        .chain(9_001..11_000)
+        .map(|key| delete(&format!("{key:05}")));
+    apply(&mut keyspace, 0, txn(deleted.collect()));
+    let page = |start, revision| {
+        let request = RangeRequest {
+            revision,
+            ..keys_from(start, 100)
+        };
+        let (answer, steps) = read(&keyspace, &request).unwrap();
+        (answer.count, steps)
     };
 
-    assert_eq!(page(&keyspace, "0"), (20_000, true, 3));
-    assert_eq!(page(&keyspace, "00099\0"), (19_900, true, 1));
-    assert_eq!(page(&keyspace, "00199\0"), (19_800, true, 1));
-    apply(&mut keyspace, 0, txn(vec![delete("15000")]));
-    assert_eq!(page(&keyspace, "00299\0"), (19_699, true, 3));
+    assert_eq!(page("0", first), (20_000, 3));
+    assert_eq!(page("00099\0", first), (19_900, 1));
+    for start in ["0", "00512", "09500", "19990"] {
+        let left = keyspace.range(&keys_from(start, 0)).unwrap().kvs.len();
+        assert_eq!(page(start, 0), (left.try_into().unwrap(), 1), "{start}");
+    }
 }

@@ -79,9 +79,9 @@ impl Keyspace {
         self.events_of(from, bytes_enough, repeat(true)).0
     }
 
-    /// Like [`Keyspace::events`], for a feed of the keys with `prefix`. If `from` is no longer in the
-    /// history, it begins with the puts since then whose values were current where that begins. They
-    /// are ordered by revision and key.
+    /// Like [`Keyspace::events`], for a feed of the keys with `prefix`. If `from` is no longer in
+    /// the history, it begins with the puts since then whose values were current where that begins.
+    /// They are ordered by revision and key.
     pub(crate) fn events_for_feed(
         &self,
         prefix: &Bytes,

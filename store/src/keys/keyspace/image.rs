@@ -15,7 +15,8 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, Sn
 use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
-use super::versions::{StepBudget, TableTotals, Version, VersionId, VersionTable, VersionWalk};
+use super::versions::walk::{StepBudget, VersionWalk};
+use super::versions::{TableCheckpoint, Version, VersionId, VersionTable};
 use super::{KeyRange, KeyVersion, Keyspace, Lease, MemberInfo};
 use crate::settings::SettingTable;
 
@@ -176,9 +177,9 @@ impl Keyspace {
     }
 
     /// Writes all but the versions, which the cache has.
-    pub(super) fn write_checkpoint(&self, totals: TableTotals, to: &mut ImageWriter) {
+    pub(super) fn write_checkpoint(&self, table: &TableCheckpoint, to: &mut ImageWriter) {
         self.write_head(to);
-        to.write(&totals);
+        to.write(table);
         self.times.marks.iter().for_each(|mark| to.write(mark));
     }
 

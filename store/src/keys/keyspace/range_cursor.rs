@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::versions::StepBudget;
+use super::versions::walk::StepBudget;
 use super::{KeyRange, Keyspace};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};

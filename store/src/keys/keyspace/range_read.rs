@@ -9,7 +9,8 @@ use bytes::Bytes;
 use milonga_host::PoolShare;
 
 use super::range::counted;
-use super::versions::{HistoryPin, StepBudget, Version, VersionHead};
+use super::versions::walk::StepBudget;
+use super::versions::{HistoryPin, Version, VersionHead};
 use super::{KeyRange, Keyspace};
 use crate::keys::error::EtcdError;
 use crate::keys::messages::{
@@ -53,7 +54,7 @@ struct FoundKey {
 }
 
 /// The numbers of keys that are left after the last pages of some lists. Each answer has the count
-/// of its whole range, so without them a list would take quadratic time.
+/// of its whole range, so without them a list at an earlier revision would take quadratic time.
 #[derive(Debug, Default)]
 pub(super) struct ListCounts(VecDeque<(i64, KeyRange, i64)>);
 
@@ -156,6 +157,11 @@ impl RangeRead {
             return;
         };
         let (limit, is_cut) = (self.limit(), self.is_cut());
+        let is_current = self.revision == keyspace.current();
+        if self.request.count_only && is_current {
+            self.count += counted(keyspace.versions.count(&rest));
+            return;
+        }
 
         for (key, found) in keyspace.versions.scan(&rest, self.revision) {
             if budget.is_spent() {
@@ -175,7 +181,9 @@ impl RangeRead {
             self.add(&key, &version);
             if is_cut && self.found.len() > limit {
                 let page = rest.starting_at(&self.found[0].kv.key);
-                if let Some(count) = keyspace.lists.lock().find(self.revision, &page) {
+                let known = keyspace.lists.lock().find(self.revision, &page);
+                let present = || is_current.then(|| counted(keyspace.versions.count(&page)));
+                if let Some(count) = known.or_else(present) {
                     self.count = count;
                     break;
                 }

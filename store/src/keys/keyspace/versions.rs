@@ -11,11 +11,12 @@
 //! - ETCD-20 No result depends on the layer that holds a version, or on the progress of the
 //!   collection.
 
+mod counts;
 mod disk;
 mod layer;
 mod rows;
 mod scan;
-mod walk;
+pub(super) mod walk;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -25,11 +26,11 @@ use milonga_host::PoolShare;
 use milonga_objects::ObjectCache;
 use serde::{Deserialize, Serialize};
 
+use self::counts::KeyCounts;
 pub(super) use self::disk::DiskLayer;
 use self::layer::MemoryLayer;
 pub(super) use self::rows::{Change, ContentHead, Version, VersionHead, VersionId};
 use self::rows::{Garbage, Volume};
-pub(super) use self::walk::{StepBudget, VersionWalk};
 use super::KeyVersion;
 
 /// A full layer has this share of the memory for the changes of all keyspaces.
@@ -45,6 +46,7 @@ pub(super) struct VersionTable {
     flushed: Arc<MemoryLayer>,
     disk: Option<Arc<DiskLayer>>,
     totals: TableTotals,
+    counts: KeyCounts,
     cache: Option<(ObjectCache, PoolShare)>,
     /// The size of the active layer below which no flush is tried again after a refusal.
     retry_bytes: u64,
@@ -54,8 +56,11 @@ pub(super) struct VersionTable {
 }
 
 /// All that a table holds beside its versions.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TableCheckpoint(TableTotals, KeyCounts);
+
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct TableTotals {
+struct TableTotals {
     /// The number of versions that were ever added, and the last one that is a change.
     serial: u64,
     last_change: VersionId,
@@ -83,11 +88,15 @@ impl VersionTable {
         }
     }
 
-    /// The table of a checkpoint with these `totals`, whose versions are in `cache`.
-    pub(super) fn resume(cache: &ObjectCache, totals: TableTotals) -> Self {
+    /// The table of a checkpoint, whose versions are in `cache`.
+    pub(super) fn resume(
+        cache: &ObjectCache,
+        TableCheckpoint(totals, counts): TableCheckpoint,
+    ) -> Self {
         let table = Self {
             disk: Some(Arc::new(DiskLayer::resume(cache, totals.last_change))),
             totals,
+            counts,
             ..Self::new(Some(cache.clone()))
         };
         cache.hold_checkpoint(Arc::new(table.pin()));
@@ -219,6 +228,9 @@ impl VersionTable {
             let (id, key) = (head.id, key.clone());
             self.active.add_change(Change { id, key, garbage });
         }
+        if before.is_some() != head.content.is_some() {
+            self.count_key(&key, before.is_none());
+        }
         self.flush_if_full();
         (key, before, head)
     }
@@ -324,10 +336,10 @@ impl VersionTable {
 
     /// Flushes all versions, if there is a file that is not busy. Returns the input of
     /// [`Self::resume`].
-    pub(super) fn checkpoint(&mut self) -> Option<TableTotals> {
+    pub(super) fn checkpoint(&mut self) -> Option<TableCheckpoint> {
         let is_idle = self.disk.is_some() && !self.cache()?.is_busy();
         let changes = CHECKPOINT_COLLECTS.max(2 * self.active.change_count());
-        (is_idle && self.flush(changes)).then_some(self.totals)
+        (is_idle && self.flush(changes)).then(|| TableCheckpoint(self.totals, self.counts.clone()))
     }
 }
 
