@@ -55,8 +55,8 @@ impl CacheDisk {
         }
     }
 
-    /// A cache in `$TMPDIR`, or else in `/var/tmp`, since `/tmp` is often in memory. `None` if there
-    /// is no such directory.
+    /// A cache in `$TMPDIR`, or else in `/var/tmp`, since `/tmp` is often in memory. `None` if
+    /// there is no such directory.
     pub fn temporary(memory_bytes: u64) -> Option<Self> {
         let path = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
         let disk = FsDisk::existing(&path).ok()?;

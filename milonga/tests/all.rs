@@ -25,6 +25,7 @@ mod full_disks;
 mod hostile;
 mod illness;
 mod kafka;
+mod keyspaces;
 mod leases;
 mod listeners;
 mod log_api;

@@ -9,6 +9,7 @@
 
 mod checkpoint;
 mod page_file;
+mod saving;
 mod spool;
 
 use std::fmt::{self, Display};
@@ -25,7 +26,6 @@ use redb::{Builder, Database, ReadTransaction, ReadableDatabase, WriteTransactio
 pub(crate) use self::checkpoint::resume;
 use self::page_file::PageFile;
 pub(crate) use self::spool::ImageSpool;
-use crate::error::PlayError;
 
 /// The memory for the pages of a file, however many others are open.
 const PAGE_BYTES_MIN: u64 = 256 << 10;
@@ -46,7 +46,7 @@ struct CacheState {
     /// `None` if the file ends with the copy.
     origin: Option<CopyOrigin>,
     opened: OnceLock<OpenFile>,
-    damage: OnceLock<PlayError>,
+    damage: OnceLock<String>,
     /// Disconnected once the last background work has ended.
     running: Mutex<Option<mpsc::Receiver<()>>>,
     checkpoint: Mutex<Option<CheckpointHold>>,
@@ -199,13 +199,13 @@ impl ObjectCache {
             if let Some(opened) = self.0.opened.get() {
                 PageFile::invalidate(&*opened.file);
             }
-            PlayError::DamagedCache(why.to_owned())
+            why.to_owned()
         });
     }
 
-    /// The reason why its copy has stopped, if the file is the cause.
-    pub(crate) fn damage(&self) -> Option<&PlayError> {
-        self.0.damage.get()
+    /// True once the file is unusable, so that its copy has stopped.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.0.damage.get().is_some()
     }
 
     /// True while the work of [`Self::run`] goes on.
@@ -221,8 +221,8 @@ impl ObjectCache {
         if let Some(ended) = running.take() {
             let _ = ended.recv();
         }
-        if let Some(damage) = self.damage() {
-            self.fail(&damage.to_string());
+        if let Some(damage) = self.0.damage.get() {
+            self.fail(damage);
         }
     }
 

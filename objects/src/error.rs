@@ -21,8 +21,8 @@ pub enum PlayError {
     )]
     Trimmed(Position),
     /// The local file of this copy is unusable. The next sync loads the object from the log again.
-    #[error("the local cache of the object is damaged ({0}); try again, and check the disk")]
-    DamagedCache(String),
+    #[error("the local cache of the object is damaged; try again, and check the disk")]
+    DamagedCache,
     /// The object was removed with all its content. Opening its name again gives another object.
     #[error("the object was removed; open its name again to get a new one")]
     Removed,
@@ -106,7 +106,7 @@ impl PlayError {
         matches!(
             self,
             Self::Trimmed(_)
-                | Self::DamagedCache(_)
+                | Self::DamagedCache
                 | Self::Lost(_)
                 | Self::Withheld(_)
                 | Self::Undecided { .. }

@@ -48,3 +48,4 @@ mod testing;
 mod unary;
 mod waiters;
 mod watch;
+mod watch_buffer;

@@ -4,7 +4,6 @@
 //!   declared no other losses, and still has all later updates.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_client::{EntryKind, Log};
@@ -13,20 +12,15 @@ use milonga_wire::{ClusterId, Position, Span, Stamp, StreamId};
 use redb::{ReadableTable, TableDefinition, TableError};
 use serde::{Deserialize, Serialize};
 
-use super::ObjectCache;
 use super::page_file::PageFile;
-use crate::codec::{ObjectId, bytes_of};
-use crate::error::{PlayError, SnapshotError};
-use crate::image::ImageReader;
-use crate::objects::Objects;
+use super::{CheckpointHold, ObjectCache};
+use crate::codec::bytes_of;
+use crate::error::PlayError;
+use crate::image::{ImageReader, ImageWriter};
 use crate::replay::any_object::{AnyObject, ObjectKind};
 
 /// Has one row: a [`CheckpointHead`], and then the items of the copy.
 const CHECKPOINT: TableDefinition<'_, (), &[u8]> = TableDefinition::new("checkpoint");
-/// Pause between two checkpoints, for each `BYTES_PER_PAUSE` of one. The next process replays the
-/// updates of that time.
-const PAUSE: Duration = Duration::from_secs(5);
-const BYTES_PER_PAUSE: u64 = 4 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct CheckpointHead {
@@ -41,88 +35,42 @@ struct CheckpointHead {
 /// The stamp and the time of a record.
 type RecordIdentity = (Stamp, u64);
 
-impl Objects {
-    /// Saves checkpoints of a copy that was just loaded, for as long as the object is open. Also
-    /// removes the files of objects that no longer exist.
-    pub(crate) fn keep_checkpoints(&self, object: &ObjectId) {
-        let host = self.log().host();
-        let Some(disk) = host.cache.as_ref().filter(|disk| disk.keeps_files()) else {
-            return;
-        };
-        let is_listed = |stream| (self.registry().created)(stream).is_some();
-        // Otherwise the directory may not be loaded.
-        if is_listed(object.stream) {
-            disk.remove_where(|name| {
-                let stream = u128::from_str_radix(name, 16).map(u128::to_be_bytes);
-                stream.is_ok_and(|stream| !is_listed(StreamId(stream)))
-            });
-        }
+/// Makes `items` the checkpoint of `cache`, once the rows that `hold` keeps are written.
+pub(super) async fn save(
+    log: &Log,
+    cache: ObjectCache,
+    as_of: Position,
+    items: ImageWriter,
+    hold: CheckpointHold,
+) -> Result<(), PlayError> {
+    let head = CheckpointHead {
+        cluster: log.caller().cluster,
+        lost: cache
+            .0
+            .origin
+            .iter()
+            .flat_map(|of| of.lost.clone())
+            .collect(),
+        as_of,
+        last_record: record_before(log, as_of).await?,
+    };
 
-        let (weak, clock, own) = (self.downgrade(), host.clock.clone(), object.clone());
-        self.spawn_for(object, || async move {
-            while let Some(objects) = weak.upgrade() {
-                let bytes = objects.save_checkpoint(&own).await.unwrap_or_else(|error| {
-                    tracing::debug!(%error, "the last checkpoint stays");
-                    0
-                });
-                drop(objects);
-                clock
-                    .sleep(PAUSE * (1 + bytes / BYTES_PER_PAUSE) as u32)
-                    .await;
-            }
+    let (mut buffers, _) = items.finish();
+    buffers.insert(0, bytes_of(&head).into());
+    let save = move || {
+        // The rows that it refers to come first.
+        cache.wait();
+        cache.write(|tables| {
+            let mut table = tables.open_table(CHECKPOINT)?;
+            table.insert((), &buffers.concat()[..])?;
+            Ok(())
         });
-    }
-
-    /// Returns the size of the checkpoint, or 0 if the copy needs none, or allows none now.
-    async fn save_checkpoint(&self, object: &ObjectId) -> Result<u64, SnapshotError> {
-        let (cache, as_of, items, hold) = {
-            let mut state = self.replay_state();
-            let copy = state.any_playable(object)?;
-            let as_of = state.next_position(object.stream, copy);
-            // WIDE-4.
-            let is_held = state.wide.is_held(object.stream);
-            let cache = copy.cache().filter(|cache| cache.0.origin.is_some());
-            let Some(cache) = cache.filter(|_| !is_held).cloned() else {
-                return Ok(0);
-            };
-            let begun = state.object_mut(object).and_then(|copy| copy.checkpoint());
-            let Some((items, hold)) = begun else {
-                return Ok(0);
-            };
-            (cache, as_of, items, hold)
-        };
-
-        // GC-11: the next process would not know that these are open.
-        self.publish_outcomes_below(object.stream, as_of).await?;
-        let head = CheckpointHead {
-            cluster: self.log().caller().cluster,
-            lost: cache
-                .0
-                .origin
-                .iter()
-                .flat_map(|of| of.lost.clone())
-                .collect(),
-            as_of,
-            last_record: record_before(self.log(), as_of).await?,
-        };
-
-        let (mut buffers, bytes) = items.finish();
-        buffers.insert(0, bytes_of(&head).into());
-        let save = move || {
-            // The rows that it refers to come first.
-            cache.wait();
-            cache.write(|tables| {
-                let mut table = tables.open_table(CHECKPOINT)?;
-                table.insert((), &buffers.concat()[..])?;
-                Ok(())
-            });
-            cache.hold_checkpoint(hold);
-        };
-        // The cache has noted its damage.
-        let save = || drop(catch_unwind(AssertUnwindSafe(save)));
-        run_blocking(&self.log().host().clock, save).await;
-        Ok(bytes)
-    }
+        cache.hold_checkpoint(hold);
+    };
+    // The cache has noted its damage.
+    let save = || drop(catch_unwind(AssertUnwindSafe(save)));
+    run_blocking(&log.host().clock, save).await;
+    Ok(())
 }
 
 /// Loads a copy from the checkpoint in the file of `cache`, if there is one that fits the log

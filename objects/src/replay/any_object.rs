@@ -271,7 +271,9 @@ impl<O: Object> AnyObject for TypedObject<O> {
     }
 
     fn stopped(&self) -> Option<&PlayError> {
-        let damage = self.state.cache().and_then(ObjectCache::damage);
+        static DAMAGED: PlayError = PlayError::DamagedCache;
+        let is_damaged = self.state.cache().is_some_and(ObjectCache::is_damaged);
+        let damage = is_damaged.then_some(&DAMAGED);
         match &self.stopped {
             Some(PlayError::Removed) => self.stopped.as_ref(),
             // CACHE-1: an update that met the damage has stopped the copy for another reason.

@@ -1,38 +1,25 @@
-//! Sends the messages of a gRPC stream, and paces those of watches.
-//!
-//! - ETCD-22 The watches of a port share one buffer. A stream reads further events only while its
-//!   unsent bytes are within an allowance that shrinks as the buffer fills. Later it gets the rest
-//!   from the history.
-//!
-//! The HTTP library would take 400 KB from each stream, and tonic would copy every value for each.
+//! Sends the messages of a gRPC stream. tonic would copy every value for each of its watchers.
 
 use std::any::Any;
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes};
 use futures_util::stream::{Stream, StreamExt, poll_fn};
-use futures_util::task::AtomicWaker;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use milonga_host::{MemoryPool, PoolShare};
 use prost::Message;
 use tonic::Status;
 
 use super::streams::Messages;
 use super::unary::GRPC;
+use super::watch_buffer::WatchBuffer;
 use crate::protocol::{Event, KeyValue, WatchResponse};
-use crate::state::watchers::RESPONSE_BYTES;
 
-/// The allowance of a stream is this share of the free buffer, and at least so many bytes.
-const ALLOWANCE_DIVISOR: usize = 16;
-const ALLOWANCE_MIN: usize = 4 << 10;
 /// Bytes up to which messages that are ready share a frame.
 const BATCH_BYTES: usize = 32 << 10;
 /// A value of this size is sent from the memory that all its watchers share.
@@ -43,78 +30,6 @@ const EVENTS_FIELD: u8 = 11 << 3 | 2;
 const KV_FIELD: u8 = 2 << 3 | 2;
 const PREV_KV_FIELD: u8 = 3 << 3 | 2;
 const VALUE_FIELD: u8 = 5 << 3 | 2;
-
-/// The unsent bytes of all watches of a port (ETCD-22). Clones share it.
-#[derive(Clone)]
-pub(super) struct WatchBuffer(Arc<MemoryPool>);
-
-impl Default for WatchBuffer {
-    fn default() -> Self {
-        let bytes_max = RESPONSE_BYTES * ALLOWANCE_DIVISOR;
-        Self(Arc::new(MemoryPool::new(bytes_max as u64)))
-    }
-}
-
-impl WatchBuffer {
-    /// The bytes that one stream may have unsent now, and that it reads at a time.
-    pub(super) fn allowance(&self) -> usize {
-        (self.0.free() as usize / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN)
-    }
-
-    /// Takes the next of `frames` only while the earlier ones that still exist are few enough.
-    pub(super) fn pace(
-        self,
-        mut frames: impl Stream<Item = Frame<Bytes>> + Unpin,
-    ) -> impl Stream<Item = Frame<Bytes>> {
-        let stream = Arc::<UnsentBytes>::default();
-        poll_fn(move |cx| {
-            let is_full = || stream.count.load(Ordering::Acquire) >= self.allowance();
-            if is_full() {
-                stream.sender.register(cx.waker());
-                if is_full() {
-                    return Poll::Pending;
-                }
-            }
-
-            let count = |bytes: Bytes| {
-                stream.count.fetch_add(bytes.len(), Ordering::Relaxed);
-                Bytes::from_owner(UnsentFrame {
-                    _share: self.0.take(bytes.len() as u64),
-                    bytes,
-                    stream: Arc::clone(&stream),
-                })
-            };
-            let frame = ready!(frames.poll_next_unpin(cx));
-            Poll::Ready(frame.map(|frame| frame.map_data(count)))
-        })
-    }
-}
-
-#[derive(Default)]
-struct UnsentBytes {
-    count: AtomicUsize,
-    sender: AtomicWaker,
-}
-
-/// The HTTP library drops this once it has written the bytes.
-struct UnsentFrame {
-    bytes: Bytes,
-    stream: Arc<UnsentBytes>,
-    _share: PoolShare,
-}
-
-impl AsRef<[u8]> for UnsentFrame {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Drop for UnsentFrame {
-    fn drop(&mut self) {
-        (self.stream.count).fetch_sub(self.bytes.len(), Ordering::Release);
-        self.stream.sender.wake();
-    }
-}
 
 /// The body with these `frames`, paced by `buffer` if there is one.
 pub(super) fn body_of(
@@ -258,6 +173,8 @@ mod tests {
 
     use super::*;
     use crate::service::unary::PREFIX_BYTES;
+    use crate::service::watch_buffer::ALLOWANCE_MIN;
+    use crate::state::watchers::RESPONSE_BYTES;
 
     fn with_value(value: &Bytes) -> WatchResponse {
         let kv = |value: &Bytes| KeyValue {
@@ -310,8 +227,12 @@ mod tests {
 
         let stalled: Vec<_> = (0..300).map(|_| unsent(&mut open())).collect();
 
-        let bound = buffer.0.bytes_max() + 300 * 2 * ALLOWANCE_MIN as u64;
-        assert!((buffer.0.bytes_max()..bound).contains(&buffer.0.used()));
+        let frames = stalled.iter().flatten().filter_map(Frame::data_ref);
+        let bytes: usize = frames.map(Bytes::len).sum();
+        assert!(
+            (16 << 20..(16 << 20) + 300 * 2 * ALLOWANCE_MIN).contains(&bytes),
+            "{bytes}"
+        );
         let mut reading = open();
         assert!((0..10).all(|_| !unsent(&mut reading).is_empty()));
         drop(stalled);

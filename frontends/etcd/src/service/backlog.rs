@@ -6,7 +6,7 @@
 //! drains only while the front end spends its time on reading, so those make it refuse far more.
 //!
 //! - ETCD-19 A call is refused for overload only if it has a deadline, and the calls of its method
-//!   that wait already will take two thirds of that time; or an eighth, while clients give calls up.
+//!   that wait already will take two thirds of that time; or an eighth, while clients give up.
 //!   The rate is measured during that backlog, without the time in which the log has stopped.
 
 use std::time::Duration;

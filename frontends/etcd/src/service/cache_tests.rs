@@ -182,11 +182,12 @@ async fn a_changed_bit_fails_a_read_and_the_keys_are_loaded_again() {
     let name = machine.disk.names().remove(0);
     let bytes = machine.disk.bytes(&name).unwrap();
     let file = machine.disk.attach().open(&name).unwrap();
-    let value = bytes
-        .windows(VALUE_BYTES)
-        .position(|run| run == [7; VALUE_BYTES]);
-    file.write_at(value.unwrap() as u64, &[IoSlice::new(&[6])])
-        .unwrap();
+    for (block, content) in (0..).zip(bytes.chunks(4_096)) {
+        if content[100..200] == [7; 100] {
+            file.write_at(block * 4_096 + 100, &[IoSlice::new(&[6])])
+                .unwrap();
+        }
+    }
     let (front, _) = machine.start(&cluster).await;
 
     let first = tokio::spawn(fills(front.clone())).await;

@@ -17,7 +17,6 @@ use milonga_store::keys::keyspace::Keyspace;
 use milonga_store::transaction::Transactor;
 use tokio_util::sync::CancellationToken;
 
-use super::answer_stream::WatchBuffer;
 use super::auth::Auth;
 use super::compaction::{Compactor, drop_compacted_history};
 use super::config::FrontendInfo;
@@ -35,6 +34,7 @@ use super::routes::{EtcdRoutes, Methods};
 use super::screening::CallContext;
 use super::snapshots::Snapshots;
 use super::watch::serve_watches;
+use super::watch_buffer::WatchBuffer;
 use crate::state::rules;
 use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 

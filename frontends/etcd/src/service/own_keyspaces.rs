@@ -1,5 +1,5 @@
-//! The own keyspaces of users, at the port of another one. Each has a front end of its own, with its
-//! own replay, for as long as it is in use.
+//! The own keyspaces of users, at the port of another one. Each has a front end of its own, with
+//! its own replay, for as long as it is in use.
 //!
 //! - AUTH-45 A call of a user with an own keyspace is served from that keyspace, or fails.
 
@@ -104,7 +104,7 @@ impl OwnKeyspaces {
             .map(|body| Body::new(body.map_err(hold))))
     }
 
-    /// Opens a keyspace in a task, which outlasts calls that time out, and closes it once it is idle.
+    /// Opens a keyspace in a task, which outlasts calls that time out, and closes it when idle.
     fn start(&self, name: &str) -> ServedKeyspace {
         let (report, handler) = oneshot::channel();
         let is_used = Arc::<AtomicBool>::default();

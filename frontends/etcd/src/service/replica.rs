@@ -20,9 +20,9 @@ use milonga_store::topics::namespace_admin;
 use milonga_wire::Refusal;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::answer_stream::WatchBuffer;
 use super::config::FrontendInfo;
 use super::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
+use super::watch_buffer::WatchBuffer;
 use crate::protocol::{HeaderResponse, ResponseHeader};
 
 /// Shortest pause between two syncs that keep the copy within [`FrontendInfo::stale_max`].

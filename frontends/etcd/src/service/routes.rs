@@ -31,7 +31,7 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use super::access::{Access, Admission};
-use super::answer_stream::{self, WatchBuffer, body_of};
+use super::answer_stream::{self, body_of};
 use super::backlog::Backlog;
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
 use super::own_keyspaces::{CallHandler, OwnKeyspaces};
@@ -40,6 +40,7 @@ use super::request_stream::read_messages;
 use super::screening::{CallContext, IncomingCall, UnauthenticatedRule};
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
+use super::watch_buffer::WatchBuffer;
 use crate::protocol::error::GrpcError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;

@@ -507,7 +507,7 @@ mod tests {
     async fn the_last_progress_request_of_a_stream_that_is_behind_gets_its_revision() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let (to, mut requests) = mpsc::channel(3);
-        let answers = serve_watches(
+        let mut answers = serve_watches(
             front.replica.clone(),
             Full,
             poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed(),
@@ -520,6 +520,7 @@ mod tests {
         to.try_send(command(WatchCommand::Create(watch("a", 2))))
             .unwrap();
         ask();
+        assert!(answers.next().await.unwrap().unwrap().created);
         put_large(&front, 8).await;
         ask();
 

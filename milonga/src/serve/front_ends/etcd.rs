@@ -70,8 +70,8 @@ struct EtcdOptions {
     #[arg(long, value_name = "AGE", value_parser = parse_history_age)]
     keep_history: Option<Duration>,
     /// Refuses puts while the keys and their history are larger, like etcd's
-    /// `--quota-backend-bytes`. Memory can reach several times as much. It then holds for all front
-    /// ends [default: see `milonga cluster settings`; at first 2GiB].
+    /// `--quota-backend-bytes`. It then holds for all front ends [default: see `milonga cluster
+    /// settings`; at first a fifth of the free disk space, and at least 2GiB].
     #[arg(long, value_name = "SIZE", value_parser = value_of(StoreSetting::QuotaBytes))]
     quota: Option<(StoreSetting, u64)>,
     /// Most operations in a branch of a transaction, for all front ends [default: at first 128].

@@ -124,8 +124,8 @@ impl AccessPolicy {
         }
     }
 
-    /// True if grants that name `keyspace` let a user do everything with all its keys. That includes
-    /// its compaction and its snapshots.
+    /// True if grants that name `keyspace` let a user do everything with all its keys. That
+    /// includes its compaction and its snapshots.
     pub fn administers(&self, keyspace: &str, (name, host): (&str, Option<IpAddr>)) -> bool {
         let sets = self.grant_sets(self.users.get(name).map(Arc::as_ref));
         let named = MatchingGrants::of(sets, host, Operation::Alter, ResourceKind::KeyOfKeyspace);

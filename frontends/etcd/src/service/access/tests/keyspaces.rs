@@ -3,8 +3,8 @@
 use super::*;
 use crate::EtcdSnapshot;
 
-/// `ann` and `bob` are the admins of keyspaces with their names. `ann` also has a grant for all keys
-/// that names no keyspace.
+/// `ann` and `bob` are the admins of keyspaces with their names. `ann` also has a grant for all
+/// keys that names no keyspace.
 async fn with_tenants() -> GuardedCluster {
     let mut guarded = GuardedCluster::new().await;
     for name in ["ann", "bob"] {
