@@ -97,6 +97,12 @@ func main() {
 		"order-keys-n":   func() { pacedOrders(keyOrders()) },
 		"order-rows-n":   func() { pacedOrders(rowOrders()) },
 		"deliveries":     deliveries,
+		"fill-keys":      fillKeys,
+		"get-stored":     getStored,
+		"list-stored":    listStored,
+		"await-key":      awaitKey,
+		"put-watched":    putWatched,
+		"fan-out":        fanOut,
 	}[os.Args[1]]()
 }
 

@@ -18,6 +18,8 @@ from harness.machines import PORTS, MachineCluster, address
 from harness.network import Machine, Network
 
 ETCD_PEER_PORT = 2380
+# The most that etcd suggests.
+ETCD_QUOTA_BYTES = 8 << 30
 # An open port does not mean that the members have found each other.
 ELECTION_SECONDS = 4
 
@@ -83,6 +85,7 @@ class Etcd:
         peer, members = self.peers[machine.number], ",".join(f"{number}={url}" for number, url in self.peers.items())
         flags = ["--name", name, "--data-dir", str(self.folder / f"{name}.etcd"), "--initial-cluster", members]
         flags += ["--listen-client-urls", clients, "--advertise-client-urls", clients]
+        flags += ["--quota-backend-bytes", str(ETCD_QUOTA_BYTES)]
         flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         with open(self.folder / f"{name}.log", "a") as log:
             self.processes[machine.number] = machine.spawn([self.program, *flags], stderr=log)
