@@ -1,5 +1,6 @@
 //! The decisions of a front end: watchers, clocks of leases, rights, and files of snapshots. Pure.
 
+pub(crate) mod events;
 pub(crate) mod lease_clocks;
 pub(crate) mod permissions;
 mod prefix_index;

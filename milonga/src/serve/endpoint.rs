@@ -44,7 +44,7 @@ impl Endpoint {
             clock,
             random,
             tasks,
-            cache: None,
+            cache: super::cache::temporary_cache(),
         };
         Ok(Self {
             host,

@@ -61,7 +61,7 @@ use crate::settings::{Configurable, SettingTable, SettingUpdate};
 pub(crate) use self::change_times::LATER_FEEDS;
 pub(crate) use self::condition::KeyCondition;
 pub use self::copy::{KeyspaceCopy, StoredKeyspace};
-pub use self::history::{HistoryCursor, SortedKeys};
+pub use self::history::{ChangeId, HistoryChange, HistoryCursor, SortedKeys};
 pub use self::lease_guard::leased_puts;
 pub use self::lease_table::Lease;
 pub use self::range::{KeyRange, shared_prefix_len};

@@ -1,6 +1,5 @@
-//! Sends the messages of a gRPC stream. tonic would copy every value for each of its watchers.
+//! Sends the messages of a gRPC stream. tonic would encode every event for each of its watchers.
 
-use std::any::Any;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -13,23 +12,50 @@ use futures_util::stream::{Stream, StreamExt, poll_fn};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
+use serde::Serialize;
 use tonic::Status;
 
 use super::streams::Messages;
 use super::unary::GRPC;
 use super::watch_buffer::WatchBuffer;
-use crate::protocol::{Event, KeyValue, WatchResponse};
+use crate::state::events::WatchAnswer;
 
 /// Bytes up to which messages that are ready share a frame.
 const BATCH_BYTES: usize = 32 << 10;
-/// A value of this size is sent from the memory that all its watchers share.
+/// An event of this size is sent from the memory that all its watchers share.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
-/// The first byte of a field with a length, for the fields that lead to a value.
+/// The first byte of an event in a `WatchResponse`: field 11, with a length.
 const EVENTS_FIELD: u8 = 11 << 3 | 2;
-const KV_FIELD: u8 = 2 << 3 | 2;
-const PREV_KV_FIELD: u8 = 3 << 3 | 2;
-const VALUE_FIELD: u8 = 5 << 3 | 2;
+
+/// A message of a stream.
+pub(super) trait StreamAnswer: Send + 'static {
+    /// The message as a whole, for JSON.
+    fn into_message(self) -> impl Serialize;
+
+    /// The message without its encoded events, and those.
+    fn split(self) -> (impl Message, Vec<Bytes>);
+}
+
+impl<M: Message + Serialize + 'static> StreamAnswer for M {
+    fn into_message(self) -> impl Serialize {
+        self
+    }
+
+    fn split(self) -> (impl Message, Vec<Bytes>) {
+        (self, vec![])
+    }
+}
+
+impl StreamAnswer for WatchAnswer {
+    fn into_message(self) -> impl Serialize {
+        self.decode()
+    }
+
+    fn split(self) -> (impl Message, Vec<Bytes>) {
+        (self.head, self.events)
+    }
+}
 
 /// The body with these `frames`, paced by `buffer` if there is one.
 pub(super) fn body_of(
@@ -44,7 +70,7 @@ pub(super) fn body_of(
 }
 
 /// The response of gRPC with these `answers`, up to the first error.
-pub(super) fn response<P: Message + 'static>(
+pub(super) fn response<P: StreamAnswer>(
     answers: Messages<P>,
     buffer: Option<WatchBuffer>,
 ) -> Response {
@@ -66,7 +92,7 @@ struct AnswerEncoder<P> {
     output: FrameQueue,
 }
 
-impl<P: Message + 'static> AnswerEncoder<P> {
+impl<P: StreamAnswer> AnswerEncoder<P> {
     fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -105,48 +131,29 @@ struct FrameQueue {
 }
 
 impl FrameQueue {
-    fn add_message<P: Message + 'static>(&mut self, mut message: P) {
-        let Ok(length) = u32::try_from(message.encoded_len()) else {
+    fn add_message(&mut self, answer: impl StreamAnswer) {
+        let (head, events) = answer.split();
+        let field_bytes =
+            |event: &Bytes| 1 + prost::length_delimiter_len(event.len()) + event.len();
+        let length = head.encoded_len() + events.iter().map(field_bytes).sum::<usize>();
+        let Ok(prefix) = u32::try_from(length) else {
             return self.end(&Status::resource_exhausted("the answer is too large"));
         };
-        self.open.put_u8(0);
-        self.open.put_u32(length);
 
-        let watched = (&mut message as &mut dyn Any).downcast_mut::<WatchResponse>();
-        let events = watched.map_or_default(|response| std::mem::take(&mut response.events));
-        self.add_fields(&message);
-        for mut event in events {
-            self.begin_field(EVENTS_FIELD, event.encoded_len());
-            let kvs = [
-                (KV_FIELD, event.kv.take()),
-                (PREV_KV_FIELD, event.prev_kv.take()),
-            ];
-            self.add_fields::<Event>(&event);
-            for (field, kv) in kvs {
-                kv.into_iter().for_each(|kv| self.add_kv(field, kv));
+        self.open.reserve(length.min(BATCH_BYTES));
+        self.open.put_u8(0);
+        self.open.put_u32(prefix);
+        head.encode(&mut self.open).expect("the buffer grows");
+        for event in events {
+            self.open.push(EVENTS_FIELD);
+            prost::encode_length_delimiter(event.len(), &mut self.open).expect("the buffer grows");
+            if event.len() < SHARED_BYTES_MIN {
+                self.open.extend_from_slice(&event);
+            } else {
+                self.close();
+                self.frames.push_back(Frame::data(event));
             }
         }
-    }
-
-    /// Protobuf allows any order of fields, so a large value can come last, in a frame of its own.
-    fn add_kv(&mut self, field: u8, mut kv: KeyValue) {
-        self.begin_field(field, kv.encoded_len());
-        let shared = (kv.value.len() >= SHARED_BYTES_MIN).then(|| std::mem::take(&mut kv.value));
-        self.add_fields(&kv);
-        if let Some(value) = shared {
-            self.begin_field(VALUE_FIELD, value.len());
-            self.close();
-            self.frames.push_back(Frame::data(value));
-        }
-    }
-
-    fn begin_field(&mut self, field: u8, length: usize) {
-        self.open.push(field);
-        prost::encode_length_delimiter(length, &mut self.open).expect("the buffer grows");
-    }
-
-    fn add_fields<M: Message>(&mut self, message: &M) {
-        message.encode(&mut self.open).expect("the buffer grows");
     }
 
     fn close(&mut self) {
@@ -168,31 +175,31 @@ impl FrameQueue {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use futures_util::stream::{iter, repeat};
+    use futures_util::stream::{iter, repeat_with};
     use http_body_util::BodyExt;
 
     use super::*;
+    use crate::protocol::{Event, KeyValue, WatchResponse};
     use crate::service::unary::PREFIX_BYTES;
     use crate::service::watch_buffer::ALLOWANCE_MIN;
     use crate::state::watchers::RESPONSE_BYTES;
 
-    fn with_value(value: &Bytes) -> WatchResponse {
-        let kv = |value: &Bytes| KeyValue {
-            key: "k".into(),
-            value: value.clone(),
-            lease: 7,
+    /// An answer with the same event twice.
+    fn with_value(value_bytes: usize) -> WatchAnswer {
+        let kv = KeyValue {
+            value: vec![9; value_bytes].into(),
             ..KeyValue::default()
         };
         let event = Event {
-            r#type: 1,
-            kv: Some(kv(value)),
-            prev_kv: Some(kv(&"small".into())),
+            kv: Some(kv),
+            ..Event::default()
         };
-        WatchResponse {
+        let head = WatchResponse {
             watch_id: 3,
-            events: vec![event; 2],
             ..WatchResponse::default()
-        }
+        };
+        let events = vec![event.encode_to_vec().into(); 2];
+        WatchAnswer { head, events }
     }
 
     /// The frames that a client which reads nothing leaves in the HTTP library.
@@ -202,8 +209,9 @@ mod tests {
 
     #[test]
     fn a_large_value_is_not_copied_for_its_watchers() {
-        let value = Bytes::from(vec![9; SHARED_BYTES_MIN]);
-        let answers = [Ok(with_value(&value)), Err(Status::unavailable("why"))];
+        let answer = with_value(SHARED_BYTES_MIN);
+        let value = answer.events[0].clone();
+        let answers = [Ok(answer), Err(Status::unavailable("why"))];
 
         let mut frames = unsent(&mut response(iter(answers).boxed(), None).into_body());
 
@@ -213,7 +221,7 @@ mod tests {
         let shared = parts.iter().filter(|part| part.as_ptr() == value.as_ptr());
         assert_eq!(shared.count(), 2);
         let decoded = WatchResponse::decode(&parts.concat()[PREFIX_BYTES..]);
-        assert!(decoded.unwrap() == with_value(&value));
+        assert!(decoded.unwrap() == with_value(SHARED_BYTES_MIN).decode());
     }
 
     /// ETCD-22.
@@ -221,7 +229,7 @@ mod tests {
     fn streams_that_read_nothing_share_one_buffer_and_hold_up_no_other() {
         let buffer = WatchBuffer::default();
         let open = || {
-            let answers = repeat(with_value(&vec![9; 1_000].into())).map(Ok);
+            let answers = repeat_with(|| Ok(with_value(1_000)));
             response(answers.boxed(), Some(buffer.clone())).into_body()
         };
 

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tower::Service;
 
 use super::access::Access::Full;
+use super::testing::serve_watches;
 use super::testing::{frontend, put_key};
-use super::watch::serve_watches;
 use crate::Frontend;
 use crate::protocol::{
     EmptyRequest, WatchCancelRequest, WatchCommand, WatchCreateRequest, WatchRequest, WatchResponse,

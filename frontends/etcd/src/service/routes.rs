@@ -31,7 +31,7 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use super::access::{Access, Admission};
-use super::answer_stream::{self, body_of};
+use super::answer_stream::{self, StreamAnswer, body_of};
 use super::backlog::Backlog;
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
 use super::own_keyspaces::{CallHandler, OwnKeyspaces};
@@ -261,7 +261,7 @@ struct StreamMethod<Q, P> {
     call: StreamHandler<Q, P>,
 }
 
-impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
+impl<Q: ApiRequest, P: StreamAnswer> StreamMethod<Q, P> {
     /// Screens a call, and starts its handler.
     async fn open<R: Future<Output = Result<Messages<Q>, Status>>>(
         &self,
@@ -385,7 +385,7 @@ impl Methods {
     }
 
     /// Adds a method with a stream of answers. Its request comes as a stream of one.
-    pub(super) fn server_stream<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
+    pub(super) fn server_stream<S: Send + Sync + 'static, Q: ApiRequest, P: StreamAnswer>(
         &mut self,
         name: &'static str,
         paths: &[&str],
@@ -408,7 +408,7 @@ impl Methods {
     }
 
     /// Adds a method with a stream in each direction. Its handler checks each request's rights.
-    pub(super) fn bidi_stream<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
+    pub(super) fn bidi_stream<S: Send + Sync + 'static, Q: ApiRequest, P: StreamAnswer>(
         &mut self,
         name: &'static str,
         paths: &[&str],
@@ -420,7 +420,7 @@ impl Methods {
         self.add_stream(CallKind::BidiStream, name, paths, call);
     }
 
-    fn add_stream<Q: ApiRequest, P: ApiResponse>(
+    fn add_stream<Q: ApiRequest, P: StreamAnswer>(
         &mut self,
         kind: CallKind,
         name: &'static str,
@@ -595,9 +595,9 @@ fn json_stream(
 }
 
 /// An answer in a stream.
-fn line<P: Serialize>(answer: Result<P, Status>) -> String {
+fn line<P: StreamAnswer>(answer: Result<P, Status>) -> String {
     let value = match answer {
-        Ok(answer) => json!({ "result": answer }),
+        Ok(answer) => json!({ "result": answer.into_message() }),
         Err(status) => {
             let http = http_status(status.code());
             json!({"error": {

@@ -221,7 +221,7 @@ mod tests {
     use crate::protocol::{PutRequest, WatchCommand, WatchCreateRequest, WatchRequest};
     use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
-    use crate::service::watch::serve_watches;
+    use crate::service::testing::serve_watches;
     use crate::state::snapshot_file::PAIR_BYTES_MAX;
     use crate::state::snapshot_file::tests::{content, copied, filled};
 

@@ -17,8 +17,8 @@ use miniature::{Cluster, Fault, Gate, once};
 use super::access::Access::Full;
 use super::kv::revision_of;
 use super::replica::Answer;
+use super::testing::serve_watches;
 use super::testing::{frontend, put_key};
-use super::watch::serve_watches;
 use crate::Frontend;
 use crate::protocol::{
     CompactionRequest, DeleteRangeRequest, PutRequest, WatchCommand, WatchRequest,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::StreamExt;
+use milonga_host::PoolShare;
 use milonga_objects::limits::Hold;
 use milonga_store::keys::error::EtcdError;
 use milonga_store::keys::keyspace::Keyspace;
@@ -20,6 +21,7 @@ use super::replica::Replica;
 use super::streams::{Messages, answer_from};
 use crate::protocol::error::GrpcError;
 use crate::protocol::{WatchCommand, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::state::events::{EncodedEvent, WatchAnswer};
 use crate::state::rules::{self, Requirement};
 use crate::state::watchers::{NO_WATCHER, Watchers, refusal};
 
@@ -36,7 +38,9 @@ struct WatchSession {
     admission: Admission,
     /// Shared only while the session waits for a change.
     watchers: Arc<Watchers>,
-    out: mpsc::Sender<Result<WatchResponse, Status>>,
+    out: mpsc::Sender<Result<WatchAnswer, Status>>,
+    /// Counts the events in `out` (ETCD-22).
+    queued: Option<PoolShare>,
     /// The revisions at which the oldest and the newest unanswered progress request arrived.
     progress_wanted: Option<(i64, i64)>,
     /// Counts the watchers for their user, by their ids. It may still have some that have ended.
@@ -48,7 +52,7 @@ pub(super) fn serve_watches(
     replica: Arc<Replica>,
     access: Access,
     requests: Messages<WatchRequest>,
-) -> Messages<WatchResponse> {
+) -> Messages<WatchAnswer> {
     answer_from(replica.host(), RESPONSES_WAITING, |out| {
         let session = WatchSession {
             replica: Arc::clone(&replica),
@@ -56,6 +60,7 @@ pub(super) fn serve_watches(
             admission: Admission::default(),
             watchers: Arc::default(),
             out,
+            queued: None,
             progress_wanted: None,
             counted: BTreeMap::new(),
         };
@@ -103,6 +108,10 @@ impl WatchSession {
                 () = waiter.changed() => None,
                 _ = policy_changes.next() => {
                     has_new_policy = true;
+                    None
+                }
+                _ = self.out.reserve_many(RESPONSES_WAITING), if self.queued.is_some() => {
+                    self.queued = None;
                     None
                 }
                 () = clock.sleep_until(progress) => None,
@@ -282,12 +291,14 @@ impl WatchSession {
             .lowest
             .is_some_and(|lowest| lowest <= self.revision())
         {
-            // ETCD-22: events that wait here would be outside the buffer.
+            // ETCD-22: the events of one step wait at a time.
             let drained = self.out.reserve_many(RESPONSES_WAITING).await;
             drained.map_err(|_| client_gone())?;
+            self.queued = None;
         }
 
-        let bytes_enough = self.replica.watch_buffer.allowance();
+        let buffer = &self.replica.watch_buffer;
+        let bytes_enough = buffer.allowance();
         let (events, reached, ended, revision) = loop {
             let revision = self.revision();
             let Some(lowest) = self.watchers.lowest.filter(|lowest| *lowest <= revision) else {
@@ -295,7 +306,12 @@ impl WatchSession {
             };
             let watchers = Arc::make_mut(&mut self.watchers);
             let step = self.replica.view().read_stale(|keyspace| {
-                let (events, reached) = watchers.next_events(keyspace, lowest, bytes_enough)?;
+                let (events, reached) = watchers.next_events(
+                    keyspace,
+                    lowest,
+                    bytes_enough,
+                    &mut buffer.events.lock(),
+                )?;
                 let ended =
                     watchers.end_dropped(keyspace.watchable_from(), keyspace.readable_from());
                 Some((events, reached, ended, keyspace.revision()))
@@ -306,6 +322,8 @@ impl WatchSession {
                 None => tokio::task::yield_now().await,
             }
         };
+
+        self.queued = buffer.count(events.iter().map(EncodedEvent::bytes).sum());
 
         for ended in ended {
             self.send(ended, revision).await?;
@@ -374,9 +392,10 @@ impl WatchSession {
         Ok(())
     }
 
-    async fn send(&self, mut response: WatchResponse, revision: i64) -> Result<(), Status> {
-        response.header = Some(self.replica.header(revision));
-        let sent = self.out.send(Ok(response)).await;
+    async fn send(&self, answer: impl Into<WatchAnswer>, revision: i64) -> Result<(), Status> {
+        let mut answer = answer.into();
+        answer.head.header = Some(self.replica.header(revision));
+        let sent = self.out.send(Ok(answer)).await;
         sent.map_err(|_| client_gone())
     }
 }
@@ -396,8 +415,8 @@ mod tests {
     use crate::protocol::{CompactionRequest, EmptyRequest, PutRequest, WatchCancelRequest};
     use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
-    use crate::service::testing::frontend;
-    use crate::state::watchers::tests::{revisions, watch};
+    use crate::service::testing::{frontend, serve_watches};
+    use crate::state::watchers::tests::{revisions, step, watch};
     use crate::state::watchers::{EXAMINED_AT_ONCE, RESPONSE_BYTES};
 
     /// A client may go on from its revision with another watch.
@@ -611,7 +630,7 @@ mod tests {
 
         let first = front
             .replica
-            .read(|keyspace| watchers.next_events(keyspace, 1, RESPONSE_BYTES));
+            .read(|keyspace| step(&mut watchers, keyspace, 1));
         assert_eq!(first.await.unwrap(), Some((vec![], last - 2)));
 
         let request = Some(WatchCommand::Create(watch("a", 1)));

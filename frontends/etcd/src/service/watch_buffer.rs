@@ -14,29 +14,43 @@ use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt, poll_fn};
 use futures_util::task::AtomicWaker;
 use http_body::Frame;
+use milonga_host::sync::Mutex;
 use milonga_host::{MemoryPool, PoolShare};
 
+use crate::state::events::EventCache;
 use crate::state::watchers::RESPONSE_BYTES;
 
 /// The allowance of a stream is this share of the free buffer, and at least so many bytes.
 const ALLOWANCE_DIVISOR: usize = 16;
-pub(super) const ALLOWANCE_MIN: usize = 4 << 10;
+pub(super) const ALLOWANCE_MIN: usize = 16 << 10;
 
 /// The unsent bytes of all watches of a port (ETCD-22). Clones share it.
 #[derive(Clone)]
-pub(super) struct WatchBuffer(Arc<MemoryPool>);
+pub(super) struct WatchBuffer {
+    unsent: Arc<MemoryPool>,
+    /// Locked within the lock of the objects.
+    pub(super) events: Arc<Mutex<EventCache>>,
+}
 
 impl Default for WatchBuffer {
     fn default() -> Self {
         let bytes_max = RESPONSE_BYTES * ALLOWANCE_DIVISOR;
-        Self(Arc::new(MemoryPool::new(bytes_max as u64)))
+        Self {
+            unsent: Arc::new(MemoryPool::new(bytes_max as u64)),
+            events: Arc::default(),
+        }
     }
 }
 
 impl WatchBuffer {
+    /// Counts `bytes` of events that wait for their frames, unless any stream may have so many.
+    pub(super) fn count(&self, bytes: usize) -> Option<PoolShare> {
+        (bytes > 2 * ALLOWANCE_MIN).then(|| self.unsent.take(bytes as u64))
+    }
+
     /// The bytes that one stream may have unsent now, and that it reads at a time.
     pub(super) fn allowance(&self) -> usize {
-        (self.0.free() as usize / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN)
+        (self.unsent.free() as usize / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN)
     }
 
     /// Takes the next of `frames` only while the earlier ones that still exist are few enough.
@@ -57,7 +71,7 @@ impl WatchBuffer {
             let count = |bytes: Bytes| {
                 stream.count.fetch_add(bytes.len(), Ordering::Relaxed);
                 Bytes::from_owner(UnsentFrame {
-                    _share: self.0.take(bytes.len() as u64),
+                    _share: self.unsent.take(bytes.len() as u64),
                     bytes,
                     stream: Arc::clone(&stream),
                 })

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use milonga_store::keys::error::EtcdError;
-use milonga_store::keys::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
-use prost::Message;
+use milonga_store::keys::keyspace::{HistoryChange, HistoryCursor, KeyRange, Keyspace, SortedKeys};
 
+use super::events::{EncodedEvent, EventCache, WatchAnswer};
 use super::prefix_index::PrefixIndex;
-use crate::protocol::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
+use crate::protocol::{FilterType, WatchCreateRequest, WatchResponse};
 
 /// The most bytes of events after which a response ends, with a whole revision.
 pub(crate) const RESPONSE_BYTES: usize = 1 << 20;
@@ -19,7 +19,7 @@ pub(crate) const EXAMINED_AT_ONCE: usize = 2_048;
 /// The size of a small event.
 const EVENT_BYTES_MIN: usize = 64;
 /// A watcher with events of at most so many revisions gets a response for each, as a synced one
-/// does in etcd: some programs read only the first event.
+/// does in etcd: some programs read only the first event. Its stream must be as near the present.
 const SYNCED_REVISIONS: usize = 16;
 /// Bytes of a fragment, for watchers that ask for them.
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -45,7 +45,9 @@ pub(crate) struct Watchers {
     /// Watchers that a compaction has ended. As in etcd, their cancellation is still answered.
     compacted: BTreeSet<i64>,
     /// Events that wait for the rest of their revision.
-    unfinished: Option<(Vec<Event>, HistoryCursor)>,
+    unfinished: Option<(Vec<EncodedEvent>, HistoryCursor)>,
+    /// True if the last events were far from the present.
+    is_behind: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -194,7 +196,8 @@ impl Watchers {
         keyspace: &Keyspace,
         from: i64,
         bytes_enough: usize,
-    ) -> Option<(Vec<Event>, i64)> {
+        cache: &mut EventCache,
+    ) -> Option<(Vec<EncodedEvent>, i64)> {
         let unfinished = self
             .unfinished
             .take()
@@ -213,7 +216,11 @@ impl Watchers {
             }
         }
 
-        let (more, next) = keyspace.events_of(from, bytes_enough, wanted.into_iter());
+        let read =
+            |change: HistoryChange<'_>| cache.encode(change).map(|event| (event.bytes(), event));
+        let (more, next) = keyspace.events_of(from, bytes_enough, wanted.into_iter(), read);
+        let left = usize::try_from(keyspace.revision() - next.revision);
+        self.is_behind = left.is_ok_and(|revisions| revisions >= SYNCED_REVISIONS);
         events.extend(more);
         if next.passed > 0 {
             self.unfinished = Some((events, next));
@@ -273,11 +280,10 @@ impl Watchers {
     /// watcher may get a copy of all events.
     pub(crate) fn distribute<'a>(
         &'a mut self,
-        events: &'a [Event],
+        events: &'a [EncodedEvent],
         revision: i64,
-    ) -> impl Iterator<Item = (WatchResponse, i64)> {
-        // Every event has a key.
-        let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| kv.key.clone()));
+    ) -> impl Iterator<Item = (WatchAnswer, i64)> {
+        let keys = SortedKeys::new(events.iter().map(|event| event.key.clone()));
         let waiting = self.waiting_for(&keys, revision);
         self.advance(revision + 1);
 
@@ -285,12 +291,12 @@ impl Watchers {
             let watcher = self.all.get_mut(&id).expect("it was just found");
             let mut within: Vec<usize> = keys.within(&watcher.range).collect();
             within.sort_unstable();
-            let wanted: Vec<Event> = within
+            let wanted = within
                 .iter()
-                .filter_map(|at| watcher.take(&events[*at], next))
-                .collect();
-            watcher.last_event = wanted.last().map_or(watcher.last_event, revision_of_event);
-            watcher.responses(id, wanted, revision)
+                .filter_map(|at| watcher.take(&events[*at], next));
+            let wanted: Vec<_> = wanted.collect();
+            watcher.last_event = wanted.last().map_or(watcher.last_event, |(at, _)| *at);
+            watcher.responses(id, wanted, revision, self.is_behind)
         })
     }
 
@@ -317,24 +323,18 @@ pub(crate) fn refusal(why: &str) -> WatchResponse {
     }
 }
 
-fn revision_of_event(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
 impl Watcher {
-    fn take(&self, event: &Event, next: i64) -> Option<Event> {
-        let kv = event.kv.as_ref()?;
-        let unwanted = match event.r#type() {
-            EventType::Delete => FilterType::Nodelete,
-            EventType::Put => FilterType::Noput,
+    /// The revision and the encoding of an event, if it wants that.
+    fn take(&self, event: &EncodedEvent, next: i64) -> Option<(i64, Bytes)> {
+        let unwanted = if event.is_deletion() {
+            FilterType::Nodelete
+        } else {
+            FilterType::Noput
         };
         let is_wanted =
-            kv.mod_revision >= next && !self.request.filters.contains(&(unwanted as i32));
-        let has_previous = self.request.prev_kv && kv.mod_revision > self.compacted;
-        is_wanted.then(|| Event {
-            prev_kv: event.prev_kv.clone().filter(|_| has_previous),
-            ..event.clone()
-        })
+            event.revision >= next && !self.request.filters.contains(&(unwanted as i32));
+        let has_previous = self.request.prev_kv && event.revision > self.compacted;
+        is_wanted.then(|| (event.revision, event.fields(has_previous)))
     }
 
     /// The responses with all its `events` up to `revision`, and the revisions for their headers.
@@ -342,36 +342,38 @@ impl Watcher {
     fn responses(
         &self,
         watch_id: i64,
-        events: Vec<Event>,
+        events: Vec<(i64, Bytes)>,
         revision: i64,
-    ) -> Vec<(WatchResponse, i64)> {
-        let last = events.last().map_or(revision, revision_of_event);
-        let is_synced = events
-            .chunk_by(|a, b| revision_of_event(a) == revision_of_event(b))
-            .count()
-            <= SYNCED_REVISIONS;
+        is_behind: bool,
+    ) -> Vec<(WatchAnswer, i64)> {
+        let last = events.last().map_or(revision, |(at, _)| *at);
+        let mut revisions = events.chunk_by(|a, b| a.0 == b.0);
+        let is_synced = !is_behind && revisions.nth(SYNCED_REVISIONS).is_none();
 
-        let mut all: Vec<(WatchResponse, i64)> = vec![];
+        let mut all: Vec<(WatchAnswer, i64)> = vec![];
         let mut bytes = 0;
-        for event in events {
-            let own = Some(revision_of_event(&event)).filter(|own| is_synced && *own < last);
-            let header = own.unwrap_or(revision);
-            bytes += event.encoded_len();
+        for (own, event) in events {
+            let header = if is_synced && own < last {
+                own
+            } else {
+                revision
+            };
+            bytes += event.len();
             if let Some((open, _)) = all.last_mut().filter(|(_, open)| *open == header) {
                 if !self.request.fragment || bytes <= FRAGMENT_BYTES {
                     open.events.push(event);
                     continue;
                 }
-                open.fragment = true;
+                open.head.fragment = true;
             }
 
-            bytes = event.encoded_len();
-            let response = WatchResponse {
+            bytes = event.len();
+            let head = WatchResponse {
                 watch_id,
-                events: vec![event],
                 ..WatchResponse::default()
             };
-            all.push((response, header));
+            let events = vec![event];
+            all.push((WatchAnswer { head, events }, header));
         }
         all
     }
@@ -385,20 +387,28 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::protocol::{
-        DeleteRangeRequest, KeyValue, Operation, PutRequest, RequestOp, TxnRequest,
+        DeleteRangeRequest, Event, EventType, KeyValue, Operation, PutRequest, RequestOp,
+        TxnRequest,
     };
 
-    fn put(key: &'static str, revision: i64) -> Event {
+    fn put(key: &'static str, revision: i64) -> EncodedEvent {
+        put_value(key, revision, Bytes::new())
+    }
+
+    fn put_value(key: &'static str, revision: i64, value: Bytes) -> EncodedEvent {
         let kv = |mod_revision| KeyValue {
             key: Bytes::from_static(key.as_bytes()),
             mod_revision,
             ..KeyValue::default()
         };
-        Event {
+        EncodedEvent::from(Event {
             r#type: EventType::Put as i32,
-            kv: Some(kv(revision)),
+            kv: Some(KeyValue {
+                value,
+                ..kv(revision)
+            }),
             prev_kv: Some(kv(1)),
-        }
+        })
     }
 
     pub(crate) fn watch(key: &'static str, start_revision: i64) -> WatchCreateRequest {
@@ -488,7 +498,7 @@ pub(crate) mod tests {
         let sent = watchers.distribute(&events, 60);
 
         let sent: Vec<_> = sent
-            .map(|(it, header)| (it.events.len(), it.fragment, header))
+            .map(|(it, header)| (it.events.len(), it.head.fragment, header))
             .collect();
         assert_eq!(sent, [(1, false, 2), (2, false, 3), (1, false, 60)]);
         let many: Vec<_> = (61..78).map(|revision| put("a", revision)).collect();
@@ -551,7 +561,7 @@ pub(crate) mod tests {
             watchers.create(watch(key, deleted), deleted);
         }
 
-        let steps = [(); 3].map(|()| watchers.next_events(&keyspace, deleted, RESPONSE_BYTES));
+        let steps = [(); 3].map(|()| step(&mut watchers, &keyspace, deleted));
 
         let [None, None, Some((events, reached))] = steps else {
             panic!("{steps:?}");
@@ -572,19 +582,14 @@ pub(crate) mod tests {
         let mut watchers = Watchers::default();
         watchers.create(watch("0000", deleted), deleted);
         watchers.create(watch("a", 0), deleted);
-        assert_eq!(
-            watchers.next_events(&keyspace, deleted, RESPONSE_BYTES),
-            None
-        );
+        assert_eq!(step(&mut watchers, &keyspace, deleted), None);
 
         for revision in [deleted + 1, deleted + 2] {
             put_in(&mut keyspace, "a");
             keyspace.apply(Position(0), KeyspaceUpdate::Compact { revision });
         }
 
-        let (events, reached) = watchers
-            .next_events(&keyspace, deleted, RESPONSE_BYTES)
-            .unwrap();
+        let (events, reached) = step(&mut watchers, &keyspace, deleted).unwrap();
         let sent = revisions(&distribute(&mut watchers, &events, reached));
         assert_eq!(sent, [(1, vec![deleted + 1]), (1, vec![deleted + 2])]);
     }
@@ -597,9 +602,9 @@ pub(crate) mod tests {
         put_in(&mut keyspace, "a");
         keyspace.dropped = deleted + 1;
 
-        let step = Watchers::default().next_events(&keyspace, deleted, RESPONSE_BYTES);
+        let skipped = step(&mut Watchers::default(), &keyspace, deleted);
 
-        assert_eq!(step, Some((vec![], deleted + 1)));
+        assert_eq!(skipped, Some((vec![], deleted + 1)));
     }
 
     #[test]
@@ -611,10 +616,7 @@ pub(crate) mod tests {
             ..watch("a", 1)
         };
         watchers.create(fragment, 1);
-        let mut large = put("a", 2);
-        if let Some(kv) = &mut large.kv {
-            kv.value = Bytes::from(vec![0; FRAGMENT_BYTES / 2]);
-        }
+        let large = put_value("a", 2, vec![0; FRAGMENT_BYTES / 2].into());
         let sent = distribute(&mut watchers, &[large.clone(), large.clone(), large], 2);
         let sizes = sent
             .iter()
@@ -680,8 +682,44 @@ pub(crate) mod tests {
         assert_eq!(watchers.create(watch("a", 1), 1).watch_id, 3);
     }
 
-    fn distribute(watchers: &mut Watchers, events: &[Event], revision: i64) -> Vec<WatchResponse> {
+    /// Each would otherwise read and encode all values again.
+    #[test]
+    fn the_streams_of_a_port_share_the_encoding_of_an_event() {
+        let (mut keyspace, mut cache) = (Keyspace::default(), EventCache::default());
+        (0..2).for_each(|_| put_in(&mut keyspace, "a"));
+
+        let sent = [false, true].map(|prev_kv| {
+            let mut watchers = Watchers::default();
+            watchers.create(
+                WatchCreateRequest {
+                    prev_kv,
+                    ..watch("a", 3)
+                },
+                3,
+            );
+            let step = watchers.next_events(&keyspace, 3, RESPONSE_BYTES, &mut cache);
+            watchers.distribute(&step.unwrap().0, 3).next().unwrap().0
+        });
+
+        assert_eq!(sent[0].events[0].as_ptr(), sent[1].events[0].as_ptr());
+        let previous = sent.map(|answer| answer.decode().events[0].prev_kv.is_some());
+        assert_eq!(previous, [false, true]);
+    }
+
+    pub(crate) fn step(
+        watchers: &mut Watchers,
+        keyspace: &Keyspace,
+        from: i64,
+    ) -> Option<(Vec<EncodedEvent>, i64)> {
+        watchers.next_events(keyspace, from, RESPONSE_BYTES, &mut EventCache::default())
+    }
+
+    fn distribute(
+        watchers: &mut Watchers,
+        events: &[EncodedEvent],
+        revision: i64,
+    ) -> Vec<WatchResponse> {
         let responses = watchers.distribute(events, revision);
-        responses.map(|(response, _)| response).collect()
+        responses.map(|(answer, _)| answer.decode()).collect()
     }
 }

@@ -239,7 +239,7 @@ pub(crate) async fn skip_lost_revisions(
     unless_served_since: Option<Position>,
 ) -> Outcome {
     for name in restored_keys::keyspaces(&Objects::new(log)).await? {
-        // Objects of its own, so that one keyspace is in memory at a time.
+        // Objects of its own, so that one keyspace is loaded at a time.
         let objects = Objects::new(log);
         match restored_keys::skip_lost_revisions(&objects, &name, unless_served_since).await? {
             Some(revision) => notice(format_args!(

@@ -1,17 +1,20 @@
 //! The history of changes, as events for watchers.
 
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::iter::repeat;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::versions::{Change, Version, VersionId};
+use super::versions::{Change, TableId, Version, VersionId};
 use super::{KeyRange, Keyspace};
 use crate::keys::messages::{Event, EventType};
 
 /// Bytes of puts from before the history that a feed gets at a time. Each time takes a scan.
 const OLD_PUTS_BYTES: u64 = 32 << 20;
+/// Ranges that look at each key of a list, before that is sorted. Most streams have one watcher.
+const SCANS_MAX: usize = 4;
 
 /// The next change to read. One revision may have millions, so a reader can pause within it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,39 +33,94 @@ impl HistoryCursor {
     }
 }
 
+/// Names a change of one copy among those of all copies in this process.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct ChangeId(TableId, u64);
+
+/// A change whose values are not read yet.
+pub struct HistoryChange<'a> {
+    keyspace: &'a Keyspace,
+    change: Change,
+}
+
+impl HistoryChange<'_> {
+    /// Its id, which always stands for the same event.
+    pub fn id(&self) -> ChangeId {
+        ChangeId(self.keyspace.versions.id, self.change.id.serial)
+    }
+
+    /// Its revision.
+    pub fn revision(&self) -> i64 {
+        self.change.id.revision
+    }
+
+    /// Its key.
+    pub fn into_key(self) -> Bytes {
+        self.change.key
+    }
+
+    /// Reads its values.
+    pub fn event(&self) -> Option<Event> {
+        let Change { id, key, .. } = &self.change;
+        let version = self.keyspace.versions.version_upto(key, *id)?;
+        Some(self.keyspace.event(key, &version))
+    }
+}
+
 /// A list of keys, sorted so that each of many ranges finds its own without a scan.
-pub struct SortedKeys(Vec<(Bytes, usize)>);
+pub struct SortedKeys {
+    keys: Vec<Bytes>,
+    /// The indexes in the order of their keys, once they are needed.
+    order: OnceCell<Vec<usize>>,
+    scans: Cell<usize>,
+}
 
 impl SortedKeys {
-    /// Sorts `keys`, and remembers the index of each.
+    /// Takes `keys`, and remembers the index of each.
     pub fn new(keys: impl Iterator<Item = Bytes>) -> Self {
-        let mut keys: Vec<_> = keys.zip(0..).collect();
-        keys.sort_unstable();
-        Self(keys)
+        Self {
+            keys: keys.collect(),
+            order: OnceCell::new(),
+            scans: Cell::new(0),
+        }
     }
 
     /// The number of keys, with repetitions.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.keys.len()
     }
 
     /// True if there are no keys.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
+    }
+
+    fn order(&self) -> &[usize] {
+        self.order.get_or_init(|| {
+            let mut order: Vec<_> = (0..self.keys.len()).collect();
+            order.sort_unstable_by_key(|index| &self.keys[*index]);
+            order
+        })
     }
 
     /// The keys in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter().map(|(key, _)| &key[..])
+        self.order().iter().map(|index| &self.keys[*index][..])
     }
 
     /// The indexes, in the original list, of the keys in `range`.
     pub fn within(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
-        let first = self.0.partition_point(|(key, _)| key < range.start());
-        let keys = self.0[first..]
-            .iter()
-            .take_while(|(key, _)| range.contains(key));
-        keys.map(|(_, index)| *index)
+        let is_scan = self.scans.replace(self.scans.get() + 1) < SCANS_MAX;
+        let (scanned, order) = if is_scan {
+            (self.len(), &[][..])
+        } else {
+            (0, self.order())
+        };
+
+        let is_within = |index: &usize| range.contains(&self.keys[*index]);
+        let first = order.partition_point(|index| self.keys[*index] < range.start());
+        let sorted = order[first..].iter().copied().take_while(is_within);
+        (0..scanned).filter(is_within).chain(sorted)
     }
 
     /// True if any of the keys lies in `range`.
@@ -76,7 +134,9 @@ impl Keyspace {
     /// `bytes_enough`.
     pub fn events(&self, from: i64, bytes_enough: usize) -> Vec<Event> {
         let from = HistoryCursor::at(from);
-        self.events_of(from, bytes_enough, repeat(true)).0
+        let read =
+            |change: HistoryChange<'_>| change.event().map(|event| (event.encoded_len(), event));
+        self.events_of(from, bytes_enough, repeat(true), read).0
     }
 
     /// Like [`Keyspace::events`], for a feed of the keys with `prefix`. If `from` is no longer in
@@ -120,20 +180,21 @@ impl Keyspace {
     }
 
     /// Like [`Keyspace::events`], for the changes that `wanted` selects, one by one. Also stops
-    /// when `wanted` runs out, or at the end of a partly read revision. Returns the cursor for the
-    /// next call.
-    pub fn events_of(
+    /// when `wanted` runs out, or at the end of a partly read revision. `read` makes each event, and
+    /// tells its size. Returns the cursor for the next call.
+    pub fn events_of<E>(
         &self,
         from: HistoryCursor,
         bytes_enough: usize,
         mut wanted: impl Iterator<Item = bool>,
-    ) -> (Vec<Event>, HistoryCursor) {
+        mut read: impl FnMut(HistoryChange<'_>) -> Option<(usize, E)>,
+    ) -> (Vec<E>, HistoryCursor) {
         let mut events = vec![];
         let mut bytes = 0;
         let mut next = from;
-        for Change { id, key, .. } in self.changes_from(from) {
-            if id.revision != next.revision {
-                next = HistoryCursor::at(id.revision);
+        for change in self.changes_from(from) {
+            if change.id.revision != next.revision {
+                next = HistoryCursor::at(change.id.revision);
                 if bytes >= bytes_enough || from.passed > 0 {
                     return (events, next);
                 }
@@ -143,9 +204,9 @@ impl Keyspace {
                 return (events, next);
             };
             next.passed += 1;
-            if is_wanted && let Some(version) = self.versions.version_upto(&key, id) {
-                let event = self.event(&key, &version);
-                bytes += event.encoded_len();
+            let keyspace = self;
+            if is_wanted && let Some((size, event)) = read(HistoryChange { keyspace, change }) {
+                bytes += size;
                 events.push(event);
             }
         }

@@ -19,6 +19,7 @@ mod scan;
 pub(super) mod walk;
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -42,6 +43,7 @@ const CHECKPOINT_COLLECTS: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct VersionTable {
+    pub(super) id: TableId,
     active: MemoryLayer,
     flushed: Arc<MemoryLayer>,
     disk: Option<Arc<DiskLayer>>,
@@ -69,6 +71,17 @@ struct TableTotals {
     /// Changes below this revision are dropped, with the versions that were replaced up to it.
     dropped: i64,
     dropped_garbage: Garbage,
+}
+
+/// Tells a table from all others in this process.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(super) struct TableId(u64);
+
+impl Default for TableId {
+    fn default() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
 }
 
 /// Keeps the history of one moment from being collected, until it is dropped.
