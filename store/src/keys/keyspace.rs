@@ -78,7 +78,7 @@ pub use self::update::{
 pub use self::version::{KeyContent, KeyVersion};
 
 /// Keys or changes that a snapshot encodes between two requests, in about a millisecond.
-const SNAPSHOT_STEP_ITEMS: usize = 2 << 10;
+const SNAPSHOT_STEP_ITEMS: usize = 512;
 /// Dropped changes whose memory an update frees: beside each of its own, and if it has none.
 const COLLECTED_PER_CHANGE: usize = 8;
 const COLLECTED_WHILE_QUIET: usize = 2 << 10;

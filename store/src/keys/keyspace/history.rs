@@ -61,9 +61,8 @@ impl HistoryChange<'_> {
 
     /// Reads its values.
     pub fn event(&self) -> Option<Event> {
-        let Change { id, key, .. } = &self.change;
-        let version = self.keyspace.versions.version_upto(key, *id)?;
-        Some(self.keyspace.event(key, &version))
+        let version = self.keyspace.versions.version_of(&self.change)?;
+        Some(self.keyspace.event(&self.change.key, &version))
     }
 }
 

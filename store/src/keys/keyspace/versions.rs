@@ -151,6 +151,15 @@ impl VersionTable {
         in_memory.or_else(|| flushed_version(&self.flushed, self.disk.as_deref(), key, id))
     }
 
+    /// The version that `change` has made, unless that is collected.
+    pub(super) fn version_of(&self, change: &Change) -> Option<Version<'_>> {
+        let &Change { id, content, .. } = change;
+        if id.revision > self.totals.dropped && id < self.first_in_memory() {
+            return Some(Version::on_disk(VersionHead { id, content }));
+        }
+        self.version_upto(&change.key, id)
+    }
+
     /// The version of `key` at `revision`, unless that is a deletion.
     pub(super) fn existing(&self, key: &[u8], revision: i64) -> Option<Version<'_>> {
         let version = self.version_upto(key, VersionId::last_of(revision))?;
@@ -206,9 +215,14 @@ impl VersionTable {
         self.pinned_changes_from(id.max(VersionId::first_of(self.totals.dropped)))
     }
 
-    fn pinned_changes_from(&self, id: VersionId) -> impl Iterator<Item = Change> {
+    /// A bound above the changes that only the disk has.
+    fn first_in_memory(&self) -> VersionId {
         let first = self.flushed.first_change().or(self.active.first_change());
-        let end = first.unwrap_or(self.totals.last_change.after());
+        first.unwrap_or(self.totals.last_change.after())
+    }
+
+    fn pinned_changes_from(&self, id: VersionId) -> impl Iterator<Item = Change> {
+        let end = self.first_in_memory();
         let disk = self.disk.iter().filter(move |_| id < end);
         let in_memory = (self.flushed.changes_from(id)).chain(self.active.changes_from(id));
         disk.flat_map(move |disk| disk.changes(id..end))
@@ -238,8 +252,12 @@ impl VersionTable {
         });
 
         if is_change {
-            let (id, key) = (head.id, key.clone());
-            self.active.add_change(Change { id, key, garbage });
+            self.active.add_change(Change {
+                id: head.id,
+                key: key.clone(),
+                content: head.content,
+                garbage,
+            });
         }
         if before.is_some() != head.content.is_some() {
             self.count_key(&key, before.is_none());

@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::layer::MemoryLayer;
-use super::rows::{Change, Garbage, VersionHead, VersionId};
+use super::rows::{Change, VersionHead, VersionId};
 use crate::keys::keyspace::KeyRange;
 
 type Row = &'static [u8];
@@ -27,7 +27,7 @@ type Written = Result<(), redb::Error>;
 const NEWEST: TableDefinition<'_, Row, Row> = TableDefinition::new("newest");
 /// The heads of the other versions, by key and id.
 const OLDER: TableDefinition<'_, OlderKey, Row> = TableDefinition::new("older");
-/// The earlier garbage and then the key of each change, by id.
+/// The earlier garbage, the content and then the key of each change, by id.
 const CHANGES: TableDefinition<'_, ChangeKey, Row> = TableDefinition::new("changes");
 /// The values that are not empty, by serial number.
 const VALUES: TableDefinition<'_, u64, Row> = TableDefinition::new("values");
@@ -210,7 +210,7 @@ impl<'a> WriteTables<'a> {
 
         let mut end = (self.changes).upper_bound_mut(Bound::<ChangeKey>::Unbounded)?;
         for change in layer.changes_from(FIRST) {
-            encode(&change.garbage, &mut row);
+            encode(&(change.garbage, change.content), &mut row);
             row.extend_from_slice(&change.key);
             end.insert_before(change_key(change.id), &row[..])?;
         }
@@ -347,11 +347,12 @@ fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, redb::Error> {
 }
 
 fn decode_change((revision, serial): ChangeKey, row: &[u8]) -> Result<Change, redb::Error> {
-    let parts = postcard::take_from_bytes::<Garbage>(row);
-    let (garbage, key) = parts.map_err(|why| redb::Error::Corrupted(why.to_string()))?;
+    let parts = postcard::take_from_bytes(row);
+    let ((garbage, content), key) = parts.map_err(|why| redb::Error::Corrupted(why.to_string()))?;
     Ok(Change {
         id: VersionId { revision, serial },
         key: Bytes::copy_from_slice(key),
+        content,
         garbage,
     })
 }

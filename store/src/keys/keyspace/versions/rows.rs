@@ -125,6 +125,8 @@ impl Version<'_> {
 pub(crate) struct Change {
     pub(crate) id: VersionId,
     pub(crate) key: Bytes,
+    /// That of its version, so that a pass over the history looks up no key.
+    pub(crate) content: Option<ContentHead>,
     /// The garbage that all earlier changes have made. So no size takes a pass over the history.
     pub(crate) garbage: Garbage,
 }

@@ -121,7 +121,7 @@ impl VersionWalk {
             }
 
             budget.pass_key();
-            if let Some(version) = table.version_upto(&change.key, change.id) {
+            if let Some(version) = table.version_of(&change) {
                 budget.read(&version);
                 visit(&change.key, &version);
             }
