@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"log"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	etcd "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -135,7 +137,14 @@ func openWatches() (streams []pb.Watch_WatchClient) {
 func putWatched() {
 	streams, value, clients := openWatches(), string(random(variable("VALUE_BYTES"))), connect(len(addresses))
 	loop(64, 0, func(worker, _ int) {
-		must(clients[worker%len(clients)].Put(ctx, fmt.Sprint(watchedPrefix, worker), value))
+		// A store that the watchers overload lets puts time out.
+		for {
+			_, err := clients[worker%len(clients)].Put(ctx, fmt.Sprint(watchedPrefix, worker), value)
+			if !errors.Is(err, rpctypes.ErrTimeout) {
+				check(err)
+				return
+			}
+		}
 	})
 	for _, stream := range streams {
 		check(stream.CloseSend())
