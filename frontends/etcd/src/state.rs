@@ -6,5 +6,6 @@ pub(crate) mod permissions;
 mod prefix_index;
 pub(crate) mod rules;
 pub(crate) mod snapshot_file;
+mod snapshot_keys;
 pub(crate) mod stored_users;
 pub(crate) mod watchers;

@@ -210,6 +210,7 @@ impl Iterator for Tree {
 }
 
 /// Reads a file in place, such as one that is mapped into memory.
+#[derive(Clone, Copy)]
 pub(crate) struct BoltReader<'a> {
     file: &'a [u8],
     page_bytes: usize,
@@ -217,7 +218,15 @@ pub(crate) struct BoltReader<'a> {
 }
 
 type PairSlices<'a> = (&'a [u8], &'a [u8]);
-type PairVisitor<'a, 'v> = dyn FnMut(&'a [u8], &'a [u8]) -> Result<(), BoltError> + 'v;
+
+/// The pairs of a bucket in order, up to the first error.
+pub(crate) struct BucketPairs<'a> {
+    reader: BoltReader<'a>,
+    /// The pages from the root down: whether each is a leaf, and its elements that are left.
+    path: Vec<(bool, std::vec::IntoIter<PairSlices<'a>>)>,
+    /// Ends a walk that reads pages again and again.
+    bytes_left: usize,
+}
 
 impl<'a> BoltReader<'a> {
     /// Opens the newest state in the file.
@@ -247,53 +256,31 @@ impl<'a> BoltReader<'a> {
         })
     }
 
-    /// Visits the pairs of the bucket `name` in order. There are none if there is no such bucket.
-    /// Together they are no larger than the file (ETCD-13).
-    pub(crate) fn visit(
-        &self,
-        name: &str,
-        visit: &mut PairVisitor<'a, '_>,
-    ) -> Result<(), BoltError> {
-        let mut bytes_left = self.file.len();
+    /// The pairs of the bucket `name`. There are none if there is no such bucket. Together they are
+    /// no larger than the file (ETCD-13).
+    pub(crate) fn pairs(self, name: &str) -> Result<BucketPairs<'a>, BoltError> {
+        let mut pairs = BucketPairs {
+            reader: self,
+            path: vec![],
+            bytes_left: self.file.len(),
+        };
+        pairs.enter(self.page(self.root)?)?;
         let mut found = None;
-        let root = self.page(self.root)?;
-        self.walk(root, DEPTH_MAX, &mut bytes_left, &mut |key, value| {
+        while let Some((key, value)) = pairs.next_pair()? {
             if key == name.as_bytes() {
                 found = Some(value);
             }
-            Ok(())
-        })?;
-        let Some(bucket) = found else {
-            return Ok(());
-        };
-
-        let (head, inside) = bucket.split_at_checked(BUCKET_HEAD_BYTES).ok_or(SHORT)?;
-        let page = match u64_at(head, 0) {
-            // A small bucket is one page inside of its parent's.
-            0 => inside,
-            root => self.page(root)?,
-        };
-        self.walk(page, DEPTH_MAX, &mut bytes_left, visit)
-    }
-
-    /// Visits the tree below `page`. `bytes_left` ends a walk that reads pages again and again.
-    fn walk(
-        &self,
-        page: &'a [u8],
-        depth: usize,
-        bytes_left: &mut usize,
-        visit: &mut PairVisitor<'a, '_>,
-    ) -> Result<(), BoltError> {
-        let depth = depth.checked_sub(1).ok_or(CIRCLE)?;
-        *bytes_left = bytes_left.checked_sub(page.len()).ok_or(CIRCLE)?;
-        for (key, value) in elements(page)? {
-            if u16_at(page, 8) == LEAF {
-                visit(key, value)?;
-            } else {
-                self.walk(self.page(u64_at(value, 0))?, depth, bytes_left, visit)?;
-            }
         }
-        Ok(())
+
+        if let Some(bucket) = found {
+            let (head, inside) = bucket.split_at_checked(BUCKET_HEAD_BYTES).ok_or(SHORT)?;
+            pairs.enter(match u64_at(head, 0) {
+                // A small bucket is one page inside of its parent's.
+                0 => inside,
+                root => self.page(root)?,
+            })?;
+        }
+        Ok(pairs)
     }
 
     /// A page, with those into which it overflows.
@@ -305,6 +292,37 @@ impl<'a> BoltReader<'a> {
             rest.get(..bytes_of(u64::from(overflow) + 1)?)
         };
         find().ok_or(CUT_SHORT)
+    }
+}
+
+impl<'a> BucketPairs<'a> {
+    fn enter(&mut self, page: &'a [u8]) -> Result<(), BoltError> {
+        self.bytes_left = self.bytes_left.checked_sub(page.len()).ok_or(CIRCLE)?;
+        if self.path.len() == DEPTH_MAX {
+            return Err(CIRCLE);
+        }
+        let elements = elements(page)?.into_iter();
+        self.path.push((u16_at(page, 8) == LEAF, elements));
+        Ok(())
+    }
+
+    fn next_pair(&mut self) -> Result<Option<PairSlices<'a>>, BoltError> {
+        while let Some((is_leaf, elements)) = self.path.last_mut() {
+            match elements.next() {
+                Some(pair) if *is_leaf => return Ok(Some(pair)),
+                Some((_, child)) => self.enter(self.reader.page(u64_at(child, 0))?)?,
+                None => drop(self.path.pop()),
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl<'a> Iterator for BucketPairs<'a> {
+    type Item = Result<PairSlices<'a>, BoltError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_pair().transpose()
     }
 }
 
@@ -379,12 +397,8 @@ mod tests {
     }
 
     fn pairs(reader: &BoltReader<'_>, name: &str) -> Result<Vec<Pair>, BoltError> {
-        let mut pairs = vec![];
-        reader.visit(name, &mut |key, value| {
-            pairs.push((key.to_vec(), value.to_vec()));
-            Ok(())
-        })?;
-        Ok(pairs)
+        let copy = |(key, value): PairSlices<'_>| (key.to_vec(), value.to_vec());
+        reader.pairs(name)?.map(|pair| pair.map(copy)).collect()
     }
 
     /// Three levels of pages, long values, and an empty bucket.

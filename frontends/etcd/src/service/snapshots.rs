@@ -158,7 +158,9 @@ impl Snapshots {
             .map_err(|it| ImportError::Refused(explain(&it)))?;
 
         let id = self.replica.host().random.next();
-        for step in snapshot.steps {
+        let unreadable = |why| ImportError::Refused(ImportError::Snapshot(why).to_string());
+        for step in snapshot.stored.steps().map_err(unreadable)? {
+            let step = step.map_err(unreadable)?;
             let is_first = matches!(step, ImportStep::Begin);
             let is_last = matches!(step, ImportStep::End { .. });
             match self
@@ -185,7 +187,7 @@ impl Snapshots {
                 .update(&KeyspaceUpdate::Compact { revision })
                 .await
         {
-            tracing::warn!(%error, "the imported history stays in memory until the next compaction");
+            tracing::warn!(%error, "the imported history stays until the next compaction");
         }
         Ok(snapshot.keys)
     }

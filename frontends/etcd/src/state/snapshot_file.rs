@@ -2,40 +2,28 @@
 //!
 //! Source: the buckets of etcd 3.5, and files that it has written.
 
-use std::collections::BTreeSet;
 use std::iter::from_fn;
-use std::num::NonZeroI64;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use milonga_store::keys::keyspace::{
-    ImportStep, KeyContent, KeyVersion, KeyspaceCopy, LeaseGrant, StoredKeyspace,
-};
+use milonga_store::keys::keyspace::{KeyVersion, KeyspaceCopy, LeaseGrant, StoredKeyspace};
 use milonga_store::keys::limits::REQUEST_BYTES_MAX;
 use milonga_store::keys::revision_jump::revision_after_restore;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
 
 use crate::STORAGE_VERSION;
-use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs};
+use crate::protocol::bolt::{self, BoltError, CUT_SHORT, Pair, Pairs};
 use crate::protocol::{KeyValue, LeaseRecord, SnapshotResponse};
+use crate::state::snapshot_keys::{COMPACTED, DELETED, SnapshotKeys};
 use crate::state::stored_users::StoredUsers;
 
 /// Bytes of a file in one message, about.
 const BLOB_BYTES: usize = 64 << 10;
-/// Bytes of keys and values in one record of an import, about.
-const RECORD_BYTES: usize = 256 << 10;
 /// Largest key with its value: that of the largest request which a cluster can allow.
 pub(crate) const PAIR_BYTES_MAX: usize = 10 << 20;
 /// The size of a database is a multiple of this.
 const SECTOR: usize = 512;
-
-/// Bytes of a revision with the number of a change.
-const REVISION_BYTES: usize = 17;
-/// Marks the key of a deletion.
-const DELETED: u8 = b't';
-/// Revisions of the last compaction, when it began and when it had ended.
-const COMPACTED: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 
 /// Lists the pairs of a bucket, each time that it is called.
 type BucketSource = Box<dyn Fn() -> Pairs + Send>;
@@ -93,7 +81,7 @@ pub struct ImportedKeys {
 /// A checked snapshot of etcd: the input of [`Frontend::import`](crate::Frontend::import).
 pub struct EtcdSnapshot {
     pub(crate) keys: ImportedKeys,
-    pub(crate) steps: Vec<ImportStep>,
+    pub(crate) stored: SnapshotKeys,
     pub(crate) users: StoredUsers,
     /// The revision to compact after the import, if that jumps.
     pub(crate) jumps_to: Option<i64>,
@@ -101,31 +89,41 @@ pub struct EtcdSnapshot {
 }
 
 impl EtcdSnapshot {
-    /// Reads a file that `etcdctl snapshot save` has written. Keys and values are copied, since
-    /// `file` may come from [`milonga_host::fs::map_closed_file`], and change after the checks.
+    /// Checks a file that `etcdctl snapshot save` has written. The import reads `file` again, and
+    /// fails if that has changed, as one from [`milonga_host::fs::map_closed_file`] may.
     ///
     /// # Errors
     /// [`ImportError::Snapshot`] or [`ImportError::TooLarge`].
     pub fn read(file: &Bytes) -> Result<Self, ImportError> {
         let has_checksum = check_hash(file)?;
-        let stored = read_database(file)?;
+        let stored = SnapshotKeys::read(file)?;
         if !has_checksum && !file.len().is_multiple_of(SECTOR) {
             return Err(CUT_SHORT.into());
         }
 
-        let keys = ImportedKeys {
-            revision: stored.revision,
-            versions: stored.versions.len(),
-            leases: stored.leases.len(),
-        };
+        let (key, bytes) = (
+            stored.largest.0.escape_ascii().to_string(),
+            stored.largest.1,
+        );
+        if bytes > PAIR_BYTES_MAX {
+            return Err(ImportError::TooLarge { key, bytes });
+        }
+        // An etcd with `--max-request-bytes` may hold values above the default limit.
+        let large_value = format!(
+            "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size need `milonga cluster set max-request-bytes=SIZE`"
+        );
         let warnings = [
             (!has_checksum).then(|| NO_CHECKSUM.to_owned()),
-            warn_of_large_value(&stored),
+            (bytes > REQUEST_BYTES_MAX).then_some(large_value),
         ];
 
         Ok(Self {
-            keys,
-            steps: import_steps(stored)?,
+            keys: ImportedKeys {
+                revision: stored.head.revision,
+                versions: stored.version_count,
+                leases: stored.head.leases.len(),
+            },
+            stored,
             users: StoredUsers::read(file)?,
             jumps_to: None,
             warnings: warnings.into_iter().flatten().collect(),
@@ -144,16 +142,11 @@ impl EtcdSnapshot {
     /// Makes the last record of the import jump over the revisions that clients may have seen
     /// since the snapshot, and compact them (ETCD-16).
     pub fn skip_lost_revisions(&mut self, wall_ms: u64) {
-        if let Some(ImportStep::End {
-            revision,
-            compacted,
-        }) = self.steps.last_mut()
-        {
-            *revision = revision_after_restore(*revision, wall_ms);
-            // The end of an import removes no history. A compaction of the last revision does.
-            *compacted = Some(*revision - 1);
-            self.jumps_to = Some(*revision);
-        }
+        let head = &mut self.stored.head;
+        head.revision = revision_after_restore(head.revision, wall_ms);
+        // The end of an import removes no history. A compaction of the last revision does.
+        head.compacted = Some(head.revision - 1);
+        self.jumps_to = Some(head.revision);
     }
 
     /// Leaves out the users and roles, and the demand for logins. Only the cluster's own settings
@@ -191,145 +184,6 @@ fn database_pages(
         ("members_removed", bucket(none)),
         ("meta", bucket(meta)),
     ])
-}
-
-/// Reads a database of etcd.
-fn read_database(file: &[u8]) -> Result<StoredKeyspace, BoltError> {
-    let reader = BoltReader::open(file)?;
-    let mut stored = StoredKeyspace {
-        revision: 1,
-        ..StoredKeyspace::default()
-    };
-
-    reader.visit("meta", &mut |key, value| {
-        if COMPACTED.contains(&key) {
-            stored.compacted = stored.compacted.max(Some(revision(value)?));
-        }
-        Ok(())
-    })?;
-
-    reader.visit("lease", &mut |_, value| {
-        let lease = LeaseRecord::decode(value).or(Err(UNREADABLE))?;
-        if lease.id == 0 || lease.ttl < 1 {
-            return Err(UNREADABLE);
-        }
-        stored.leases.push(LeaseGrant {
-            id: lease.id,
-            ttl: lease.ttl,
-        });
-        Ok(())
-    })?;
-
-    reader.visit("key", &mut |key, value| {
-        let before = stored.versions.last();
-        let revision = revision(key)?;
-        if before.is_some_and(|(_, before)| before.revision > revision) {
-            return Err(UNREADABLE);
-        }
-        let kv = KeyValue::decode(value).or(Err(UNREADABLE))?;
-        // Behind the revision and the number of the change, which may end in the same byte.
-        let is_deleted = key.get(REVISION_BYTES) == Some(&DELETED);
-        let version = KeyVersion {
-            revision,
-            content: (!is_deleted).then_some(KeyContent {
-                created: kv.create_revision,
-                version: kv.version,
-                lease: NonZeroI64::new(kv.lease),
-                value: kv.value,
-            }),
-        };
-        stored.versions.push((kv.key, version));
-        Ok(())
-    })?;
-
-    keep_last_changes(&mut stored.versions);
-    detach_missing_leases(&mut stored);
-    let last = stored.versions.last().map_or(1, |(_, last)| last.revision);
-    stored.revision = last.max(stored.compacted.unwrap_or(last)).max(1);
-    Ok(stored)
-}
-
-/// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client
-/// granted that id again, only replicas that start from a later snapshot would attach them.
-fn detach_missing_leases(stored: &mut StoredKeyspace) {
-    let leases: BTreeSet<_> = stored.leases.iter().map(|lease| lease.id).collect();
-    let mut seen = BTreeSet::new();
-    for (key, version) in stored.versions.iter_mut().rev() {
-        if seen.insert(&*key)
-            && let Some(content) = &mut version.content
-        {
-            content.lease = content.lease.filter(|id| leases.contains(&id.get()));
-        }
-    }
-}
-
-/// An etcd with `--max-request-bytes` may hold values above the default limit.
-fn warn_of_large_value(stored: &StoredKeyspace) -> Option<String> {
-    let (key, _) = stored
-        .versions
-        .iter()
-        .rfind(|(key, version)| key.len() + version.value_len() > REQUEST_BYTES_MAX)?;
-    let key = key.escape_ascii();
-    Some(format!(
-        "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size need `milonga cluster set max-request-bytes=SIZE`"
-    ))
-}
-
-/// The steps of an import, each small enough for an update.
-fn import_steps(stored: StoredKeyspace) -> Result<Vec<ImportStep>, ImportError> {
-    let mut steps = vec![ImportStep::Begin];
-    let leases = stored.leases.chunks(RECORD_BYTES / 16);
-    steps.extend(leases.map(|part| ImportStep::Leases(part.to_vec())));
-
-    let mut part = vec![];
-    let mut bytes = 0;
-    for (key, version) in stored.versions {
-        let size = key.len() + version.value_len();
-        if size > PAIR_BYTES_MAX {
-            let key = key.escape_ascii().to_string();
-            return Err(ImportError::TooLarge { key, bytes: size });
-        }
-
-        if bytes + size > RECORD_BYTES && !part.is_empty() {
-            steps.push(ImportStep::Versions(std::mem::take(&mut part)));
-            bytes = 0;
-        }
-        bytes += size + size_of::<KeyVersion>();
-        part.push((key, version));
-    }
-
-    steps.push(ImportStep::Versions(part));
-    steps.push(ImportStep::End {
-        revision: stored.revision,
-        compacted: stored.compacted,
-    });
-    Ok(steps)
-}
-
-/// Keeps the last change of each key in each revision. etcd accepts transactions that change a key
-/// twice; here a key has one version in a revision.
-fn keep_last_changes(versions: &mut Vec<(Bytes, KeyVersion)>) {
-    let mut revision = 0;
-    let mut changed = BTreeSet::new();
-    versions.reverse();
-    versions.retain(|(key, version)| {
-        if version.revision != revision {
-            revision = version.revision;
-            changed.clear();
-        }
-        changed.insert(key.clone())
-    });
-    versions.reverse();
-}
-
-const UNREADABLE: BoltError = BoltError::Damaged("an entry is of another form");
-
-/// The revision that a key of the database begins with.
-fn revision(key: &[u8]) -> Result<i64, BoltError> {
-    let first = key.first_chunk().ok_or(UNREADABLE)?;
-    let revision = i64::from_be_bytes(*first);
-    let is_possible = (0..i64::MAX / 2).contains(&revision);
-    is_possible.then_some(revision).ok_or(UNREADABLE)
 }
 
 /// The key of the change `index` of a revision.
@@ -435,14 +289,16 @@ fn check_hash(file: &[u8]) -> Result<bool, BoltError> {
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::BTreeMap;
+    use std::num::NonZeroI64;
 
     use milonga_objects::Object;
     use milonga_store::keys::error::EtcdError;
-    use milonga_store::keys::keyspace::{Keyspace, KeyspaceUpdate};
+    use milonga_store::keys::keyspace::{ImportStep, KeyContent, Keyspace, KeyspaceUpdate};
     use milonga_wire::Position;
 
     use super::*;
     use crate::protocol::{Operation, PutRequest, RequestOp, TxnRequest};
+    use crate::state::snapshot_keys::tests::imported;
 
     fn put(key: usize, lease: i64) -> RequestOp {
         let put = PutRequest {
@@ -483,32 +339,6 @@ pub(crate) mod tests {
         }
         apply(KeyspaceUpdate::Revoke { lease: 7 });
         keyspace
-    }
-
-    /// Reported by a user: a key that was deleted and put in one transaction of etcd could be lost.
-    #[test]
-    fn of_two_changes_in_a_revision_the_last_one_counts() {
-        let change = |revision, value: Option<&'static str>| {
-            let version = KeyVersion {
-                revision,
-                content: value.map(|value| content(value.into(), 0)),
-            };
-            (Bytes::from("k"), version)
-        };
-        let mut versions = vec![
-            change(2, Some("old")),
-            change(3, None),
-            change(3, Some("new")),
-            change(4, Some("short")),
-            change(4, None),
-        ];
-        keep_last_changes(&mut versions);
-        let expected = [
-            change(2, Some("old")),
-            change(3, Some("new")),
-            change(4, None),
-        ];
-        assert_eq!(versions, expected);
     }
 
     pub(crate) fn copied(keyspace: &Keyspace) -> StoredKeyspace {
@@ -583,51 +413,6 @@ pub(crate) mod tests {
         }
     }
 
-    /// A mapped file that changed after the checks would be imported as garbage.
-    #[test]
-    fn a_checked_snapshot_does_not_refer_to_its_file() {
-        let file: Bytes = blobs(copied(&filled()), StoredUsers::default())
-            .flat_map(|it| it.blob)
-            .collect();
-
-        let snapshot = EtcdSnapshot::read(&file).unwrap();
-
-        assert!(file.is_unique());
-        assert!(snapshot.keys.versions > 0);
-    }
-
-    /// etcd forgets leases with negative ids at a restart, and keeps their keys.
-    #[test]
-    fn a_key_is_imported_without_its_missing_lease() {
-        let versions = [("a", -5), ("a", 7), ("b", -5)].into_iter().zip(2..).map(
-            |((key, lease), revision)| {
-                let version = KeyVersion {
-                    revision,
-                    content: Some(content(Bytes::new(), lease)),
-                };
-                (key.into(), version)
-            },
-        );
-        let stored = StoredKeyspace {
-            revision: 4,
-            compacted: None,
-            versions: versions.collect(),
-            leases: vec![LeaseGrant { id: 7, ttl: 60 }],
-        };
-        let file: Bytes = blobs(stored, StoredUsers::default())
-            .flat_map(|blob| blob.blob)
-            .collect();
-
-        let read = read_database(&file).unwrap();
-
-        let leases: Vec<_> = read
-            .versions
-            .iter()
-            .map(|(key, version)| version.clone().into_kv(key).lease)
-            .collect();
-        assert_eq!(leases, [-5, 7, 0], "history stays as it was");
-    }
-
     #[test]
     fn a_snapshot_holds_all_and_goes_into_an_empty_keyspace_once() {
         let stored = copied(&filled());
@@ -641,10 +426,11 @@ pub(crate) mod tests {
         assert_eq!(blobs.last().unwrap().remaining_bytes, 0);
         let file: Bytes = blobs.iter().flat_map(|blob| blob.blob.clone()).collect();
         check_hash(&file).unwrap();
-        assert_eq!(read_database(&file).unwrap(), stored);
+        assert_eq!(imported(&file), stored);
 
         let mut keyspace = Keyspace::default();
-        let steps = import_steps(stored.clone()).unwrap();
+        let keys = SnapshotKeys::read(&file).unwrap();
+        let steps: Vec<_> = keys.steps().unwrap().map(Result::unwrap).collect();
         // The first import is given up before its end.
         for (id, count) in [(1, steps.len() - 1), (2, steps.len())] {
             for step in steps.iter().take(count).cloned() {

@@ -103,20 +103,17 @@ impl StoredUsers {
     pub(crate) fn read(file: &[u8]) -> Result<Self, BoltError> {
         let reader = BoltReader::open(file)?;
         let mut stored = Self::default();
-        reader.visit("auth", &mut |key, value| {
-            stored.is_enabled |= key == ENABLED && value == [1];
-            Ok(())
-        })?;
-        reader.visit("authRoles", &mut |_, value| {
-            let role = RoleRecord::decode(value).or(Err(UNREADABLE))?;
+        for pair in reader.pairs("auth")? {
+            stored.is_enabled |= pair? == (ENABLED, &[1]);
+        }
+        for pair in reader.pairs("authRoles")? {
+            let role = RoleRecord::decode(pair?.1).or(Err(UNREADABLE))?;
             stored.roles.insert(role.name, role.permissions);
-            Ok(())
-        })?;
-        reader.visit("authUsers", &mut |_, value| {
-            let user = UserRecord::decode(value).or(Err(UNREADABLE))?;
+        }
+        for pair in reader.pairs("authUsers")? {
+            let user = UserRecord::decode(pair?.1).or(Err(UNREADABLE))?;
             stored.users.insert(user.name.clone(), user);
-            Ok(())
-        })?;
+        }
         Ok(stored)
     }
 
