@@ -9,6 +9,7 @@ import (
 	"hash/fnv"
 	"log"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -133,18 +134,22 @@ func openWatches() (streams []pb.Watch_WatchClient) {
 	return streams
 }
 
+// putWatchedKey repeats a put that a store refuses, or lets time out, since the watchers overload it.
+func putWatchedKey(kv etcd.KV, number int, value string) {
+	for {
+		_, err := kv.Put(ctx, fmt.Sprint(watchedPrefix, number), value)
+		if !errors.Is(err, rpctypes.ErrTimeout) && !errors.Is(err, rpctypes.ErrTooManyRequests) {
+			check(err)
+			return
+		}
+	}
+}
+
 // putWatched puts values of LOAD_VALUE_BYTES beside watchers that read nothing.
 func putWatched() {
 	streams, value, clients := openWatches(), string(random(variable("VALUE_BYTES"))), connect(len(addresses))
 	loop(64, 0, func(worker, _ int) {
-		// A store that the watchers overload lets puts time out.
-		for {
-			_, err := clients[worker%len(clients)].Put(ctx, fmt.Sprint(watchedPrefix, worker), value)
-			if !errors.Is(err, rpctypes.ErrTimeout) {
-				check(err)
-				return
-			}
-		}
+		putWatchedKey(clients[worker%len(clients)], worker, value)
 	})
 	for _, stream := range streams {
 		check(stream.CloseSend())
@@ -167,10 +172,47 @@ func fanOut() {
 	for worker := range 16 {
 		go func() {
 			for isRunning() {
-				must(clients[worker%len(clients)].Put(ctx, fmt.Sprint(watchedPrefix, worker), value))
+				putWatchedKey(clients[worker%len(clients)], worker, value)
 			}
 		}()
 	}
 	time.Sleep(duration)
 	printResult(map[string]float64{"rate": float64(events.Load()) / time.Since(start).Seconds()})
+}
+
+// putTenants: each of LOAD_TENANTS users puts five times a second. The first one has LOAD_STORM_WORKERS instead,
+// which put as fast as they can.
+func putTenants() {
+	value := string(random(128))
+	clients := make([]*etcd.Client, variable("TENANTS"))
+	for n := range clients {
+		clients[n] = must(etcd.New(etcd.Config{Endpoints: addresses, Username: fmt.Sprint("tenant-", n), Password: "tenant"}))
+		must(clients[n].Put(ctx, "key", value))
+	}
+
+	var stormPuts atomic.Int64
+	var group sync.WaitGroup
+	times := make([][]time.Duration, len(clients))
+	start, isRunning := begin()
+	for worker := range variable("STORM_WORKERS") {
+		group.Go(func() {
+			for ; isRunning(); stormPuts.Add(1) {
+				must(clients[0].Put(ctx, fmt.Sprint("key-", worker), value))
+			}
+		})
+	}
+	for n := 1; n < len(clients); n++ {
+		group.Go(func() {
+			for isRunning() {
+				time.Sleep(rand.N(400 * time.Millisecond))
+				before := time.Now()
+				must(clients[n].Put(ctx, "key", value))
+				times[n] = append(times[n], time.Since(before))
+			}
+		})
+	}
+	group.Wait()
+
+	_, p99 := percentiles(slices.Concat(times...))
+	printResult(map[string]float64{"p99": p99, "storm_rate": float64(stormPuts.Load()) / time.Since(start).Seconds()})
 }

@@ -8,6 +8,7 @@ import dataclasses
 import os
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import generator
@@ -19,6 +20,9 @@ from harness.network import require_namespaces
 
 MB = 1_000_000
 SAMPLE_SECONDS = 0.2
+TENANTS = 200
+# keys.go has it, too.
+PASSWORD = "tenant"
 # The name of each result, and its value.
 type Results = dict[str, float]
 
@@ -62,6 +66,12 @@ class KeyTrial:
         self.trial.system.start(machine)
         return self.run("await-key", address(machine, "etcd"))["seconds"]
 
+    def join_seconds(self) -> float:
+        """Adds a machine, and returns the time from its start until it serves a key."""
+        machine = self.trial.machines[0].network.add_machine()
+        self.trial.system.join(machine)
+        return self.run("await-key", address(machine, "etcd"))["seconds"]
+
 
 def measure_hot(keys: KeyTrial) -> Results:
     results = {f"`{workload}`, per s": keys.run(workload)["rate"] for workload in ["put-256", "get-256", "list"]}
@@ -74,7 +84,8 @@ def measure_stored(keys: KeyTrial, count: int, value_bytes: int) -> Results:
     results["random gets, per s"] = keys.run("get-stored", keys=count, value_bytes=value_bytes)["rate"]
     results["keys listed, per s"] = keys.run("list-stored", keys=count, value_bytes=value_bytes)["rate"]
     results |= {"heap, MB": keys.heap_mb(), "peak of the heap, MB": keys.peak_heap_mb}
-    return results | {"serving after a kill, s": keys.restart_seconds()}
+    results["serving after a kill, s"] = keys.restart_seconds()
+    return results | {"a new machine serves, s": keys.join_seconds()}
 
 
 def measure_slow_watchers(keys: KeyTrial) -> Results:
@@ -89,12 +100,35 @@ def measure_fan_out(keys: KeyTrial) -> Results:
     return {"events, per s": rate, "peak of the heap, MB": keys.peak_heap_mb}
 
 
+def measure_tenants(keys: KeyTrial) -> Results:
+    system = keys.trial.system
+    if not isinstance(system, trials.Milonga):
+        return {}
+
+    def add_user(name: str, *flags: str) -> None:
+        system.cluster.attempt("user", "add", name, "--password-stdin", *flags, stdin=PASSWORD).check_returncode()
+        system.cluster.run("user", "grant", name, "admin", *flags)
+
+    names = [f"tenant-{number}" for number in range(TENANTS)]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda name: add_user(name, "--keyspace", name), names))
+    add_user("root")
+    system.cluster.run("user", "require-login")
+
+    port, heap_before = address(keys.trial.machines[0], "etcd"), keys.heap_mb()
+    calm = keys.run("put-tenants", port, tenants=TENANTS, storm_workers=0)
+    results = {"heap for each, KB": (keys.heap_mb() - heap_before) * 1_000 / TENANTS, "p99 of puts, ms": calm["p99"]}
+    beside = keys.run("put-tenants", port, tenants=TENANTS, storm_workers=256)
+    return results | {"p99 beside a storm, ms": beside["p99"], "puts of the storm, per s": beside["storm_rate"]}
+
+
 ROWS: dict[str, Callable[[KeyTrial], Results]] = {
     "hot": measure_hot,
     "small-keys": lambda keys: measure_stored(keys, keys.options.keys, 300),
     "large-values": lambda keys: measure_stored(keys, keys.options.megabytes * MB // 8_000, 8_000),
     "slow-watchers": measure_slow_watchers,
     "fan-out": measure_fan_out,
+    "tenants": measure_tenants,
 }
 
 
@@ -105,6 +139,10 @@ def measure(options: argparse.Namespace, name: str, row: str) -> Results:
     kind = trials.Etcd if is_etcd else trials.Milonga
     with trials.start(kind, program, trials.Conditions(), options.keep_logs) as trial:
         return ROWS[row](KeyTrial(trial, options))
+
+
+def format_cell(value: float | None) -> str:
+    return "" if value is None else f"{value:,.{0 if value >= 100 else 1}f}"
 
 
 def parse_options() -> argparse.Namespace:
@@ -131,8 +169,8 @@ def main() -> None:
     print(f"| row | | {' | '.join(names)} |\n|---|---|{'--:|' * len(names)}")
     for row in options.rows:
         columns = [measure(options, name, row) for name in names]
-        for title in columns[0]:
-            cells = (f"{column[title]:,.{0 if column[title] >= 100 else 1}f}" for column in columns)
+        for title in max(columns, key=len):
+            cells = (format_cell(column.get(title)) for column in columns)
             print(f"| `{row}` | {title} | {' | '.join(cells)} |", flush=True)
 
 

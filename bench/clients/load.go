@@ -103,6 +103,7 @@ func main() {
 		"await-key":      awaitKey,
 		"put-watched":    putWatched,
 		"fan-out":        fanOut,
+		"put-tenants":    putTenants,
 	}[os.Args[1]]()
 }
 

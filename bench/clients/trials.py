@@ -2,6 +2,8 @@
 
 import contextlib
 import dataclasses
+import http.client
+import json
 import os
 import signal
 import subprocess
@@ -41,12 +43,16 @@ class System(Protocol):
     def start(self, machine: Machine) -> None:
         """Does not wait until it serves."""
 
+    def join(self, machine: Machine) -> None:
+        """Adds an empty machine, and does not wait until it serves."""
+
     def count_terms(self) -> int | None: ...
 
 
 class Milonga:
     def __init__(self, program: str, folder: Path, machines: list[Machine], cleanup: contextlib.ExitStack) -> None:
-        self.cluster = cleanup.enter_context(MachineCluster(program, folder))
+        flags = "--plaintext", "--plaintext-passwords"
+        self.cluster = cleanup.enter_context(MachineCluster(program, folder, flags=flags))
         self.cluster.form(machines)
         self.cluster.wait_until_healthy()
 
@@ -59,13 +65,17 @@ class Milonga:
     def start(self, machine: Machine) -> None:
         self.cluster.launch(machine)
 
+    def join(self, machine: Machine) -> None:
+        self.cluster.launch(machine, "--join", self.cluster.token())
+        self.cluster.members.append(machine)
+
     def count_terms(self) -> int | None:
         return int(self.cluster.layouts()[-1]["term"])
 
 
 class Etcd:
     def __init__(self, program: str, folder: Path, machines: list[Machine], cleanup: contextlib.ExitStack) -> None:
-        self.program, self.folder = program, folder
+        self.program, self.folder, self.cleanup, self.first = program, folder, cleanup, machines[0]
         self.peers = {machine.number: f"http://{machine.host}:{ETCD_PEER_PORT}" for machine in machines}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         for machine in machines:
@@ -80,7 +90,21 @@ class Etcd:
         self.processes[machine.number].kill()
         self.processes[machine.number].wait()
 
-    def start(self, machine: Machine) -> None:
+    def join(self, machine: Machine) -> None:
+        self.peers[machine.number] = f"http://{machine.host}:{ETCD_PEER_PORT}"
+        request = json.dumps({"peerURLs": [self.peers[machine.number]]})
+
+        def is_added() -> bool:
+            with contextlib.closing(http.client.HTTPConnection(address(self.first, "etcd"))) as connection:
+                connection.request("POST", "/v3/cluster/member/add", request)
+                return connection.getresponse().status == http.HTTPStatus.OK
+
+        # etcd refuses until all members have been connected for some seconds.
+        wait_until(is_added, 60, "a new member")
+        self.start(machine, "--initial-cluster-state", "existing")
+        self.cleanup.callback(self.kill, machine)
+
+    def start(self, machine: Machine, *more_flags: str) -> None:
         name, clients = str(machine.number), f"http://{address(machine, 'etcd')}"
         peer, members = self.peers[machine.number], ",".join(f"{number}={url}" for number, url in self.peers.items())
         flags = ["--name", name, "--data-dir", str(self.folder / f"{name}.etcd"), "--initial-cluster", members]
@@ -88,7 +112,7 @@ class Etcd:
         flags += ["--quota-backend-bytes", str(ETCD_QUOTA_BYTES)]
         flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         with open(self.folder / f"{name}.log", "a") as log:
-            self.processes[machine.number] = machine.spawn([self.program, *flags], stderr=log)
+            self.processes[machine.number] = machine.spawn([self.program, *flags, *more_flags], stderr=log)
 
     def count_terms(self) -> int | None:
         return None
