@@ -333,6 +333,7 @@ try_client node_etcd3 "node $here/node_etcd3.js" node_packages etcd3@1.1.2
 try_client patroni "$here/patroni.sh" \
     python_packages 'patroni[etcd3]==4.1.6' psycopg2-binary==2.9.13
 try_client company_certificates "$here/company_certificates.sh $WORK/conda/kubeadm/bin" kubeadm_packages
+try_client kubernetes_tenants "$here/kubernetes_tenants.sh $WORK/conda/kubeadm/bin" kubeadm_packages
 try_client vault "$here/vault.sh $WORK/conda/vault/bin" conda_packages vault vault=2.0.1
 try_client coredns "$python $here/coredns.py $WORK/conda/coredns/bin/coredns" coredns_packages
 
