@@ -1,6 +1,6 @@
 //! Front ends whose keys exceed their memory, through kills, power cuts and damage.
 
-use std::io::{ErrorKind, IoSlice};
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -179,16 +179,14 @@ async fn after_a_power_cut_the_cache_is_used_only_if_it_is_whole() {
 async fn a_changed_bit_fails_a_read_and_the_keys_are_loaded_again() {
     let (cluster, machine) = (cluster(), SmallMachine::new());
     machine.fill_and_kill(&cluster, 7).await;
+    let (front, _) = machine.start(&cluster).await;
     let name = machine.disk.names().remove(0);
     let bytes = machine.disk.bytes(&name).unwrap();
-    let file = machine.disk.attach().open(&name).unwrap();
     for (block, content) in (0..).zip(bytes.chunks(4_096)) {
         if content[100..200] == [7; 100] {
-            file.write_at(block * 4_096 + 100, &[IoSlice::new(&[6])])
-                .unwrap();
+            machine.disk.flip(&name, block * 4_096 + 100, 1);
         }
     }
-    let (front, _) = machine.start(&cluster).await;
 
     let first = tokio::spawn(fills(front.clone())).await;
 

@@ -179,8 +179,8 @@ impl Keyspace {
     }
 
     /// Like [`Keyspace::events`], for the changes that `wanted` selects, one by one. Also stops
-    /// when `wanted` runs out, or at the end of a partly read revision. `read` makes each event, and
-    /// tells its size. Returns the cursor for the next call.
+    /// when `wanted` runs out, or at the end of a partly read revision. `read` makes each event,
+    /// and tells its size. Returns the cursor for the next call.
     pub fn events_of<E>(
         &self,
         from: HistoryCursor,
