@@ -58,7 +58,12 @@ impl SettingRow {
                 Some(SettingSource::Flag) => "flag",
                 Some(SettingSource::Admin) => "admin",
             },
-            shown: show_value(setting, value),
+            shown: match (setting, source) {
+                (StoreSetting::QuotaBytes, None) => {
+                    format!("{} or more, by the disk", show_value(setting, value))
+                }
+                _ => show_value(setting, value),
+            },
         }
     }
 }
