@@ -91,7 +91,9 @@ with Cluster(MILONGA, etcd=2) as cluster:
     port = free_port()
     importing = ["etcd", "--keyspace", "moved", "--import", theirs, "--keep-revisions"]
     moved = ["etcd", "--keyspace", "moved", "--listen", f"127.0.0.1:{port}"]
+    etcdctl(first, ROOT, "user add bob:of-another-bob")
     assert "has another" in cluster.attempt(*importing).stderr
+    etcdctl(first, ROOT, "user delete bob")
     assert cluster.attempt(*importing, "--without-users").returncode == 0
     with serving(cluster.command(*moved), port) as address:
         assert "bob" not in check_rights(address)[0]

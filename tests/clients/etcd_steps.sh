@@ -38,9 +38,7 @@ stop_etcd() {
 
 move_to_milonga() {
     step "Stop the clients, and take a snapshot"
-    eval "exec $(guide.sh moving-from-etcd "Import it")" >imported &
-    wait_for.sh 60 "the import" grep -s '^imported' imported
-    kill $!
-    wait $!
+    step "Import it" >imported
+    grep '^imported' imported
     step "Compare both sides"
 }
