@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use crate::encrypted_file::EncryptedFile;
 use crate::sync::Mutex;
 use crate::{Disk, File, FsDisk, Random};
 
@@ -25,6 +26,8 @@ pub struct CacheDisk {
     shared: Arc<SharedCache>,
     /// The prefix of the files that outlast this process. `None` if none do.
     owner: Option<&'static str>,
+    /// True outside the data directories, where an admin does not expect data to protect.
+    is_encrypted: bool,
 }
 
 struct SharedCache {
@@ -52,23 +55,31 @@ impl CacheDisk {
         Self {
             shared: Arc::new(shared),
             owner: None,
+            is_encrypted: false,
         }
     }
 
-    /// A cache in `$TMPDIR`, or else in `/var/tmp`, since `/tmp` is often in memory. `None` if
-    /// there is no such directory.
+    /// A cache in `$TMPDIR`, or else in `/var/tmp`, since `/tmp` is often in memory. Its files are
+    /// encrypted. `None` if there is no such directory.
     pub fn temporary(memory_bytes: u64) -> Option<Self> {
         let path = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
-        let disk = FsDisk::existing(&path).ok()?;
-        Some(Self::new(Arc::new(disk), memory_bytes, Random::real()))
+        Self::temporary_in(&path, memory_bytes)
+    }
+
+    fn temporary_in(path: &Path, memory_bytes: u64) -> Option<Self> {
+        let disk = Arc::new(FsDisk::existing(path).ok()?);
+        Some(Self {
+            is_encrypted: true,
+            ..Self::new(disk, memory_bytes, Random::real())
+        })
     }
 
     /// The same cache for a user that finds its files again after a restart. No other process may
-    /// use the directory.
+    /// use the directory. A temporary cache stays one.
     pub fn kept_for(&self, owner: &'static str) -> Self {
         Self {
-            shared: Arc::clone(&self.shared),
-            owner: Some(owner),
+            owner: (!self.is_encrypted).then_some(owner),
+            ..self.clone()
         }
     }
 
@@ -106,7 +117,10 @@ impl CacheDisk {
         let disk = self.disk();
         let Some(name) = name.and_then(|name| self.full_name(name)) else {
             let name = format!("milonga-{:016x}", self.shared.random.next());
-            let file = disk.create(&name, NEW_FILE_BYTES)?;
+            let mut file = disk.create(&name, NEW_FILE_BYTES)?;
+            if self.is_encrypted {
+                file = Arc::new(EncryptedFile::new(file, &self.shared.random));
+            }
             return disk.remove(&name).map(|()| file);
         };
 
@@ -248,5 +262,26 @@ mod tests {
         let _file = cache_on(&disk).create(Some("a")).unwrap();
 
         assert!(disk.names().is_empty());
+    }
+
+    /// Its blocks outlast it, on a disk that may have no encryption of its own.
+    #[test]
+    fn a_temporary_file_holds_no_plain_text() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = CacheDisk::temporary_in(directory.path(), 1 << 30).unwrap();
+        let file = cache.kept_for("own").create(Some("a")).unwrap();
+        file.resize(6).unwrap();
+
+        file.write_at(0, &[io::IoSlice::new(b"secret")]).unwrap();
+
+        let is_ours = |link: &PathBuf| {
+            let target = link.read_link().unwrap_or_default();
+            target.parent() == Some(directory.path())
+        };
+        let handles = Path::new("/proc/self/fd").read_dir().unwrap();
+        let mut links = handles.flatten().map(|entry| entry.path());
+        let stored = std::fs::read(links.find(is_ours).unwrap()).unwrap();
+        assert!(!stored.windows(6).any(|bytes| bytes == b"secret"));
+        assert_eq!(file.read_new(0, 6).unwrap(), b"secret");
     }
 }

@@ -10,6 +10,7 @@ pub mod cache_disk;
 pub mod certificates;
 pub mod clock;
 pub mod disk;
+mod encrypted_file;
 pub mod fs;
 mod guard;
 pub mod handshakes;

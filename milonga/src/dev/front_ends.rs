@@ -100,8 +100,8 @@ impl DevFrontends {
         MetricsRegistry::install()?;
         let config = ClusterConfig::load(cluster_file)?;
         let budget = read_limits().budget_beside_servers(roles.len());
-        for thread in FrontendThread::for_all(roles, &config, FrontendOwner::Dev, None, false, None)
-        {
+        let (owner, cache) = (FrontendOwner::Dev, crate::serve::cache::temporary_cache());
+        for thread in FrontendThread::for_all(roles, &config, owner, None, false, cache.as_ref()) {
             let front_end = SupervisedFrontend::start(thread, budget, &Clock::real(), &self.tasks);
             front_end.until_started().await?;
             self.running.push(front_end);

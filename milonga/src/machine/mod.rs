@@ -42,6 +42,7 @@ use self::trust::CertificatesInUse;
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputFormat, ignore_closed_stdout, line};
 use crate::serve::admin::MetricsRegistry;
+use crate::serve::cache::machine_cache;
 use crate::serve::endpoint::Endpoint;
 use crate::serve::front_ends::plan::PlannedFrontends;
 use crate::serve::front_ends::restore::{RestorePlan, restore_on_machine};
@@ -123,7 +124,8 @@ async fn start(
     files: CredentialFiles,
     front_ends: PlannedFrontends,
 ) -> Outcome<ListeningNode> {
-    let endpoint = Endpoint::open(&files, settings.client_connections())?;
+    let cache = machine_cache(&settings.dir);
+    let endpoint = Endpoint::open(&files, settings.client_connections(), cache)?;
     let caller = &endpoint.caller;
     if caller.role != Role::Machine {
         return Err(Failure::failed(format!(
@@ -164,7 +166,7 @@ async fn start(
             FrontendOwner::Machine,
             Some(&endpoint.credentials.trust()),
             inherits_logins,
-            Some(&settings.dir),
+            endpoint.host.cache.as_ref(),
         ),
         files: Arc::new(DirectoryInUse {
             directory,

@@ -3,23 +3,27 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use milonga_host::{CacheDisk, FsDisk, Random};
+use milonga_host::{CacheDisk, Disk, FsDisk, Random};
 
 use super::limits::memory_bytes;
 
 /// The folder of a machine's directory. It may be deleted, or be a link to another disk.
 const FOLDER: &str = "cache";
 
-/// The cache in the `directory` of a machine, unless that cannot be used.
+/// The cache in the `directory` of a machine, or a temporary one if that cannot be used.
 pub(crate) fn machine_cache(directory: &Path) -> Option<CacheDisk> {
     let path = directory.join(FOLDER);
-    let opened = FsDisk::at(&path).and_then(|disk| {
-        milonga_host::Disk::lock(&disk)?;
-        Ok(disk)
-    });
-    let warn = |error: &_| tracing::warn!(%error, path = %path.display(), "the cache is temporary");
-    let disk = Arc::new(opened.inspect_err(warn).ok()?);
-    Some(CacheDisk::new(disk, memory_bytes() as u64, Random::real()))
+    match FsDisk::at(&path).and_then(|disk| disk.lock().map(|()| disk)) {
+        Ok(disk) => Some(CacheDisk::new(
+            Arc::new(disk),
+            memory_bytes() as u64,
+            Random::real(),
+        )),
+        Err(error) => {
+            tracing::warn!(%error, path = %path.display(), "the cache is temporary");
+            temporary_cache()
+        }
+    }
 }
 
 /// A cache whose files end with this process.

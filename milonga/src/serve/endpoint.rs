@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use milonga_host::quic::{Transport, TransportOptions};
-use milonga_host::{Clock, CredentialFiles, Credentials, Host, Random, Tasks};
+use milonga_host::{CacheDisk, Clock, CredentialFiles, Credentials, Host, Random, Tasks};
 use milonga_wire::Caller;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,6 +23,7 @@ impl Endpoint {
     pub(crate) fn open(
         files: &CredentialFiles,
         client_connections: Option<usize>,
+        cache: Option<CacheDisk>,
     ) -> Result<Self, Failure> {
         let clock = Clock::real();
         let random = Random::real();
@@ -44,7 +45,7 @@ impl Endpoint {
             clock,
             random,
             tasks,
-            cache: super::cache::temporary_cache(),
+            cache,
         };
         Ok(Self {
             host,

@@ -42,6 +42,7 @@ impl ListeningNode {
             credentials: endpoint.credentials.clone(),
             clock: host.clock.clone(),
             tasks: host.tasks.clone(),
+            cache: host.cache.clone(),
         });
         let node = Arc::new(Node::start(host.clone(), caller.clone(), platform, roles)?);
 

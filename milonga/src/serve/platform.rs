@@ -8,7 +8,7 @@ use milonga_buckets::BackupLocation;
 use milonga_frontend_server::login::Auditor;
 use milonga_host::fs::FsDisk;
 use milonga_host::{
-    Clock, CredentialFiles, Credentials, Disk, DiskThreads, InlineJobs, Service, Tasks,
+    CacheDisk, Clock, CredentialFiles, Credentials, Disk, DiskThreads, InlineJobs, Service, Tasks,
 };
 use milonga_node::{
     ArchiverFactory, CaretakerFactory, Platform, PlatformError, ProcessLimits, RunningArchiver,
@@ -60,6 +60,7 @@ pub(super) struct ProcessPlatform {
     pub(super) credentials: Credentials,
     pub(super) clock: Clock,
     pub(super) tasks: Tasks,
+    pub(super) cache: Option<CacheDisk>,
     /// Shared by all servers, so that a client has one allowance of denials.
     pub(super) auditor: Arc<Auditor>,
 }
@@ -166,9 +167,10 @@ impl ProcessPlatform {
         let files = self.resources.caretaker.clone();
         let files = files.ok_or("the caretaker has no certificate")?;
         let trust = self.credentials.trust();
+        let cache = self.cache.clone();
 
         Ok(move || {
-            let endpoint = Endpoint::open(&files, None)?;
+            let endpoint = Endpoint::open(&files, None, cache)?;
             endpoint.credentials.share_trust(trust);
             endpoint.reload_certificates(files);
             Ok(endpoint)

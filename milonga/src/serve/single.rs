@@ -9,6 +9,7 @@ use milonga_sequencer::SequencerConfig;
 use milonga_wire::ServerKind;
 
 use super::admin::MetricsRegistry;
+use super::cache::temporary_cache;
 use super::endpoint::Endpoint;
 use super::limits::raise_descriptors;
 use super::listening::ListeningNode;
@@ -136,7 +137,11 @@ fn open_endpoint(settings: &ServerConfig, role: ServerRole) -> Outcome<Endpoint>
         MetricsRegistry::install()?;
     }
 
-    let endpoint = Endpoint::open(&settings.files, settings.client_connections)?;
+    let endpoint = Endpoint::open(
+        &settings.files,
+        settings.client_connections,
+        temporary_cache(),
+    )?;
     let name = &settings.name;
     let caller = &endpoint.caller;
     if caller.name != *name {

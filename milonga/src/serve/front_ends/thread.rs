@@ -3,7 +3,6 @@
 
 use std::future::pending;
 use std::panic::AssertUnwindSafe;
-use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -18,7 +17,6 @@ use tokio::sync::oneshot;
 use super::role::{FrontendRole, OpenFrontend};
 use crate::failure::{Failure, FailureKind};
 use crate::output::notice;
-use crate::serve::cache::{machine_cache, temporary_cache};
 use crate::serve::{runtime_with, threads};
 
 /// Like [`classify`], for a step that reads the log: only a wrong flag is its own fault.
@@ -64,19 +62,15 @@ pub(crate) struct FrontendThread {
 
 impl FrontendThread {
     /// Prepares all front ends of this process. With `inherits_logins`, an earlier start or another
-    /// machine has required logins. They keep their caches in the `directory` of their machine.
+    /// machine has required logins.
     pub(crate) fn for_all(
         roles: Vec<Arc<dyn FrontendRole>>,
         config: &ClusterConfig,
         owner: FrontendOwner,
         trust: Option<&SharedTrust>,
         inherits_logins: bool,
-        directory: Option<&Path>,
+        cache: Option<&CacheDisk>,
     ) -> Vec<Arc<dyn Frontend>> {
-        let kept = directory
-            .filter(|_| !roles.is_empty())
-            .and_then(machine_cache);
-        let temporary = temporary_cache();
         let logins = if roles.iter().any(|role| role.asks_for_logins()) {
             LoginDemand::Flag
         } else if inherits_logins {
@@ -86,14 +80,14 @@ impl FrontendThread {
         };
         let thread = |role: Arc<dyn FrontendRole>| -> Arc<dyn Frontend> {
             let config = config.clone();
-            let kept = kept.as_ref().map(|cache| cache.kept_for(role.name()));
+            let cache = cache.map(|cache| cache.kept_for(role.name()));
             Arc::new(Self {
                 role,
                 config,
                 owner,
                 trust: trust.cloned(),
                 logins,
-                cache: kept.or_else(|| temporary.clone()),
+                cache,
             })
         };
         roles.into_iter().map(thread).collect()
