@@ -291,7 +291,7 @@ impl ClusterStatus {
             issues.push(missing_end(&probe, waits, error));
         }
         issues.extend(wrong_clocks(layout, &probe));
-        issues.extend(lost_positions(&layout.found_lost, &probe));
+        issues.extend(lost_positions(layout, &probe));
         issues.extend(
             alone
                 .iter()

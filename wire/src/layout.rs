@@ -288,7 +288,8 @@ pub struct Layout {
     pub placeholders: Vec<Identity>,
     /// Spans that were declared lost, by an admin or by a term that found them lost.
     pub lost: Vec<Span>,
-    /// The parts of `lost` that no admin gave up: every unit that had held them lost them.
+    /// Spans that all their listed units have lost, and that no admin gave up. They are also in
+    /// `lost`, unless they are [sought](Self::sought).
     pub found_lost: Vec<Span>,
     /// Units removed because they did not answer. They may come back under a new identity, and
     /// get no other requests.
@@ -334,6 +335,27 @@ impl Layout {
             .iter()
             .copied()
             .find(|span| span.contains(position))
+    }
+
+    /// The spans that all their listed units have lost, and that wait for a search on the other
+    /// units. Until then they cannot be read.
+    pub fn sought(&self) -> Vec<Span> {
+        let mut sought = vec![];
+        for found in &self.found_lost {
+            let mut start = found.start;
+            for lost in (self.lost.iter()).filter(|lost| !lost.intersect(*found).is_empty()) {
+                sought.extend((start < lost.start).then(|| Span::new(start, lost.start)));
+                start = lost.end;
+            }
+            sought.extend((start < found.end).then(|| Span::new(start, found.end)));
+        }
+        sought
+    }
+
+    /// True if positions from `trimmed` on are lost or sought. A removed unit may hold them.
+    pub fn has_losses_from(&self, trimmed: Position) -> bool {
+        let mut all = self.lost.iter().chain(&self.found_lost);
+        all.any(|span| span.end > trimmed)
     }
 
     /// The identity and the URL of the archive that may have records which the units have dropped.

@@ -44,6 +44,8 @@ impl FeatureLevel {
     pub const BOOTS: Self = Self(3);
     /// Users have keyspaces of their own, and grants name keyspaces.
     pub const OWN_KEYSPACES: Self = Self(3);
+    /// A layout names missing positions that are not given up yet, and no client fills them.
+    pub const SOUGHT_POSITIONS: Self = Self(3);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self(3);

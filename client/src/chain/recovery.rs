@@ -39,7 +39,7 @@ pub(crate) fn step_growth(layout: &Layout, start: Position, tombstones: u64) -> 
 /// The positions of a recovery for which no unit had a record or junk.
 #[derive(Debug, Default)]
 pub(crate) struct UnheldPositions {
-    /// Those that are damaged on a unit, and stay so.
+    /// Those that are damaged on a unit, or sought, and stay so.
     pub(crate) lost: Vec<Span>,
     /// The number of those with tombstones.
     pub(crate) tombstones: u64,
@@ -66,7 +66,7 @@ impl ChainClient<'_> {
     ///
     /// Every unit must answer. To `Copy`, `spans` must lie below the open segment of a decided
     /// layout. An entry that is damaged on one unit and that no other holds is lost, and nothing
-    /// replaces it until an operator declares it lost (P7).
+    /// replaces it until an operator declares it lost (P7). Nor does a sought one get junk (P14).
     pub(crate) async fn recover(
         &self,
         spans: &[Span],
@@ -133,10 +133,10 @@ impl ChainClient<'_> {
             }
         }
 
-        let undeclared = spans::complement(&self.layout.lost);
-        let lost = spans::intersect(&spans::union([&damaged]), &undeclared);
-        let lost = spans::intersect(&missing, &lost);
-        let empty = spans::intersect(&missing, &spans::complement(&lost));
+        let undeclared = spans::subtract(&spans::union([&damaged]), &self.layout.lost);
+        let kept_open = spans::union([&undeclared, &self.layout.sought()]);
+        let lost = spans::intersect(&missing, &kept_open);
+        let empty = spans::subtract(&missing, &lost);
         unheld.filled += spans::count(&empty);
         for span in lost {
             spans::push(&mut unheld.lost, span);

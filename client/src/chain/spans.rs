@@ -74,6 +74,11 @@ pub(crate) fn complement(spans: &[Span]) -> Vec<Span> {
     between.map(|(start, end)| Span::new(start, end)).collect()
 }
 
+/// The positions of `spans` that are in none of `taken`.
+pub(crate) fn subtract(spans: &[Span], taken: &[Span]) -> Vec<Span> {
+    intersect(spans, &complement(taken))
+}
+
 /// The number of positions in `spans`.
 pub(crate) fn count(spans: &[Span]) -> u64 {
     spans.iter().map(|span| span.len()).sum()

@@ -636,19 +636,31 @@ pub(super) fn unemptied_unit(unit: &ServerEntry, holds: &str) -> ClusterIssue {
 }
 
 /// Lost acknowledged records that were neither declared lost nor trimmed.
-pub(super) fn lost_positions(found: &[Span], probe: &ClusterProbe) -> Option<ClusterIssue> {
+pub(super) fn lost_positions(layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIssue> {
     let trimmed = probe.trimmed();
-    let kept = found.iter().filter(|lost| Some(lost.end) > trimmed);
-    let spans: Vec<String> = kept.map(ToString::to_string).collect();
-    let end = found.last()?.end;
-    (!spans.is_empty()).then(|| {
-        issue(
+    let list = |spans: &[Span]| {
+        let kept = spans.iter().filter(|lost| Some(lost.end) > trimmed);
+        let kept: Vec<String> = kept.map(ToString::to_string).collect();
+        (!kept.is_empty()).then(|| kept.join(", "))
+    };
+    if let Some(sought) = list(&layout.sought()) {
+        return Some(issue(
             "lost",
             "the log",
-            format!("lost records in {}", spans.join(", ")),
-            format!("no listed unit has them; if a removed one may, start it and run `milonga cluster reset-unit ADDRESS --append` first; `milonga log trim {end} --snapshots` clears this issue, once the records below are not needed"),
-        )
-    })
+            format!("no listed unit has the records in {sought}"),
+            "a caretaker searches the removed units once all listed ones answer, and so does `milonga cluster heal`",
+        ));
+    }
+
+    let end = layout.found_lost.last()?.end;
+    Some(issue(
+        "lost",
+        "the log",
+        format!("lost records in {}", list(&layout.found_lost)?),
+        format!(
+            "no unit that answered had them; if a removed one may, start it and run `milonga cluster reset-unit ADDRESS --append` first; `milonga log trim {end} --snapshots` clears this issue, once the records below are not needed"
+        ),
+    ))
 }
 
 /// Everything that is under-replicated.

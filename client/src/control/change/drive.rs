@@ -339,7 +339,7 @@ fn seal_and_plan<'a>(
             }
         }
 
-        let (missing, reported_end) = find_missing(log, old, term, &units).await?;
+        let (missing, reported_end) = find_missing(log, old, change, &units).await?;
         survey
             .directories
             .distrust_unchecked(old, change, &mut units);

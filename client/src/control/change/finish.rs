@@ -126,8 +126,8 @@ async fn collect_tails(
     }
 
     let mut tails: BTreeMap<StreamId, Backpointers> = BTreeMap::new();
-    // Below this position a silent unit may hold entries that no other tail shows (H39).
-    let mut doubt = Position::FIRST;
+    // Below this position a silent or removed unit may hold entries that no tail shows (H39).
+    let mut doubt = (layout.sought().last()).map_or(Position::FIRST, |sought| sought.end);
     let reported = layout.units.iter().map(|unit| async move {
         if !is_expected(log, layout, down, unit).await {
             return (Ok(None), Ok(0));

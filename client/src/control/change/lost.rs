@@ -13,7 +13,7 @@ use milonga_wire::{
 use crate::chain::spans;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
-use crate::control::change::plan::{PlanError, complete_from};
+use crate::control::change::plan::{LayoutEdit, PlanError, complete_from};
 use crate::control::change::seal::describe_listed;
 use crate::log::Log;
 
@@ -23,25 +23,34 @@ const MISSING_MAX: usize = 64;
 const UNBOUNDED: Position = Position(u64::MAX);
 
 /// For each chain that may have lost records, the positions that none of its units holds; and the
-/// highest end that units of such an open chain reported. The units are sealed in `term`.
+/// highest end that units of such an open chain reported. The units are sealed.
 ///
 /// # Errors
 /// [`PlanError::Missing`]: without a unit's answer, a loss would be either missed or invented.
 pub(crate) async fn find_missing(
     log: &Log,
     old: &Layout,
-    term: Term,
+    change: &LayoutEdit,
     sealed: &BTreeMap<Identity, SealReply>,
 ) -> Result<(BTreeMap<(Position, usize), Vec<Span>>, Position), PlanError> {
+    let term = old.term.next();
     let mut missing = BTreeMap::new();
     let mut highest = Position::FIRST;
     for (chain, stripes) in old.chains() {
         let units: Option<Vec<&SealReply>> = chain.units.iter().map(|it| sealed.get(it)).collect();
-        let Some(units) = units.filter(|units| may_have_lost(old, stripes, units)) else {
+        let Some(units) = units else {
+            continue;
+        };
+        let searched = spans::intersect(&change.searched, &[stripes.span]);
+        let is_searched = !searched.is_empty();
+        let mut unheld = if may_have_lost(old, stripes, &units) {
+            vec![stripes.span]
+        } else if is_searched {
+            searched
+        } else {
             continue;
         };
 
-        let mut unheld = vec![stripes.span];
         let mut reporting = vec![];
         for unit in units {
             let listed = old.unit(unit.identity).expect("chains have listed units");
@@ -69,7 +78,7 @@ pub(crate) async fn find_missing(
         if unheld.len() > 1 && before + unheld.len() > MISSING_MAX {
             unheld = vec![Span::new(unheld[0].start, unheld[unheld.len() - 1].end)];
         }
-        if end > stripes.span.start {
+        if end > stripes.span.start || is_searched {
             missing.insert((stripes.span.start, usize::from(stripes.index)), unheld);
             if stripes.span.start == old.open_segment().start {
                 highest = highest.max(end);

@@ -35,6 +35,10 @@
 //! - P12 Other closed segments go to the chains of the open segment only if all their units got
 //!   complete copies in the term before, and have neither restarted nor found damage since.
 //! - P13 No open chain has two units of one machine: they would count as two copies.
+//! - P14 Closed positions that all listed units have lost are only *sought* while another unit may
+//!   hold them. They get no junk, and a term after the search gives up those that no unit had.
+
+mod losses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,10 +51,9 @@ use milonga_wire::{
     Spread, Stripes, TermCause, TrustRecord, WriteMode,
 };
 
+use self::losses::{LossFindings, plan_losses};
 use crate::chain::spans;
 
-/// Most spans that a layout declares lost.
-const LOST_MAX: usize = 1_024;
 /// Most positions between the last known one and an admin's `--end`: all of them become junk, step
 /// by step.
 const END_AHEAD_MAX: u64 = 1 << 32;
@@ -126,6 +129,8 @@ pub struct LayoutEdit {
     pub end: Option<Position>,
     /// Spans in which silent units are no longer waited for (P7).
     pub lost: Vec<Span>,
+    /// Sought spans for which all units that answer were searched (P14).
+    pub searched: Vec<Span>,
     /// The end of the trimmed segments. Set it once the units of the open segment have learnt the
     /// streams below it (P10).
     pub drop_below: Option<Position>,
@@ -317,7 +322,9 @@ pub(crate) fn next(
     let known = listable_units(old, change);
     let start = open_start(old, change, seals)?;
     let open = open_chains(old, change, seals)?;
-    let (segments, given_up) = plan_segments(old, change, seals, start, &open)?;
+    let (segments, found) = plan_segments(old, change, seals, start, &open)?;
+    let losses = plan_losses(old, start, &change.lost, &found, &change.searched)
+        .map_err(PlanError::Refused)?;
 
     let named: BTreeSet<Identity> = segments
         .iter()
@@ -331,7 +338,6 @@ pub(crate) fn next(
     let units = named.iter().filter_map(|unit| known.get(unit));
 
     // A silent spare may have a copy of what is given up. As a removed unit it is compared (P6).
-    let drops_silent = !given_up.is_empty() || !change.lost.is_empty();
     let spares: Vec<ServerEntry> = known
         .values()
         .filter(|server| {
@@ -343,12 +349,11 @@ pub(crate) fn next(
             spare_units.any(|spare| spare == server.identity)
                 && !named.contains(&server.identity)
                 && !change.leave.contains(&server.identity)
-                && (!drops_silent || seals.units.contains_key(&server.identity))
+                && (!losses.gives_up || seals.units.contains_key(&server.identity))
         })
         .map(present)
         .collect();
 
-    let lost = merge_lost(old, change, start, given_up)?;
     let level = old.level.max(change.level).max(FeatureLevel::OLDEST);
     let mut layout = Layout {
         term: old.term.next(),
@@ -362,8 +367,8 @@ pub(crate) fn next(
         standbys: standbys(old, change, sequencer),
         sequencer: sequencer.clone(),
         segments,
-        found_lost: found_lost(old, seals, &lost),
-        lost,
+        found_lost: losses.found_lost,
+        lost: losses.lost,
         machines: next_machines(old, change, &named),
         settings: next_settings(old, change),
         archive: change.archive.as_ref().unwrap_or(&old.archive).clone(),
@@ -815,15 +820,15 @@ struct RemainingUnits {
     loses_data: bool,
 }
 
-/// Computes the closed segments (P3 to P7) and the open one after them, and the spans that are
-/// given up.
+/// Computes the closed segments (P3 to P7) and the open one after them, and the positions that
+/// they lack.
 fn plan_segments(
     old: &Layout,
     change: &LayoutEdit,
     seals: &SealAnswers,
     start: Position,
     open: &[Chain],
-) -> Result<(Vec<Segment>, Vec<Span>), PlanError> {
+) -> Result<(Vec<Segment>, LossFindings), PlanError> {
     let trims = seals.units.values().map(|sealed| sealed.trimmed);
     let trimmed = trims.max().unwrap_or_default();
     let is_ready = |spare: &&Identity| {
@@ -840,7 +845,7 @@ fn plan_segments(
 
     let mut loses_open_data = false;
     let mut segments: Vec<Segment> = vec![];
-    let mut given_up: Vec<Span> = vec![];
+    let mut found = LossFindings::default();
     segments.extend(trimmed_segment(old, change, seals, open));
     let kept_from = segments.first().and_then(|trimmed| trimmed.end);
     for before in old.segments.iter().filter(|it| Some(it.start) >= kept_from) {
@@ -869,7 +874,10 @@ fn plan_segments(
                 loses_open_data |= rest.loses_data && before.end.is_none();
                 let kept = Span::new(trimmed, Position(u64::MAX));
                 if rest.loses_data {
-                    given_up.extend(positions_of(&segment, number, kept));
+                    found.forced.extend(positions_of(&segment, number, kept));
+                }
+                if !rest.units.iter().all(|unit| seals.units.contains_key(unit)) {
+                    found.unexamined.push(part.span);
                 }
                 segment.chains[number] = Chain {
                     units: rest.units,
@@ -881,7 +889,8 @@ fn plan_segments(
                 list_learners(change, &mut segment, before.start, number);
                 let missing = seals.missing.get(&(before.start, number));
                 for missing in missing.into_iter().flatten() {
-                    given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
+                    let own = positions_of(&segment, number, kept.intersect(*missing));
+                    found.missing.extend(own);
                 }
             }
 
@@ -923,7 +932,7 @@ fn plan_segments(
     if segments.len() > milonga_wire::limits::SEGMENTS_MAX {
         return Err(PlanError::TooManySegments);
     }
-    Ok((segments, given_up))
+    Ok((segments, found))
 }
 
 /// The segment that replaces all trimmed or moved ones, if P10 or P12 allows it.
@@ -1129,37 +1138,6 @@ fn positions_of(segment: &Segment, number: usize, within: Span) -> Vec<Span> {
     } else {
         runs
     }
-}
-
-/// Merges the spans lost so far and now into as few as possible.
-fn merge_lost(
-    old: &Layout,
-    change: &LayoutEdit,
-    start: Position,
-    given_up: Vec<Span>,
-) -> Result<Vec<Span>, PlanError> {
-    let written = Span::new(Position::FIRST, start);
-    let declared = change.lost.iter().map(|span| span.intersect(written));
-    if let Some(beyond) = change.lost.iter().find(|span| span.start >= start) {
-        let why = format!("{beyond} lies beyond what was ever written, which ends at {start}");
-        return Err(PlanError::Refused(why));
-    }
-    let merged = spans::union([&old.lost, &declared.collect(), &given_up]);
-    if merged.len() > LOST_MAX {
-        let why = format!("more than {LOST_MAX} spans are declared lost; declare a larger one");
-        return Err(PlanError::Refused(why));
-    }
-    Ok(merged)
-}
-
-/// The parts of `lost` that seals have found missing on all units, now or before: the highest
-/// [`LOST_MAX`] spans. Positions that an admin gave up earlier are not among them.
-fn found_lost(old: &Layout, seals: &SealAnswers, lost: &[Span]) -> Vec<Span> {
-    let newly_lost = spans::intersect(lost, &spans::complement(&old.lost));
-    let missing = spans::union(seals.missing.values());
-    let mut found = spans::union([&old.found_lost, &spans::intersect(&newly_lost, &missing)]);
-    found.drain(..found.len().saturating_sub(LOST_MAX));
-    found
 }
 
 /// Finds the units that stay listed for chain `number` in `part` (P3). In a segment that was closed

@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 
 use milonga_wire::{ClusterMode, Identity, Layout, ServerEntry, TrustRecord, truncate};
 
+use crate::chain::spans;
 use crate::control::request::lookup::names;
 
 /// Summarizes the differences between two layouts.
 pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
     let mut words = vec![];
-    if old.found_lost != new.found_lost {
+    let found = spans::subtract(&new.found_lost, &new.sought());
+    if found != spans::subtract(&old.found_lost, &old.sought()) {
         words.push("records were lost by every unit that had held them".to_owned());
+    }
+    if !spans::subtract(&new.sought(), &old.sought()).is_empty() {
+        words.push("records are missing on all their listed units".to_owned());
     }
     words.extend(machines(old, new));
     words.extend(units(old, new));

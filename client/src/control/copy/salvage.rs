@@ -7,22 +7,25 @@
 //! - SALVAGE-1 An entry is taken only from a unit of this history, at a position that was not
 //!   issued again, and only if no unit that stays knows that position. A record is left out if its
 //!   writer is found to have appended it again.
-//! - SALVAGE-2 No request gives up a record that a unit which answers has, before it is copied.
+//! - SALVAGE-2 No request gives up a record that a unit which answers has, before it is copied. Nor
+//!   does a term that finds a loss by itself (P14).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Chain, Identity, Layout, Position, ServerEntry, ServerKind, ServerState, Span, Stamp, Stripes,
-    Term, WriteKind,
+    Chain, DecidedLayout, Identity, Layout, Position, ServerEntry, ServerKind, ServerState, Span,
+    Stamp, Stripes, Term, WriteKind,
 };
 
 use crate::chain::{UnitContent, closed_end, spans};
+use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, lists};
 use crate::control::copy::heal::{admit_spare, successor_of};
 use crate::control::copy::sole_copies::{REAPPENDED_WITHIN, read_front};
-use crate::control::health::describe::is_empty;
+use crate::control::health::describe::{describe_writable, is_empty};
 use crate::control::health::unit_history::{ReadableUnit, is_foreign_to_log};
 use crate::log::Log;
 
@@ -79,6 +82,39 @@ pub(crate) fn salvage<'a>(
         Ok(targets
             .filter(|unit| salvage.arrivals.contains(unit))
             .collect())
+    })
+}
+
+/// Copies what other units hold of the sought positions, and makes the term that gives up the rest
+/// (P14). `None` if nothing is sought, or if a listed unit, which may have more, does not answer.
+pub(crate) fn settle_sought(
+    log: &Log,
+) -> BoxFuture<'_, Result<Option<Arc<DecidedLayout>>, ChangeError>> {
+    Box::pin(async move {
+        let Some(known) = log.shared.layouts.known() else {
+            return Ok(None);
+        };
+        let (layout, sought) = (&known.layout, known.layout.sought());
+        let holders = (layout.chains())
+            .filter(|(_, stripes)| !spans::intersect(&sought, &[stripes.span]).is_empty())
+            .flat_map(|(chain, _)| layout.units_of(chain));
+        let answers: Vec<_> = holders
+            .map(|unit| async move {
+                let now = describe_writable(log, unit, layout.term).await;
+                now.is_some_and(|now| now.identity == unit.identity)
+            })
+            .collect();
+        if sought.is_empty() || join_all(answers).await.contains(&false) {
+            return Ok(None);
+        }
+
+        let change = LayoutEdit {
+            searched: sought,
+            ..LayoutEdit::default()
+        };
+        salvage(log, layout, &change, &change.searched).await?;
+        let why = "all units were searched for missing records";
+        Ok(Some(make_layout(log, layout.term, &change, why).await?))
     })
 }
 
@@ -259,10 +295,7 @@ impl Salvage<'_> {
                 answer.is_final() || is_listed && matches!(answer, UnitContent::Unwritten(_))
             };
             let known = answers.iter().filter(is_known).map(UnitContent::span);
-            unknown = spans::intersect(
-                &unknown,
-                &spans::complement(&spans::union([&known.collect()])),
-            );
+            unknown = spans::subtract(&unknown, &spans::union([&known.collect()]));
         }
 
         let entries: Vec<UnitContent> = entries

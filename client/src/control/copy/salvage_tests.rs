@@ -1,11 +1,12 @@
-//! Commands that give up data take the copies of all units that answer (SALVAGE-1, SALVAGE-2).
+//! Commands and terms that give up data take the copies of all units that answer (SALVAGE-2).
 
 use std::time::Duration;
 
-use milonga_wire::{LayoutRequest, Position, Request, Role, Span};
+use milonga_wire::{LayoutRequest, Position, Request, Role, Span, StreamId};
 
 use crate::control::ChangeRequest;
 use crate::control::copy::heal::heal;
+use crate::control::health::maintenance::maintain;
 use crate::control::health::reconcile::reconfigure;
 use crate::control::request::apply::apply_request;
 use crate::control::request::tests::{address, dead, done, evict, fill_up, refused};
@@ -232,4 +233,65 @@ async fn a_request_that_ends_after_its_copies_loses_nothing_and_works_with_anoth
     assert!(repeated.contains("give it a new directory"), "{repeated}");
     done(&log, second).await;
     assert_eq!(payloads(&log).await, ten_and(&[]));
+}
+
+const STREAM: StreamId = StreamId([7; 16]);
+
+/// `u-01` is removed with eleven records, of which the last begins [`STREAM`]. `u-00` then loses
+/// the positions 9 and 10, and a term finds that. No caretaker runs.
+async fn with_sought_records(cluster: Cluster) -> (Cluster, Log) {
+    cluster.lose_progress_reports();
+    let (cluster, log) = filled(cluster).await;
+    let log = log.with_options(log.options().clone().with_maintain(false));
+    log.append_to("first", &[STREAM]).await.unwrap();
+    dead(&cluster, "u-01");
+    reconfigure(&log, "a test", None).await.unwrap();
+    cluster.heal();
+    cluster.restart_unit("u-00");
+    cluster.lose_sync("u-00");
+    cluster.lose("u-00", [9, 10]);
+    reconfigure(&log, "a test", None).await.unwrap();
+    (cluster, log)
+}
+
+/// P14. The stream grows while its first record is sought, and must not forget that one.
+#[tokio::test(start_paused = true)]
+async fn records_that_all_listed_units_have_lost_are_taken_from_a_removed_one() {
+    for cluster in [Cluster::new(1, 2, 4), Cluster::parallel(2)] {
+        let (cluster, log) = with_sought_records(cluster).await;
+        let second = log.append_to("second", &[STREAM]).await.unwrap();
+        let hurried = log.with_deadline(Duration::from_secs(1));
+        let _ = hurried.read(Position(9)).await;
+
+        maintain(&log).await;
+
+        let layout = cluster.layout();
+        assert_eq!((layout.lost, layout.found_lost), (vec![], vec![]));
+        assert_eq!(payloads(&log).await, ten_and(&["first", "second"]));
+        let all = Span::new(Position::FIRST, second.next());
+        let stream = log.read_stream(STREAM, all, None).await.unwrap();
+        let positions: Vec<_> = stream.iter().map(|entry| entry.position).collect();
+        assert_eq!(positions, [Position(10), second]);
+    }
+}
+
+/// P14. Another term comes between the finding and the search.
+#[tokio::test(start_paused = true)]
+async fn only_sought_records_that_no_answering_unit_has_are_given_up() {
+    for (answers, first_lost) in [(true, 10), (false, 9)] {
+        let (cluster, log) = with_sought_records(Cluster::new(1, 2, 4)).await;
+        cluster.lose("u-01", [10]);
+        if !answers {
+            dead(&cluster, "u-01");
+        }
+        done(&log, ChangeRequest::StripeWidth(8)).await;
+        assert_eq!(cluster.layout().lost, []);
+
+        log.control().heal("a test").await.unwrap();
+
+        let lost = [Span::new(Position(first_lost), Position(11))];
+        assert_eq!(cluster.layout().lost, lost);
+        assert_eq!(cluster.layout().found_lost, lost);
+        assert_eq!(payloads(&log).await.len() as u64, first_lost);
+    }
 }

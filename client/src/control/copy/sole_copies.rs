@@ -224,7 +224,7 @@ impl SoleCopies {
         self.end = log.with_outdated_reads().end().await?.counter;
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
-        for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
+        for lost in spans::intersect(&spans::union([&newest.lost, &newest.found_lost]), &[stored]) {
             self.compare(log, lost, limit, ComparisonScope::All).await?;
         }
 

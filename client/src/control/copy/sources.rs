@@ -70,6 +70,6 @@ impl Sources {
 
     /// True if positions were given up that are not trimmed yet. A removed unit may hold them.
     pub(crate) fn have_lost_positions(&self) -> bool {
-        (self.layout.lost.iter()).any(|lost| lost.end > self.trimmed())
+        self.layout.has_losses_from(self.trimmed())
     }
 }

@@ -222,7 +222,7 @@ async fn is_to_blame(
     // The outlier may have the last good copy of a damaged record (P9). And no unit returns while
     // the log lacks data, so the ejection would last.
     let trimmed = writable_units(samples).map(|unit| unit.trimmed).max();
-    let lacks_data = layout.lost.iter().any(|lost| Some(lost.end) > trimmed)
+    let lacks_data = layout.has_losses_from(trimmed.unwrap_or_default())
         || layout.chains().any(|(chain, _)| chain.unreachable);
     if lacks_data || writable_units(samples).any(|unit| unit.damaged > 0) {
         return false;

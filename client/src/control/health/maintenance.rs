@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use milonga_host::{Host, Moment, join_all};
 use milonga_wire::{
-    Identity, Layout, Role, ServerDescription, ServerEntry, ServerKind, ServerState, Span, Term,
+    Identity, Layout, Role, ServerDescription, ServerEntry, ServerKind, ServerState, Term,
     TermCause,
 };
 
@@ -24,6 +24,7 @@ use crate::control::copy::heal::{CopyScope, has_short_chain, heal_scope, needs_h
 use crate::control::copy::reset::ResetError;
 use crate::control::copy::returns::{Returns, return_empty, return_unit};
 use crate::control::copy::rewind::ReturnError;
+use crate::control::copy::salvage::settle_sought;
 use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty, is_rewound};
 use crate::control::health::turns::time_until_turn;
@@ -55,7 +56,7 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// True if [`maintain`] has something to do.
 pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
-    needs_healing(layout) || !layout.removed.is_empty()
+    needs_healing(layout) || !layout.removed.is_empty() || !layout.sought().is_empty()
 }
 
 /// Heals, and takes removed units back, until nothing more can be done.
@@ -124,7 +125,10 @@ async fn keep_healing(log: &Log, is_awaited: &AtomicBool) {
         }
 
         let scope = |layout: &Layout| scope_of(log, layout);
-        let healed = heal_scope(log, "the cluster was under-replicated", &scope).await;
+        let healed = match settle_sought(log).await {
+            Ok(None) => heal_scope(log, "the cluster was under-replicated", &scope).await,
+            settled => settled,
+        };
         let known = log.shared.layouts.known();
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
             return;
@@ -434,9 +438,8 @@ pub(crate) async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &Serv
     let units = layout.units.iter();
     let descriptions = join_all(units.map(|unit| describe_sound(log, unit))).await;
     let trimmed = descriptions.iter().flatten().map(|now| now.trimmed).max();
-    let is_missed = |lost: &Span| Some(lost.end) > trimmed;
     let mut chains = layout.chains();
-    layout.lost.iter().any(is_missed)
+    layout.has_losses_from(trimmed.unwrap_or_default())
         || chains.any(|(chain, _)| chain.unreachable)
         || descriptions.contains(&None)
 }

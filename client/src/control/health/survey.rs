@@ -333,7 +333,7 @@ impl HealthSurvey {
     ) -> usize {
         // No unit is emptied while it may hold what the log has lost.
         let trimmed = self.descriptions.values().map(|now| now.trimmed).max();
-        if layout.lost.iter().any(|lost| Some(lost.end) > trimmed) {
+        if layout.has_losses_from(trimmed.unwrap_or_default()) {
             return 0;
         }
 

@@ -22,7 +22,7 @@ use crate::control::copy::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
 };
 use crate::control::copy::moved_segments::{move_edit, move_segments};
-use crate::control::copy::salvage::{check_open_records, salvage};
+use crate::control::copy::salvage::{check_open_records, salvage, settle_sought};
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
 use crate::control::health::reconcile::reconfigure;
@@ -233,7 +233,11 @@ pub(crate) fn heal_all<'a>(
     Box::pin(async move {
         for _ in 0..DRAIN_STEPS {
             let term = log.newest_layout().await?.layout.term;
-            let healed = match heal(log, why).await {
+            let healed = match settle_sought(log).await {
+                Ok(None) => heal(log, why).await,
+                settled => settled,
+            };
+            let healed = match healed {
                 Err(_) if has_ended(log, term).await => true,
                 healed => healed?.is_some(),
             };

@@ -2,6 +2,7 @@
 
 use milonga_wire::{Chain, ClusterId, ClusterSettings, RestartTrust, Span, Term};
 
+use super::losses::LOST_MAX;
 use super::*;
 use crate::control::copy::moved_segments::{excess_segments_end, move_edit};
 
