@@ -1,12 +1,16 @@
 //! Listener of a server: accepts connections up to the limit, and shuts down gracefully.
+//!
+//! - QUIC-10 A server begins one handshake in each round of its thread, and the newest first. In
+//!   the order of arrival, a backlog would leave it busy for ever with clients that have given up.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 
 use super::connection::{handshake, serve_connection};
 use super::state::{RESERVED_CONNECTIONS, ServerState};
@@ -16,8 +20,9 @@ use crate::quic::close::{CLOSE_WITHIN, CloseReason};
 use crate::quic::sockets::BindError;
 use crate::sync::watch;
 
-/// Handshakes in progress from which on a client must first show that it receives at its address
-/// (RFC 9000, section 8.1.2). That costs it a round trip, and the server keeps nothing meanwhile.
+/// Handshakes, waiting or in progress, from which on a client must first show that it receives at
+/// its address (RFC 9000, section 8.1.2). That costs it a round trip, and the server keeps nothing
+/// meanwhile.
 const VALIDATE_ADDRESSES_FROM: usize = 128;
 
 /// Handle of a running server.
@@ -102,8 +107,10 @@ async fn accept_connections(
     // Owned by this task, so that connections end with it.
     let mut connections = JoinSet::new();
     // After a restart, all clients come at once.
-    let mut handshakes =
-        PendingHandshakes::new(state.options.connections_max + RESERVED_CONNECTIONS);
+    let handshakes_max = state.options.connections_max + RESERVED_CONNECTIONS;
+    let mut handshakes = PendingHandshakes::new(handshakes_max);
+    let mut waiting: VecDeque<(Moment, quinn::Incoming)> = VecDeque::new();
+    let mut next_round = Box::pin(yield_now());
 
     loop {
         let incoming = tokio::select! {
@@ -120,17 +127,33 @@ async fn accept_connections(
                 Some(incoming) => incoming,
                 None => break,
             },
+            () = &mut next_round, if !waiting.is_empty() => {
+                next_round.set(yield_now());
+                let (_, newest) = waiting.pop_back().expect("one is waiting");
+                handshakes.begin(Box::pin(handshake(state.clone(), newest)));
+
+                let now = state.clock.now();
+                while let Some((arrived, _)) = waiting.front()
+                    && (now.since(*arrived) > state.options.connect_within
+                        || waiting.len() > handshakes_max)
+                    && let Some((_, oldest)) = waiting.pop_front()
+                {
+                    oldest.ignore();
+                }
+                continue;
+            }
         };
 
-        if handshakes.count() < VALIDATE_ADDRESSES_FROM || incoming.remote_address_validated() {
-            handshakes.begin(Box::pin(handshake(state.clone(), incoming)));
+        let is_busy = handshakes.count() + waiting.len() >= VALIDATE_ADDRESSES_FROM;
+        if !is_busy || incoming.remote_address_validated() {
+            waiting.push_back((state.clock.now(), incoming));
         } else {
             // It fails only for a validated address.
             let _ = incoming.retry();
         }
     }
 
-    drop(handshakes);
+    drop((handshakes, waiting));
     loop {
         tokio::select! {
             biased;

@@ -82,3 +82,27 @@ async fn all_connections_to_an_earlier_process_are_reset_at_once() {
 
     assert_eq!(ether.log.lock().unwrap().len(), 30);
 }
+
+/// QUIC-10. Regression: a machine that was short of processor time never answered after a pause.
+#[tokio::test(start_paused = true)]
+async fn a_server_that_wakes_up_answers_the_newest_handshake_first() {
+    let (server, client, ether) = Cluster::new(1).simulated(&TransportOptions::default());
+    let handle = server.serve(Arc::new(Echo)).await;
+    let (to, pool) = (peer(&handle, None, None), &client.transport.pool);
+    let from = SocketAddr::from(([10, 0, 0, 2], 7_000));
+    *ether.slow.lock().unwrap() = Some((from, VecDeque::new()));
+    let handshakes = futures_util::stream::FuturesUnordered::new();
+    for age in (0..10).rev() {
+        let connected = pool.connect(&to, handle.local_address(), Arc::default());
+        handshakes.push(async move { connected.await.map(|_| age).ok() });
+        pool.clock.sleep(Duration::from_millis(1)).await;
+    }
+
+    let (_, held) = ether.slow.lock().unwrap().take().unwrap();
+    for (to, datagram) in held {
+        ether.deliver(from, to, datagram);
+    }
+
+    let ages: Vec<_> = futures_util::StreamExt::collect(handshakes).await;
+    assert_eq!(ages, Vec::from_iter((0..10).map(Some)));
+}
