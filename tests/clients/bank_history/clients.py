@@ -212,6 +212,7 @@ class GroupMember(Client):
 
     def count(self, partition, start, batch):
         """Returns the new offset if it was committed."""
+        assert batch[0].offset() >= start, f"partition {partition} went from {start} to {batch[0].offset()}"
         total = self.get(total_key(self.role, partition)).value
         total["offset"] = batch[-1].offset() + 1
         total["records"] += len(batch)
@@ -237,6 +238,7 @@ class FeedMember(GroupMember):
             with contextlib.suppress(KafkaException):
                 [found] = self.consumer.committed([TopicPartition(TOPIC, partition)], REQUEST_SECONDS)
                 if not found.error:
+                    print(f"partition {partition} has the committed offset {found.offset}", file=sys.stderr)
                     return max(found.offset, 0)
             time.sleep(0.1)
 
