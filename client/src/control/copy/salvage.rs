@@ -87,7 +87,7 @@ pub(crate) fn salvage<'a>(
 
 /// Copies what other units hold of the sought positions, and makes the term that gives up the rest
 /// (P14). `None` if nothing is sought, or if a listed unit, which may have more, does not answer.
-pub(crate) fn settle_sought(
+pub(crate) fn search_sought(
     log: &Log,
 ) -> BoxFuture<'_, Result<Option<Arc<DecidedLayout>>, ChangeError>> {
     Box::pin(async move {

@@ -24,7 +24,7 @@ use crate::control::copy::heal::{CopyScope, has_short_chain, heal_scope, needs_h
 use crate::control::copy::reset::ResetError;
 use crate::control::copy::returns::{Returns, return_empty, return_unit};
 use crate::control::copy::rewind::ReturnError;
-use crate::control::copy::salvage::settle_sought;
+use crate::control::copy::salvage::search_sought;
 use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty, is_rewound};
 use crate::control::health::turns::time_until_turn;
@@ -125,10 +125,10 @@ async fn keep_healing(log: &Log, is_awaited: &AtomicBool) {
         }
 
         let scope = |layout: &Layout| scope_of(log, layout);
-        let healed = match settle_sought(log).await {
-            Ok(None) => heal_scope(log, "the cluster was under-replicated", &scope).await,
-            settled => settled,
-        };
+        if let Err(error) = search_sought(log).await {
+            tracing::info!(%error, "the search for missing records has failed");
+        }
+        let healed = heal_scope(log, "the cluster was under-replicated", &scope).await;
         let known = log.shared.layouts.known();
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
             return;

@@ -22,7 +22,7 @@ use crate::control::copy::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
 };
 use crate::control::copy::moved_segments::{move_edit, move_segments};
-use crate::control::copy::salvage::{check_open_records, salvage, settle_sought};
+use crate::control::copy::salvage::{check_open_records, salvage, search_sought};
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
 use crate::control::health::reconcile::reconfigure;
@@ -233,9 +233,9 @@ pub(crate) fn heal_all<'a>(
     Box::pin(async move {
         for _ in 0..DRAIN_STEPS {
             let term = log.newest_layout().await?.layout.term;
-            let healed = match settle_sought(log).await {
+            let healed = match search_sought(log).await {
                 Ok(None) => heal(log, why).await,
-                settled => settled,
+                searched => searched,
             };
             let healed = match healed {
                 Err(_) if has_ended(log, term).await => true,

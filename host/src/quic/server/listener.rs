@@ -1,7 +1,7 @@
 //! Listener of a server: accepts connections up to the limit, and shuts down gracefully.
 //!
 //! - QUIC-10 A server begins one handshake in each round of its thread, and the newest first. In
-//!   the order of arrival, a backlog would leave it busy for ever with clients that have given up.
+//!   the order of arrival, a backlog would leave it busy forever with clients that have given up.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -51,8 +51,8 @@ pub(super) fn plan_losses(
     let mut missing = spans::union([&found.missing]);
     if may_have_other_copies(old) {
         let closed = Span::new(Position::FIRST, old.open_segment().start);
-        let settled = spans::union([&old.lost, &declared, &searched]);
-        let deferred = spans::subtract(&spans::intersect(&missing, &[closed]), &settled);
+        let decided = spans::union([&old.lost, &declared, &searched]);
+        let deferred = spans::subtract(&spans::intersect(&missing, &[closed]), &decided);
         missing = spans::subtract(&missing, &deferred);
         sought = spans::union([&sought, &deferred]);
     }
