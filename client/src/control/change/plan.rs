@@ -876,7 +876,8 @@ fn plan_segments(
                 if rest.loses_data {
                     found.forced.extend(positions_of(&segment, number, kept));
                 }
-                if !rest.units.iter().all(|unit| seals.units.contains_key(unit)) {
+                let mut listed = before.chains[number].units.iter();
+                if !listed.all(|unit| seals.units.contains_key(unit)) {
                     found.unexamined.push(part.span);
                 }
                 segment.chains[number] = Chain {
