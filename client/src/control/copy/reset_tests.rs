@@ -359,8 +359,9 @@ async fn a_removed_unit_is_kept_if_the_others_restart_on_older_directories() {
     rebuild(&log, "a test").await.unwrap();
     maintain_for_a_while(&log).await;
 
-    let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
-    assert_eq!(alone[0].1, lacks("9..10"));
+    let saved = log.read(Position(9)).await.unwrap();
+    assert_eq!(saved.payload().unwrap().to_vec(), [9]);
+    assert_eq!(cluster.layout().lost_around(Position(9)), None);
 }
 
 /// H59. Regression: only restarts before its removal counted, and it was emptied.
