@@ -14,7 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, Host, Moment, join_all};
 use milonga_wire::{
     Acceptance, DecidedLayout, FeatureLevel, Layout, LayoutOrigin, LayoutReply, LayoutRequest,
-    Rank, Refusal, ServerEntry, Term, truncate,
+    Rank, Refusal, ServerEntry, ServerName, Term, truncate,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -86,16 +86,19 @@ pub(crate) fn make_layout<'a>(
     Box::pin(async move { make_layout_with(log, from, change, why, None).await })
 }
 
-/// [`make_layout`], with the caller's survey of the layout of `from`, if there is one.
+/// [`make_layout`], with the caller's survey of the layout of `from`, if there is one. Without one,
+/// a unit that misses its seal is checked, and the term is tried once more (6.2).
 pub(crate) async fn make_layout_with(
     log: &Log,
     from: Term,
     change: &LayoutEdit,
     why: &str,
-    mut survey: Option<HealthSurvey>,
+    mut last_survey: Option<HealthSurvey>,
 ) -> Result<Arc<DecidedLayout>, ChangeError> {
     let host = log.host();
     let mut own: Option<Rank> = None;
+    let mut may_survey_again = last_survey.is_none();
+    let mut suspect: Option<ServerName> = None;
     for attempt in 0..TRIES {
         if attempt > 0 {
             await_newer(log, from, YIELD_PAUSE * (1 << attempt.min(5))).await;
@@ -115,10 +118,12 @@ pub(crate) async fn make_layout_with(
         // Seals stop service, so failures are confirmed, and the change is checked, before anything
         // is promised.
         let old = &known.decided.layout;
-        let survey = match &mut survey {
+        let survey = match &mut last_survey {
             Some(survey) => survey,
-            None => survey
-                .insert(HealthSurvey::collect(log, &known.decided, None, &change.unsealed).await),
+            None => last_survey.insert(
+                HealthSurvey::collect(log, &known.decided, suspect.as_ref(), &change.unsealed)
+                    .await,
+            ),
         };
 
         let mut is_newest = Ok(());
@@ -159,6 +164,12 @@ pub(crate) async fn make_layout_with(
                 return Ok(Arc::new(decided));
             }
             Err(ProposalError::Outranked) => {}
+            Err(ProposalError::Failed(ChangeError::Plan(PlanError::Missing(units))))
+                if may_survey_again =>
+            {
+                suspect = units.first().and_then(|unit| unit.parse().ok());
+                (last_survey, may_survey_again) = (None, false);
+            }
             Err(ProposalError::Failed(error)) => return Err(error),
         }
     }

@@ -15,7 +15,7 @@ use crate::control::request::apply::{apply_request, heal_all, plan};
 use crate::control::*;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
-use crate::testing::{Cluster, Fault};
+use crate::testing::{Cluster, Fault, Gate};
 
 /// Appends numbers until it is stopped, and returns those that were acknowledged.
 struct Writer {
@@ -180,6 +180,35 @@ async fn the_last_holder_of_closed_positions_leaves_by_force_only() {
     let replacements = &decided.layout.segments[0].chains[1].units;
     assert_eq!(*replacements, [spare.identity]);
     assert_eq!(records(&log).await.len(), 5);
+}
+
+/// Regression: one slow sync made the command fail, and left the other servers sealed.
+#[tokio::test(start_paused = true)]
+async fn a_request_outlasts_a_unit_that_misses_its_seal() {
+    for (recovers, expected) in [
+        (true, &["u-00", "u-01", "u-02"][..]),
+        (false, &["u-00", "u-02"]),
+    ] {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = cluster.client(Role::Control);
+        fill_up(&log, 3).await;
+        let gate = Gate::new();
+        let mut has_missed = false;
+        cluster.rule(move |server, request| {
+            let hangs = match (server, request.verb()) {
+                ("u-01", "seal") => !std::mem::replace(&mut has_missed, true) || !recovers,
+                ("u-01", "probe") => has_missed && !recovers,
+                _ => false,
+            };
+            hangs.then(|| Fault::Hold(gate.clone()))
+        });
+
+        let decided = done(&log, ChangeRequest::Replicas(2)).await;
+
+        assert_eq!(decided.layout.settings.replicas, 2);
+        assert_eq!(open(&decided.layout), [expected]);
+        assert_eq!(records(&log).await.len(), 3);
+    }
 }
 
 /// Two clusters may have the same certificates. Servers of the other one stay there.
