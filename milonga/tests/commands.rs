@@ -393,21 +393,35 @@ fn writes_with_an_idempotency_key_are_done_once() {
     }
 }
 
-/// Regression: it printed the second value as written.
+/// Regression: it printed the second value or record as written.
 #[test]
-fn a_transaction_with_another_write_cannot_use_the_same_idempotency_key() {
+fn another_transaction_cannot_use_the_same_idempotency_key() {
     let cluster = Cluster::separate(&SMALL);
-    let put = |value: &str| {
-        let text = format!(r#"{{"then": [{{"put": {{"key": "k", "value": "{value}"}}}}]}}"#);
+    cluster.run(&["topic", "create", "sales"]).done();
+    let first = r#"{"if": [{"key": "k", "absent": true}], "then": [
+        {"put": {"key": "k", "value": "v"}}, {"delete": {"key": "old"}},
+        {"send": {"topic": "sales", "key": "ann", "value": "shoes"}}]}"#;
+    let changed = |from: &str, to: &str| {
+        let text = first.replace(from, to);
         cluster.feed(
             &["kv", "txn", "-f-", "--idempotency-key=a"],
             text.as_bytes(),
         )
     };
-    put("v").done();
+    changed("", "").done();
 
-    assert!(put("v").done().out.contains("done before"));
-    put("w").refused(4, &["belongs to another write"]);
+    let encoded = r#""dg==", "encoding": "base64", "map": "default""#;
+    for (from, to) in [("\n", ""), (r#""v""#, encoded)] {
+        assert!(changed(from, to).done().out.contains("done before"));
+    }
+    for (from, to) in [
+        (r#""v""#, r#""w""#),
+        ("shoes", "boots"),
+        ("absent", "exists"),
+        (r#"{"delete": {"key": "old"}},"#, ""),
+    ] {
+        changed(from, to).refused(4, &["belongs to another write"]);
+    }
 }
 
 /// Regression: a second of `bench append` left 48 MB in the cluster.

@@ -86,6 +86,11 @@ impl Topic {
         }))
     }
 
+    /// The name of the topic.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// True if the topic is a change feed, and accepts no other records.
     pub fn is_change_feed(&self) -> bool {
         self.catalog.read_stale(|catalog| {

@@ -26,6 +26,10 @@ impl SendTarget {
         Ok(Self(topic))
     }
 
+    pub(super) fn name(&self) -> &str {
+        self.0.name()
+    }
+
     pub(super) fn send(
         &self,
         txn: &mut Transaction<'_>,

@@ -1,7 +1,6 @@
 //! `milonga kv txn`: conditions, and the steps if they hold or not, in one transaction.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,9 +13,10 @@ use milonga_objects::{
     CommitResult, IdempotencyKey, Map, Object, ObjectPart, Objects, PlayError, TransactError,
     Transaction,
 };
+use milonga_wire::{ContentDigest, StreamId};
 use serde::{Deserialize, Serialize};
 
-use super::failures::{check_key, report_conflict, report_ended_lease};
+use super::failures::{check_key, report_conflict, report_ended_lease, reused_key};
 use super::options::{FenceOption, IdempotencyOptions};
 use super::pair::KeyValue;
 use super::send::SendTarget;
@@ -113,6 +113,7 @@ struct DecodedCondition {
     expect: KeyExpectation,
 }
 
+#[derive(Serialize)]
 enum KeyExpectation {
     Absent,
     Exists,
@@ -127,13 +128,22 @@ enum DecodedStep {
     Send(Arc<SendTarget>, Bytes, Bytes),
 }
 
+/// A [`DecodedStep`] as a [`digest`] covers it. It may only grow at its end.
+#[derive(Serialize)]
+enum StepContent<'a> {
+    Write(StreamId, &'a Bytes, Option<&'a Bytes>, Option<Position>),
+    Get(StreamId, &'a Bytes),
+    Send(&'a str, &'a Bytes, &'a Bytes),
+}
+
 /// Value read or written by a step.
 enum StepResult {
     Found(Bytes, Option<VersionedValue>),
     Wrote(Bytes, Option<Bytes>),
 }
 
-/// Remarks that record the branch of a transaction, for its repetitions.
+/// The first remark records the branch of a transaction, for its repetitions. The second one is its
+/// [`digest`].
 const THEN: &str = "then";
 const ELSE: &str = "else";
 
@@ -250,6 +260,7 @@ pub(super) async fn run(
         });
     }
 
+    let digest = digest(&checks, [&then, &otherwise]);
     let body = |txn: &mut Transaction<'_>| {
         if let Some((lock, fence)) = &lock {
             txn.fence(lock, *fence);
@@ -261,6 +272,7 @@ pub(super) async fn run(
         }
         if let Some(anchor) = &anchor {
             txn.remark(anchor, if holds { THEN } else { ELSE });
+            txn.remark(anchor, digest.clone());
         }
         let steps = if holds { &then } else { &otherwise };
         let results: Result<Vec<StepResult>, PlayError> =
@@ -290,21 +302,13 @@ pub(super) async fn run(
     };
 
     (done.position, done.repeated) = (Some(first.0), true);
-    let remark = anchor.remark_at(first).await?;
-    let steps = match remark.as_deref() {
-        Some(remark) if remark == THEN.as_bytes() => then,
-        Some(remark) if remark == ELSE.as_bytes() => otherwise,
-        Some(_) | None if anchor.log().read(first).await?.payload().is_some() => {
-            return Err(super::failures::reused_key(first));
-        }
-        Some(_) | None => {
-            done.succeeded = None;
-            return print_transaction(context, done, vec![]);
-        }
+    let Some(updates) = first_updates(&anchor, first).await? else {
+        done.succeeded = None;
+        return print_transaction(context, done, vec![]);
     };
-
-    check_same_writes(&steps, first).await?;
-    done.succeeded = Some(remark.as_deref() == Some(THEN.as_bytes()));
+    let succeeded = first_branch(&updates, &digest).ok_or_else(|| reused_key(first))?;
+    let steps = if succeeded { then } else { otherwise };
+    done.succeeded = Some(succeeded);
     let mut results = vec![];
     for (number, step) in steps.iter().enumerate() {
         results.extend(step.recall(first, &steps[..number]).await);
@@ -318,26 +322,27 @@ pub(super) async fn first_updates(map: &Map, first: Position) -> Outcome<Option<
     Ok(map.updates_at(&map.log().read(first).await?).await?)
 }
 
-/// Fails unless the transaction at `first` has made each write of `steps`.
-async fn check_same_writes(steps: &[DecodedStep], first: Position) -> Outcome {
-    let mut made = BTreeMap::new();
-    for step in steps {
-        let DecodedStep::Write(map, key, value, _) = step else {
-            continue;
-        };
-        let updates = match made.entry(map.stream()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => unknown.insert(first_updates(map, first).await?),
-        };
-        let is_same = |update: &MapUpdate| update.written() == Some((key, value.as_ref()));
-        if updates
-            .as_ref()
-            .is_some_and(|updates| !updates.iter().any(is_same))
-        {
-            return Err(super::failures::reused_key(first));
-        }
-    }
-    Ok(())
+/// Whether the transaction with `updates` took `then`; `None` if it was another write than the one
+/// with `digest`. Transactions that 0.4.0 stored have no digest.
+fn first_branch(updates: &[MapUpdate], digest: &Bytes) -> Option<bool> {
+    let mut remarks = updates.iter().filter_map(|update| match update {
+        MapUpdate::Remark(remark) => Some(remark),
+        _ => None,
+    });
+    let branch = remarks.next()?;
+    let is_same = remarks.next().is_none_or(|stored| stored == digest);
+    (is_same && (branch == THEN || branch == ELSE)).then_some(branch == THEN)
+}
+
+/// A digest of the conditions and steps, whatever their spelling in the file. It is stored.
+fn digest(conditions: &[DecodedCondition], branches: [&[DecodedStep]; 2]) -> Bytes {
+    let conditions: Vec<_> = conditions
+        .iter()
+        .map(|condition| (condition.map.stream(), &condition.key, &condition.expect))
+        .collect();
+    let branches = branches.map(|steps| steps.iter().map(DecodedStep::content).collect::<Vec<_>>());
+    let encoded = postcard::to_vec(&(conditions, branches)).expect("it is plain data");
+    Bytes::copy_from_slice(&ContentDigest::of_record(&encoded).0)
 }
 
 /// A readable file with invalid content.
@@ -460,6 +465,16 @@ impl DecodedStep {
         match self {
             Self::Write(map, ..) | Self::Get(map, _) => Some(map),
             Self::Send(..) => None,
+        }
+    }
+
+    fn content(&self) -> StepContent<'_> {
+        match self {
+            Self::Write(map, key, value, lease) => {
+                StepContent::Write(map.stream(), key, value.as_ref(), *lease)
+            }
+            Self::Get(map, key) => StepContent::Get(map.stream(), key),
+            Self::Send(topic, key, value) => StepContent::Send(topic.name(), key, value),
         }
     }
 

@@ -153,8 +153,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Attaches a remark to the transaction, for [`Map::remark_at`]. If it precedes all writes,
-    /// `map` also remembers the idempotency key ([`crate::TransactionBuilder::once`]). So a
+    /// Attaches a remark to the transaction, for [`crate::View::updates_at`]. If it precedes all
+    /// writes, `map` also remembers the idempotency key ([`crate::TransactionBuilder::once`]). So a
     /// transaction that writes different objects on each run still takes place once.
     pub fn remark(&mut self, map: &Map, what: impl Into<Bytes>) {
         let what = what.into();
@@ -225,27 +225,6 @@ impl TransactionExtension for MapExtension {
                 }
             }
             Ok(())
-        })
-    }
-}
-
-impl Map {
-    /// Returns the remark that the transaction at `position` left in this map
-    /// ([`Transaction::remark`]); `None` if there is none, or the record was trimmed.
-    ///
-    /// # Errors
-    /// [`PlayError`] if the log cannot be read.
-    pub fn remark_at(&self, position: Position) -> BoxFuture<'_, Result<Option<Bytes>, PlayError>> {
-        Box::pin(async move {
-            let entry = self.log().read(position).await?;
-            let mut updates = match self.updates_at(&entry).await {
-                Err(error @ PlayError::Unavailable(_)) => return Err(error),
-                found => found.into_iter().flatten().flatten(),
-            };
-            Ok(updates.find_map(|update| match update {
-                MapUpdate::Remark(what) => Some(what),
-                _ => None,
-            }))
         })
     }
 }
