@@ -32,8 +32,8 @@
 //! - QUIC-7 A call whose reply is arriving gets up to eight more timeouts. A discarded reply would
 //!   still use the link, and so make the reply to each retry late, too.
 //! - QUIC-9 A peer that comes back is soon reached as before. Control clients begin a further
-//!   handshake twice a second. One that has waited for a stalled peer is made again, since all
-//!   timeouts of its connection would grow with the round trip that it has measured.
+//!   handshake twice a second. One that has waited for a stalled peer is made again, since QUIC
+//!   would resend late. A stall lengthens the timeouts of a connection for half a second only.
 
 mod byte_streams;
 mod client;

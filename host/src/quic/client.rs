@@ -7,3 +7,4 @@ pub(super) mod names;
 mod pending;
 pub(super) mod pool;
 pub(super) mod port_check;
+mod round_trip;

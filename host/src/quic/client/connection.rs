@@ -10,6 +10,7 @@ use milonga_wire::{FeatureLevel, Payload, ReplyHead, next_frame, peek_id};
 
 use super::pending::{CallOutcome, PendingCalls};
 use super::port_check::{PORT_CLOSED, PortCheck};
+use super::round_trip::RoundTrip;
 use crate::net::NetworkResponse;
 use crate::quic::close::{CloseReason, explain_close};
 use crate::quic::frames::{CHUNKS_PER_READ, UnreadableHead, read_reply};
@@ -43,6 +44,7 @@ pub(crate) struct ClientConnection {
     pub(crate) retired: AtomicBool,
     /// Time of the handshake, or of the last check that found new packets while calls waited.
     pub(crate) heard_at: Mutex<Moment>,
+    round_trip: Mutex<RoundTrip>,
     quic: quinn::Connection,
 }
 
@@ -64,9 +66,9 @@ impl ClientConnection {
         Some(why.unwrap_or_else(|| "it stopped responding".into()))
     }
 
-    /// Round trip time, as QUIC measures it.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.quic.rtt()
+    /// The round trip that timeouts follow at `now`.
+    pub(crate) fn round_trip(&self, now: Moment) -> Duration {
+        self.round_trip.lock().at(now)
     }
 
     /// The highest feature level that both ends support.
@@ -85,14 +87,16 @@ impl ClientConnection {
         report_quiet: impl Fn() + Send + 'static,
     ) -> Arc<Self> {
         let limit = options.call_bytes_max.clamp(1, u32::MAX as usize >> 1);
+        let now = clock.now();
         let started = Arc::new(Self {
             calls: Arc::new(PendingCalls::new(limit as u32)),
             retired: AtomicBool::new(false),
-            heard_at: Mutex::new(clock.now()),
+            heard_at: Mutex::new(now),
+            round_trip: Mutex::new(RoundTrip::new(now, &connection.stats().path)),
             quic: connection,
         });
         // The first call may come before the first check.
-        started.calls.set_round_trip(started.round_trip());
+        started.calls.set_round_trip(started.round_trip(now));
 
         tasks.spawn(write_requests(started.calls.clone(), Lane::Bulk, bulk.0));
         tasks.spawn(write_requests(started.calls.clone(), Lane::Main, main.0));
@@ -111,7 +115,8 @@ impl ClientConnection {
 
     /// Ends only if the server has sent no more than `datagrams`, and its port is closed (QUIC-5).
     async fn port_closed(&self, clock: &Clock, ports: &PortCheck, datagrams: u64) {
-        clock.sleep(PORT_CHECK_AFTER + self.round_trip()).await;
+        let round_trip = self.round_trip(clock.now());
+        clock.sleep(PORT_CHECK_AFTER + round_trip).await;
         if self.quic.stats().udp_rx.datagrams != datagrams {
             return std::future::pending().await;
         }
@@ -123,7 +128,7 @@ impl ClientConnection {
     fn close_silent(&self, why: &str) {
         self.retired.store(true, Ordering::Relaxed);
         let peer = self.quic.remote_address();
-        tracing::debug!(%peer, why, rtt = ?self.round_trip(), "closing a silent connection");
+        tracing::debug!(%peer, why, rtt = ?self.quic.rtt(), "closing a silent connection");
         self.calls.fail(&why.into());
         CloseReason::Silent.close(&self.quic, "no packets received");
     }
@@ -231,7 +236,9 @@ async fn watch_deadlines(
         let is_waiting = soonest.is_some();
         let started = calls.usage().1;
         let stats = connection.quic.stats();
-        calls.set_round_trip(stats.path.rtt);
+        connection.round_trip.lock().observe(now, &stats.path);
+        let round_trip = connection.round_trip(now);
+        calls.set_round_trip(round_trip);
         let datagrams = stats.udp_rx.datagrams;
         if std::mem::replace(&mut was_waiting, is_waiting) && datagrams != timer.datagrams {
             *connection.heard_at.lock() = now;
@@ -241,10 +248,10 @@ async fn watch_deadlines(
         }
         let is_busy = now.since(newest_call.1) < SILENCE_CHECK_EVERY;
         let quiet = timer.observe(now, is_waiting, datagrams);
-        if quiet >= silence.max(stats.path.rtt * 8) {
+        if quiet >= silence.max(round_trip * 8) {
             return connection.close_silent("it sent nothing, not even acknowledgements");
         }
-        if timer.take_report(REPORT_AFTER + stats.path.rtt * 2) {
+        if timer.take_report(REPORT_AFTER + round_trip * 2) {
             report_quiet();
         }
         if quiet.is_zero() {

@@ -145,7 +145,7 @@ impl ConnectionPool {
     /// Round trip time to `peer`, if a connection or an attempt at one has shown it.
     pub(crate) fn round_trip(&self, peer: &Peer) -> Option<Duration> {
         match self.peers.lock().get(peer)? {
-            PeerState::Up { connection, .. } => Some(connection.round_trip()),
+            PeerState::Up { connection, .. } => Some(connection.round_trip(self.clock.now())),
             PeerState::Dialing { answer, .. } => answer.get().map(|answer| answer.round_trip),
             PeerState::Down { .. } => None,
         }

@@ -35,6 +35,34 @@ async fn the_pause_of_a_peer_does_not_count_as_distance() {
     assert!(round_trip < Duration::from_millis(100), "{round_trip:?}");
 }
 
+/// Regression: a machine that died seconds after a pause was removed only after three more.
+#[tokio::test(start_paused = true)]
+async fn a_stall_of_an_open_connection_is_soon_forgotten() {
+    let (server, client, ether) = Cluster::new(1).simulated(&TransportOptions::default());
+    let handle = server.serve(Arc::new(Echo)).await;
+    let (to, clock) = (peer(&handle, None, None), &client.transport.pool.clock);
+    client.probe(&to, number(0)).await.unwrap();
+    let from = SocketAddr::from(([10, 0, 0, 1], 7_000));
+    *ether.slow.lock().unwrap() = Some((from, VecDeque::new()));
+    let come_back = async {
+        clock.sleep(Duration::from_millis(200)).await;
+        let (_, held) = ether.slow.lock().unwrap().take().unwrap();
+        for (to, datagram) in held {
+            ether.deliver(from, to, datagram);
+        }
+    };
+    let (reply, ()) = tokio::join!(client.probe(&to, number(1)), come_back);
+    reply.unwrap();
+    let round_trip_after = async |ms| {
+        clock.sleep(Duration::from_millis(ms)).await;
+        client.transport.round_trip(&to).unwrap()
+    };
+
+    let (stalled, rested) = (round_trip_after(100).await, round_trip_after(500).await);
+
+    assert!(rested * 4 < stalled, "{stalled:?}, then {rested:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_link_that_comes_back_is_used_within_half_a_second() {
     let (wait, _) = call_across(Duration::from_millis(1_050), false).await;
