@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use milonga_host::BoxFuture;
 use milonga_host::net::CallError;
-use milonga_wire::{MachineEntry, Position, ServerKind, Symptom};
+use milonga_wire::{Layout, MachineEntry, Position, ServerEntry, ServerKind, Symptom};
 
 use crate::cluster::calls::ServerFailure;
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
@@ -16,6 +16,8 @@ use crate::read::entry::EntryKind;
 
 /// Pause between two calls to a machine. The first may only find its connection broken.
 const CALL_PAUSE: Duration = Duration::from_millis(20);
+/// Calls to a machine that go unanswered, before the layout servers are asked about its sequencer.
+const CALLS_BEFORE_PROBE: u32 = 5;
 
 /// The reason why a machine cannot append.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -29,7 +31,10 @@ pub enum MachineOutage {
 }
 
 /// The outage of the machine that has appended the record at `position`. A closed port, or
-/// `silence`, counts only if the layout servers confirm a failure. `None` if anything is unknown.
+/// silence, counts only if the layout servers confirm a failure. `None` if anything is unknown.
+///
+/// A sequencer fails its probes only by silence, so their timeout has passed. A unit may have a bad
+/// disk, so a machine without a listed sequencer must also ignore this client for `silence`.
 ///
 /// A silent machine may go on later, with requests that its clients have repeated elsewhere.
 pub fn find_author_outage(
@@ -43,6 +48,11 @@ pub fn find_author_outage(
             return Some(MachineOutage::CutOff);
         }
 
+        let known = log.shared.layouts.known()?;
+        let silence = match probed_server(&known.layout, &machine) {
+            Some((_, ServerKind::Sequencer)) => CALL_PAUSE * CALLS_BEFORE_PROBE,
+            Some(_) | None => silence,
+        };
         let outage = find_absence(log, &machine, silence).await?;
         is_failure_confirmed(log, &machine).await.then_some(outage)
     })
@@ -99,13 +109,20 @@ async fn find_absence(
         .unwrap_or(Some(MachineOutage::Silent))
 }
 
+/// The sequencer of `machine`, or else one of its units.
+fn probed_server<'a>(
+    layout: &'a Layout,
+    machine: &MachineEntry,
+) -> Option<(&'a ServerEntry, ServerKind)> {
+    listed_servers(layout)
+        .find(|(server, kind)| *kind != ServerKind::Layout && server.name.is_on(&machine.name))
+}
+
 /// The fault may lie between the two machines. A firewall may even say that a port is closed.
 async fn is_failure_confirmed(log: &Log, machine: &MachineEntry) -> bool {
     while let Some(known) = log.shared.layouts.known() {
         let layout = &known.layout;
-        let probed = listed_servers(layout)
-            .find(|(it, kind)| *kind != ServerKind::Layout && it.name.is_on(&machine.name));
-        let Some((server, kind)) = probed else {
+        let Some((server, kind)) = probed_server(layout, machine) else {
             return layout
                 .removed
                 .iter()

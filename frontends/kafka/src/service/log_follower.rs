@@ -11,8 +11,11 @@ use milonga_store::topics::catalog::{BrokerAddress, Catalog};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// Pause between two checks of the contact with the log.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Least silence of a machine before its front end is dropped: the default of `probe-timeout-ms`.
+/// So one that has read the catalogue within this time has not slept through that.
+pub(crate) const LISTING_LEASE: Duration = Duration::from_millis(400);
+/// Pause between two checks of the contact with the log. They renew the lease before it ends.
+const PAUSE: Duration = Duration::from_millis(300);
 /// Pause of frequent background work while no client sends a request. The next request ends it.
 pub(crate) const QUIET_PAUSE: Duration = Duration::from_millis(2_500);
 /// Time without the log after which clients go to other front ends.

@@ -21,15 +21,12 @@ use milonga_store::topics::error::KafkaError;
 use milonga_wire::{Position, Role, Term};
 use tokio_util::sync::CancellationToken;
 
-use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
+use crate::service::log_follower::{LISTING_LEASE, LogFollower, OFFLINE_AFTER};
 
 /// Heartbeat interval of a front end.
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// Time without a heartbeat after which a front end counts as stopped.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Least silence of a machine before its front end is dropped. So one that has read the catalogue
-/// within this time has not slept through that.
-const LISTING_LEASE: Duration = Duration::from_secs(1);
 /// Least time between the starts of two searches for front ends whose machine is down.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Time from the start of such a search for which answers wait for it.

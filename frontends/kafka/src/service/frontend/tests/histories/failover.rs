@@ -75,6 +75,29 @@ fn a_silent_machine_ends_the_connections_of_producers_to_the_others() {
     });
 }
 
+/// Regression: the producers at all other machines waited for a second more than the log did.
+#[test]
+fn an_answer_waits_only_briefly_for_its_notice() {
+    World::simulate(5, Duration::ZERO, async |world| {
+        world.create("t", &[]).await;
+        let answered_at = async |library| {
+            let mut connection = world.connect(1).unwrap();
+            let greeting = greeting_of(library);
+            exchange_over(&mut connection, 3, &greeting).await.unwrap();
+            let request = write_request(None, "t", 1, batch((-1, -1, -1), 0, &[library]));
+            let response = exchange_over(&mut connection, 10, &request).await.unwrap();
+            (world.clock.now(), response.node_endpoints.len())
+        };
+
+        world.machines.kill(0, true);
+        let ((told_at, hints), (plain_at, _)) =
+            tokio::join!(biased; answered_at("librdkafka"), answered_at("sarama"));
+
+        assert_eq!(hints, 2);
+        assert!(told_at.since(plain_at) < SECOND / 4);
+    });
+}
+
 #[test]
 fn one_answer_gives_librdkafka_another_address_for_a_silent_machine() {
     World::simulate(5, Duration::ZERO, async |world| {
