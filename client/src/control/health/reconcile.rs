@@ -100,7 +100,10 @@ async fn reconfigure_once(
     }
 
     if !survey.needs_new_term() && change.join.is_empty() {
-        activate(log, &known.decided, &survey.down).await?;
+        // A false alarm must not add to the overload that may have caused it.
+        if suspect.is_none() || !survey.is_in_effect(layout) {
+            activate(log, &known.decided, &survey.down).await?;
+        }
         return Ok(Arc::new(known.decided));
     }
     let why = match explain_return(&change) {

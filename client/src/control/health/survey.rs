@@ -378,6 +378,15 @@ impl HealthSurvey {
         now.is_some_and(|now| now.incarnation == server.incarnation)
     }
 
+    /// True if the sequencer and all units of `layout` serve its term.
+    pub(crate) fn is_in_effect(&self, layout: &Layout) -> bool {
+        let mut servers = layout.units.iter().chain([&layout.sequencer]);
+        servers.all(|server| {
+            let now = self.descriptions.get(&server.identity);
+            now.is_some_and(|now| (now.term, now.state) == (layout.term, ServerState::Serving))
+        })
+    }
+
     /// True if something is wrong that only a new term resolves.
     pub(crate) fn needs_new_term(&self) -> bool {
         self.unfinished_term || self.servers_returned || self.lacks_needed_servers()

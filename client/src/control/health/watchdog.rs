@@ -273,7 +273,9 @@ async fn start_term(
     }
 
     let decided = reconfigure(log, why, suspect).await?;
-    tracing::info!(term = %decided.layout.term, why, "the term is in effect");
+    if decided.layout.term > term {
+        tracing::info!(term = %decided.layout.term, why, "the term is in effect");
+    }
     maintain(log);
     Ok(())
 }
@@ -324,6 +326,20 @@ mod tests {
 
             assert_eq!(is_false_alarm, expected, "trouble {number}");
         }
+    }
+
+    /// Regression: the term was announced to all units again, and its closed segments recovered.
+    #[tokio::test(start_paused = true)]
+    async fn a_false_alarm_only_asks_questions() {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = cluster.client(Role::Control);
+        let suspect = cluster.layout().units[1].name.clone();
+        cluster.forget();
+
+        check_suspects(&log, BTreeSet::from([suspect])).await;
+
+        let seen = ["probe", "announce"].map(|verb| cluster.seen("u-01", verb));
+        assert_eq!(seen, [1, 0]);
     }
 
     /// A layout server without a caretaker accepts reports, too.
