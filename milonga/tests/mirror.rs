@@ -322,7 +322,7 @@ fn a_follower_ahead_of_a_mirror_waits_and_is_sent_back_by_a_forced_promotion() {
     let mirror = Cluster::machines();
     let copier = Copier::start(&source, &mirror);
     let front = Frontend::start_command("http", &mirror.file("milonga.toml"), &[]);
-    let [mut near, mut far] = [50, 200].map(|from| {
+    let [mut near, mut far] = [50, 1_000].map(|from| {
         let request = format!("GET /v1/log/follow?from={from} HTTP/1.0");
         let mut answer = BufReader::new(send(&front.address, &request, ""))
             .lines()
@@ -330,16 +330,18 @@ fn a_follower_ahead_of_a_mirror_waits_and_is_sent_back_by_a_forced_promotion() {
         assert!(answer.next().unwrap().contains("200"));
         answer.filter(|line| line.starts_with("id: ") || line.starts_with("event: "))
     });
-    let append = ["log", "append", "--lines", "-"];
+    let append = ["log", "append", "--lines", "-", "-o", "json"];
 
-    source.feed(&append, lines(0..100).as_bytes()).done();
-    assert_eq!(near.next().unwrap(), "id: 50");
+    // A new term may void the first attempt, and with it the first hundred positions.
+    let appended = source.feed(&append, lines(0..100).as_bytes()).done();
+    let first = appended.json()["first"].as_u64().unwrap();
+    assert_eq!(near.next().unwrap(), format!("id: {}", first.max(50)));
 
     catches_up(&mirror, &source);
     drop(copier);
     let promoted = mirror.run(&["cluster", "promote", "--force-lose-data", "-o", "json"]);
     let end = promoted.done().json()["end"].as_u64().unwrap();
-    mirror.feed(&append, lines(0..200).as_bytes()).done();
+    mirror.feed(&append, lines(0..1_000).as_bytes()).done();
 
     assert_eq!(far.next().unwrap(), "event: rewound");
     assert_eq!(far.collect::<Vec<_>>(), [format!("id: {}", end - 1)]);
