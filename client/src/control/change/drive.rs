@@ -120,10 +120,8 @@ pub(crate) async fn make_layout_with(
         let old = &known.decided.layout;
         let survey = match &mut last_survey {
             Some(survey) => survey,
-            None => last_survey.insert(
-                HealthSurvey::collect(log, &known.decided, suspect.as_ref(), &change.unsealed)
-                    .await,
-            ),
+            None => last_survey
+                .insert(HealthSurvey::collect(log, &known.decided, suspect.as_ref(), change).await),
         };
 
         let mut is_newest = Ok(());

@@ -1,7 +1,6 @@
 //! Restores appends after a failure, in one term: it finishes an unfinished one, lists restarted
 //! servers, drops failed ones, and adds the substitutes that their chains need (6.2).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -197,7 +196,8 @@ async fn survey_cluster(
     suspect: Option<&ServerName>,
 ) -> Result<(MajorityAnswer, HealthSurvey), ChangeError> {
     let known = log.shared.layouts.read().await?;
-    let mut survey = HealthSurvey::collect(log, &known.decided, suspect, &BTreeSet::new()).await;
+    let mut survey =
+        HealthSurvey::collect(log, &known.decided, suspect, &LayoutEdit::default()).await;
     survey.unfinished_term |= has_accepted(&known);
     Ok((known, survey))
 }

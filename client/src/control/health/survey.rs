@@ -74,20 +74,27 @@ enum ServerHealth {
 
 impl HealthSurvey {
     /// Asks every server of the newest layout, and has the layout servers check those of the site
-    /// of `suspect`, and those that do not answer. The `unsealed` servers are not asked, and count
-    /// as failed.
+    /// of `suspect`, and those that do not answer. The servers that `change` leaves unsealed are
+    /// not asked, and count as failed.
     pub(crate) async fn collect(
         log: &Log,
         known: &DecidedLayout,
         suspect: Option<&ServerName>,
-        unsealed: &BTreeSet<Identity>,
+        change: &LayoutEdit,
     ) -> Self {
-        let layout = &known.layout;
+        let (layout, unsealed) = (&known.layout, &change.unsealed);
         let units = layout.units.iter().map(|unit| (unit, ServerKind::LogUnit));
         let servers = units.chain([(&layout.sequencer, ServerKind::Sequencer)]);
         let found = join_all(servers.map(|(server, kind)| async move {
             if unsealed.contains(&server.identity) {
                 return (server, kind, ServerHealth::Failed);
+            }
+            // The layout servers would probe the address that it has left.
+            if change.relocate.contains_key(&server.identity)
+                && let Some(now) = log.calls.describe_listed(server, kind).await
+                && now.state != ServerState::Failed
+            {
+                return (server, kind, ServerHealth::Reachable(Box::new(now)));
             }
             let is_suspect = suspect.is_some_and(|it| it.site() == server.name.site());
             (

@@ -211,6 +211,25 @@ async fn a_request_outlasts_a_unit_that_misses_its_seal() {
     }
 }
 
+/// Regression: it answered late once, and was removed for the silence of its former address.
+#[tokio::test(start_paused = true)]
+async fn a_unit_that_moves_is_not_judged_by_the_layout_servers() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    let unit = cluster.layout().units[1].clone();
+    cluster.cut("l-0", "u-01");
+    let mut late = Some(Fault::Hold(Gate::new()));
+    cluster.rule(move |to, request| late.take_if(|_| (to, request.verb()) == ("u-01", "seal")));
+    let edit = caretaking::LayoutEdit {
+        relocate: [(unit.identity, unit.address)].into(),
+        ..Default::default()
+    };
+
+    let decided = caretaking::change(&log, &edit, "a test").await.unwrap();
+
+    assert_eq!(open(&decided.layout), [["u-00", "u-01", "u-02"]]);
+}
+
 /// Two clusters may have the same certificates. Servers of the other one stay there.
 #[tokio::test(start_paused = true)]
 async fn servers_of_another_cluster_are_refused() {
