@@ -322,8 +322,8 @@ pub(super) async fn first_updates(map: &Map, first: Position) -> Outcome<Option<
     Ok(map.updates_at(&map.log().read(first).await?).await?)
 }
 
-/// Whether the transaction with `updates` took `then`; `None` if it was another write than the one
-/// with `digest`. Transactions that 0.4.0 stored have no digest.
+/// True if the transaction with `updates` took `then`; `None` if its digest is not `digest`.
+/// Transactions that 0.4.0 stored have no digest, and count as the same.
 fn first_branch(updates: &[MapUpdate], digest: &Bytes) -> Option<bool> {
     let mut remarks = updates.iter().filter_map(|update| match update {
         MapUpdate::Remark(remark) => Some(remark),
