@@ -22,6 +22,7 @@
 mod blocks;
 mod checks;
 mod chunk;
+mod chunk_table;
 mod cold;
 mod compaction;
 mod copy;

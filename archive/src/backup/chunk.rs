@@ -18,7 +18,7 @@ use super::part::{ChunkPart, PART_BYTES};
 pub(super) const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The entry of a chunk in the index.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(super) struct ChunkRef {
     pub(super) object: ObjectRef,
     pub(super) span: Span,

@@ -1,6 +1,7 @@
 //! Rewrites chunks: merges small ones, and leaves out the records whose trims have expired.
 
 use super::chunk::ChunkRef;
+use super::chunk_table::ChunkTable;
 use super::cold::ColdChunks;
 use super::draft::BackupDraft;
 use super::outcome::StoreError;
@@ -11,41 +12,46 @@ const MERGED_MIN: usize = 8;
 const GROWTH_MIN: u64 = 4;
 
 /// The neighbouring chunks that are to be rewritten as one, if any.
-pub(super) fn next_rewrite<'a>(
-    chunks: &'a [ChunkRef],
+pub(super) fn next_rewrite(
+    chunks: &mut ChunkTable,
     chunk_bytes: u64,
     cold: &ColdChunks,
-) -> Option<&'a [ChunkRef]> {
+) -> Option<Vec<ChunkRef>> {
     let is_unreadable = |chunk: &ChunkRef| chunk.is_irreparable || cold.has(chunk);
-    if let Some(chunk) = chunks
-        .iter()
-        .find(|chunk| chunk.needs_pruning && !is_unreadable(chunk))
-    {
-        return Some(std::slice::from_ref(chunk));
+    if let Some(chunk) = chunks.to_prune().find(|chunk| !is_unreadable(chunk)) {
+        return Some(vec![*chunk]);
     }
 
+    // The chunk before the first changed one may have got a small neighbour.
+    let before = chunks.below(chunks.merged_to).next();
+    let mut merged_to = before.map_or_default(|chunk| chunk.span.start);
     let enough = chunk_bytes / 2;
-    let mut groups = chunks.split(|chunk| chunk.weight >= enough || is_unreadable(chunk));
-    let newest = groups.next_back()?;
-    if let Some(small) = groups.find(|it| it.len() > 1) {
-        return prefix_of_weight(small, enough).or(Some(small));
+    let (mut small, mut weight, mut is_due) = (vec![], 0, false);
+    for chunk in chunks.above(merged_to) {
+        if chunk.weight < enough && !is_unreadable(chunk) {
+            small.push(*chunk);
+            weight += chunk.weight;
+            is_due = weight >= enough;
+        } else if small.len() > 1 {
+            is_due = true;
+        } else {
+            (small, weight, merged_to) = (vec![], 0, chunk.span.end);
+        }
+        if is_due {
+            break;
+        }
     }
-    prefix_of_weight(newest, enough).or_else(|| {
-        let starts = 0..=newest.len().checked_sub(MERGED_MIN)?;
-        starts.map(|start| &newest[start..]).find(|merged| {
-            let total: u64 = merged.iter().map(|it| it.weight).sum();
-            merged[0].weight * GROWTH_MIN <= total
-        })
-    })
-}
+    chunks.merged_to = merged_to;
+    if is_due {
+        return Some(small);
+    }
 
-fn prefix_of_weight(chunks: &[ChunkRef], weight: u64) -> Option<&[ChunkRef]> {
-    let mut total = 0;
-    let last = chunks.iter().position(|it| {
-        total += it.weight;
-        total >= weight
+    // These are the newest chunks, which further ones will follow.
+    let start = (0..=small.len().checked_sub(MERGED_MIN)?).find(|start| {
+        let total: u64 = small[*start..].iter().map(|chunk| chunk.weight).sum();
+        small[*start].weight * GROWTH_MIN <= total
     })?;
-    Some(&chunks[..=last])
+    Some(small.split_off(start))
 }
 
 /// Replaces `chunks` by one without expired records, unless one is damaged: that is returned.
@@ -70,8 +76,10 @@ pub(super) async fn rewrite(
     if let [chunk] = chunks
         && after == before
     {
-        let at = draft.index.overlapping(chunk.span).start;
-        draft.index.chunks[at].needs_pruning = false;
+        draft.index.chunks.insert(ChunkRef {
+            needs_pruning: false,
+            ..*chunk
+        });
         return Ok(None);
     }
 

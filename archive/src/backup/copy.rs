@@ -10,7 +10,7 @@ use milonga_wire::{EntryHead, Identity, Protections};
 
 use super::checks::{check_mirror, check_same_log, check_same_streams};
 use super::chunk::{CHUNK_BYTES, ChunkRef};
-use super::draft::BackupDraft;
+use super::draft::{BackupDraft, CHECKPOINT_CHUNKS};
 use super::outcome::{BackupError, BackupNotice, StoreError};
 use super::pin::BackupPin;
 use crate::Observer;
@@ -265,14 +265,16 @@ impl<'a> RoundCopy<'a> {
     /// Copies the positions of `chunk` from `trimmed` on again, if it is still used and damaged.
     async fn repair(&mut self, chunk: &ChunkRef, trimmed: Position) -> Result<(), BackupError> {
         let index = &self.draft.index;
-        let Some(at) = index.chunks.iter().position(|it| it.object == chunk.object) else {
+        let Some(chunk) = index.chunks.find(*chunk) else {
             return Ok(());
         };
 
-        let chunk = index.chunks[at];
         let span = chunk.span.intersect(index.copied());
         if self.draft.read(chunk).await?.is_some() {
-            self.draft.index.chunks[at].is_irreparable = false;
+            self.draft.index.chunks.insert(ChunkRef {
+                is_irreparable: false,
+                ..chunk
+            });
             return Ok(());
         }
 
@@ -281,9 +283,11 @@ impl<'a> RoundCopy<'a> {
             lost = span;
         }
         if !lost.is_empty() {
-            let entry = &mut self.draft.index.chunks[at];
-            entry.span.end = lost.end;
-            entry.is_irreparable = true;
+            self.draft.index.chunks.insert(ChunkRef {
+                span: Span::new(chunk.span.start, lost.end),
+                is_irreparable: true,
+                ..chunk
+            });
             if !self.options.drop_trimmed {
                 self.observer.notify(BackupNotice::Irreparable(lost));
             }
@@ -318,10 +322,9 @@ impl<'a> RoundCopy<'a> {
             // The writer begins again, and finds the higher trim point.
             return Err(StoreError::Superseded.into());
         }
-        let index = &self.draft.index;
-        let new = &index.chunks[index.overlapping(span)];
+        let new = self.draft.index.chunks.overlapping(span);
         if let Some(first) = self.repaired_tombstone.take()
-            && new.iter().map(|it| it.records).sum::<u64>() < records
+            && new.map(|chunk| chunk.records).sum::<u64>() < records
         {
             self.lossy_repairs.push(Span::new(first, span.end));
         }
@@ -406,7 +409,7 @@ impl<'a> RoundCopy<'a> {
 
             if self.draft.is_chunk_full() {
                 self.draft.close_chunk().await?;
-                if self.may_commit && self.draft.new_objects() >= self.draft.checkpoint_chunks() {
+                if self.may_commit && self.draft.new_objects() >= CHECKPOINT_CHUNKS {
                     self.draft.commit().await?;
                 }
             }

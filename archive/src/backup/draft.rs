@@ -13,7 +13,9 @@
 //! - TIER-2 A chunk that replaces others is downloaded before its commit, since those may be the
 //!   only copy of their records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -22,10 +24,10 @@ use milonga_client::{Position, Span};
 use milonga_host::Random;
 use milonga_wire::{ClusterId, Identity, PositionHolder};
 
-use super::chunk::{ChunkBuilder, ChunkRef};
+use super::chunk::{CHUNK_BYTES, ChunkBuilder, ChunkRef};
 use super::holds::HeldChunks;
 use super::index::{BackupIndex, IndexHead};
-use super::manifest::{Manifest, RowSet, is_whole};
+use super::manifest::{IndexRows, Manifest, RowSet, is_whole};
 use super::object::{
     self, CHUNKS, INDEX, MANIFESTS, ObjectEncoder, ObjectRef, both_copies, manifest_name,
     number_in, object_name,
@@ -33,16 +35,14 @@ use super::object::{
 use super::outcome::StoreError;
 use super::shared_store::SharedStore;
 use super::store::create_own;
-use super::version::{BackupVersion, TRANSFERS, newest_number, read_chunk};
+use super::version::{BackupVersion, KnownVersion, TRANSFERS, newest_number, read_chunk};
 
 /// The changes in a manifest are this many times smaller than a chunk: usually 16 KiB at most.
 const MANIFESTS_PER_CHUNK: u64 = 256;
 /// Deletions that are in flight at once.
 const DELETIONS: usize = 16;
 /// Chunks after which a long copy or compaction commits, so that the next one continues there.
-const CHECKPOINT_CHUNKS_MIN: usize = 32;
-/// A commit encodes the whole index, so a large backup waits for one in this many of its chunks.
-const CHECKPOINT_SHARE: usize = 128;
+pub(super) const CHECKPOINT_CHUNKS: usize = 32;
 
 /// A backup with changes that are not committed yet.
 pub(super) struct BackupDraft {
@@ -60,8 +60,8 @@ pub(super) struct BackupDraft {
     uncommitted: Vec<String>,
     /// The chunks since the last commit that replace others of the finished backup.
     replacements: Vec<ChunkRef>,
-    /// All other chunks and layers that are known to exist.
-    existing: BTreeSet<String>,
+    /// The chunks of the committed version, by their names: the start of the span of each.
+    names: BTreeMap<String, Position>,
     pub(super) holds: HeldChunks,
     /// The unused chunks that it has left for holds.
     pub(super) held: BTreeSet<String>,
@@ -75,13 +75,13 @@ impl BackupDraft {
         random: &Random,
         chunk_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let base = BackupVersion::read_checked(store).await?;
+        let base = BackupVersion::read_checked(store, None).await?;
         let index = match &base {
             Some(base) => base.index(store)?,
             None => BackupIndex::new(cluster, Identity(random.id())),
         };
 
-        let existing = base.as_ref().map(|base| used_names(&index, base));
+        let names = index.chunks.iter().map(name_entry).collect();
         Ok(Self {
             index,
             chunk: ChunkBuilder::default(),
@@ -92,10 +92,46 @@ impl BackupDraft {
             queue: vec![],
             uncommitted: vec![],
             replacements: vec![],
-            existing: existing.unwrap_or_default(),
+            names,
             holds: HeldChunks::default(),
             held: BTreeSet::new(),
         })
+    }
+
+    /// Reads the committed version again, so that the next commit replaces what is damaged or cold.
+    /// Returns false if it is not the newest. All changes must be committed.
+    ///
+    /// Of the layers that exceed a chunk, it downloads one chunk's worth each, on average.
+    pub(super) async fn recheck(&mut self) -> Result<bool, StoreError> {
+        let Some(version) = &self.base else {
+            return Ok(false);
+        };
+        let rereads = &|layer: &ObjectRef| self.random.below(layer.bytes) < CHUNK_BYTES;
+        let known = Some(KnownVersion { version, rereads });
+
+        let bad_copies = match BackupVersion::read_checked(&self.store, known).await {
+            Ok(Some(found)) if found.manifest.nonce == version.manifest.nonce => found.bad_copies,
+            Err(StoreError::Cold(_)) if self.is_current().await? => version.layer_names().collect(),
+            read => return read.map(|_| false),
+        };
+        if let Some(base) = &mut self.base {
+            base.bad_copies = bad_copies;
+        }
+        Ok(true)
+    }
+
+    /// The committed chunks whose names follow `after`, in the order of those.
+    pub(super) fn chunks_after(&self, after: &str) -> impl Iterator<Item = (&String, &ChunkRef)> {
+        let names = self.names.range::<str, _>((Excluded(after), Unbounded));
+        names.filter_map(|(name, start)| {
+            Some((name, self.base.as_ref()?.rows.chunks.above(*start).next()?))
+        })
+    }
+
+    /// True if the committed version has the chunk or layer of this name.
+    pub(super) fn uses(&self, name: &str) -> bool {
+        let mut layers = self.base.iter().flat_map(BackupVersion::layer_names);
+        self.names.contains_key(name) || name.starts_with(INDEX) && layers.any(|own| own == name)
     }
 
     /// The head of the committed version, if there is one.
@@ -137,21 +173,9 @@ impl BackupDraft {
         self.base.as_ref().is_none_or(|base| {
             base.manifest.head.end != self.index.head.end
                 || !base.bad_copies.is_empty()
-                || base.rows() != RowSet::of(&self.index)
+                || self.index.chunks.has_changes()
+                || base.rows.others != RowSet::beside_chunks(&self.index)
         })
-    }
-
-    /// Makes the next commit write the whole index again.
-    pub(super) fn discard_layers(&mut self) {
-        if let Some(base) = &mut self.base {
-            let names = base.manifest.layers.iter().map(|layer| layer.name(INDEX));
-            base.bad_copies.extend(names);
-        }
-    }
-
-    /// The number of chunks to write between two commits.
-    pub(super) fn checkpoint_chunks(&self) -> usize {
-        CHECKPOINT_CHUNKS_MIN.max(self.index.chunks.len() / CHECKPOINT_SHARE)
     }
 
     /// The number of objects since the last commit.
@@ -177,7 +201,7 @@ impl BackupDraft {
         position: Position,
     ) -> Result<Option<PositionHolder>, StoreError> {
         let span = Span::one(position);
-        let Some(chunk) = self.index.chunks[self.index.overlapping(span)].first() else {
+        let Some(chunk) = self.index.chunks.overlapping(span).next() else {
             return Ok(None);
         };
         let entries = match self.read(*chunk).await {
@@ -242,10 +266,11 @@ impl BackupDraft {
     /// Makes the draft the newest version (BACKUP-1, BACKUP-5).
     pub(super) async fn commit(&mut self) -> Result<(), StoreError> {
         assert!(is_whole(&self.index), "BACKUP-1: the chunks have a gap");
-        let next = self.next_version();
+        let changed = self.index.chunks.take_changes();
+        let next = self.next_version(&changed);
         self.upload().await?;
         self.read_replacements().await?;
-        self.existing.extend(self.uncommitted.drain(..));
+        let mut suspects: BTreeSet<String> = self.uncommitted.drain(..).collect();
 
         let [name, copy] = both_copies(&manifest_name(next.number));
         let bytes = match self.index.protections {
@@ -272,29 +297,35 @@ impl BackupDraft {
                 self.store.delete(name).await?;
             }
         }
-        let used = used_names(&self.index, &next);
-        let before = std::mem::replace(&mut self.existing, used);
-        let held = std::mem::take(&mut self.held);
-        self.base = Some(next);
-        self.delete_unused(before.iter().chain(&held)).await
+
+        let (added, removed): (Vec<_>, Vec<_>) =
+            (changed.iter()).partition(|chunk| self.index.chunks.contains(chunk));
+        for name in removed.into_iter().map(ChunkRef::name) {
+            self.names.remove(&name);
+            suspects.insert(name);
+        }
+        self.names.extend(added.into_iter().map(name_entry));
+        let before = self.base.replace(next);
+        suspects.extend(before.iter().flat_map(BackupVersion::layer_names));
+        self.delete_unused(suspects.iter()).await
     }
 
     /// Deletes those of `names` that neither the committed version nor any later one names
-    /// (BACKUP-6). The next commit tries again for those that are held (TIER-6).
+    /// (BACKUP-6). Those that are held follow once their holds have ended (TIER-6).
     pub(super) async fn delete_unused(
         &mut self,
         names: impl Iterator<Item = &String>,
     ) -> Result<(), StoreError> {
         let committed = self.base_number();
         let is_unused = |name: &&String| {
-            !self.existing.contains(*name)
-                && number_in(name).is_some_and(|number| Some(number) <= committed)
+            !self.uses(name) && number_in(name).is_some_and(|number| Some(number) <= committed)
         };
-        let unused: Vec<String> = names.filter(is_unused).cloned().collect();
+        let mut unused: Vec<String> = names.filter(is_unused).cloned().collect();
 
         let is_chunk = |name: &String| name.starts_with(CHUNKS);
-        if unused.iter().any(is_chunk) || self.holds.failure.is_some() {
-            self.holds.refresh(&self.store).await;
+        let waits = !self.held.is_empty() || self.holds.failure.is_some();
+        if (waits || unused.iter().any(is_chunk)) && self.holds.refresh(&self.store).await {
+            unused.extend(std::mem::take(&mut self.held));
         }
 
         let (held, free): (Vec<_>, Vec<_>) = unused
@@ -338,28 +369,28 @@ impl BackupDraft {
         Ok(false)
     }
 
-    /// Encodes the index, and queues a new layer if the manifest would be too large.
-    fn next_version(&mut self) -> BackupVersion {
+    /// Encodes the changes, and queues a new layer if the manifest would be too large.
+    fn next_version(&mut self, changed: &BTreeSet<ChunkRef>) -> BackupVersion {
         let number = self.number();
+        let rows = IndexRows {
+            chunks: self.index.chunks.clone(),
+            others: RowSet::beside_chunks(&self.index),
+        };
+        let mut changes = RowSet::of_chunks(changed).toggled(&rows.others);
+
         let mut layers = vec![];
-        if let Some(base) = &mut self.base {
-            let is_intact = |it: &ObjectRef| {
-                base.bad_copies
-                    .iter()
-                    .all(|bad| !bad.starts_with(&it.name(INDEX)))
+        if let Some(base) = &self.base {
+            let is_intact = |layer: &ObjectRef| {
+                (base.bad_copies.iter()).all(|bad| !bad.starts_with(&layer.name(INDEX)))
             };
-            let intact = base.manifest.layers.iter().copied().take_while(is_intact);
-            layers.extend(intact.zip(base.layers.drain(..)));
+            let intact = base.layers().take_while(|(layer, _)| is_intact(layer));
+            layers.extend(intact.map(|(layer, rows)| (*layer, Arc::clone(rows))));
+            let stored = base.changes_beyond(&base.manifest.layers[..layers.len()]);
+            changes = changes.toggled(&base.rows.others).toggled(&stored);
         }
 
-        let mut changes = layers
-            .iter()
-            .fold(RowSet::of(&self.index), |rows, (_, layer)| {
-                rows.toggled(layer)
-            });
         if changes.bytes() > self.chunk_bytes / MANIFESTS_PER_CHUNK {
-            while let Some((_, layer)) = layers.pop_if(|(_, it)| it.bytes() <= 2 * changes.bytes())
-            {
+            while let Some((_, layer)) = layers.pop_if(|(_, rows)| rows.fits(2 * changes.bytes())) {
                 changes = changes.toggled(&layer);
             }
             let nonce = self.random.next();
@@ -370,7 +401,7 @@ impl BackupDraft {
             for name in both_copies(&layer.name(INDEX)) {
                 self.enqueue(name, bytes.clone());
             }
-            layers.push((layer, std::mem::take(&mut changes)));
+            layers.push((layer, Arc::new(std::mem::take(&mut changes))));
         }
 
         let (objects, layers) = layers.into_iter().unzip();
@@ -384,6 +415,7 @@ impl BackupDraft {
             number,
             manifest,
             layers,
+            rows,
             bad_copies: vec![],
         }
     }
@@ -396,14 +428,6 @@ impl BackupDraft {
     }
 }
 
-/// The names of all chunks and layers of `version`, which has `index`.
-fn used_names(index: &BackupIndex, version: &BackupVersion) -> BTreeSet<String> {
-    let layers = version.manifest.layers.iter();
-    let layers = layers.flat_map(|layer| both_copies(&layer.name(INDEX)));
-    index
-        .chunks
-        .iter()
-        .map(ChunkRef::name)
-        .chain(layers)
-        .collect()
+fn name_entry(chunk: &ChunkRef) -> (String, Position) {
+    (chunk.name(), chunk.span.start)
 }

@@ -96,7 +96,7 @@ fn decode_samples(lines: &str, keys: Option<&BackupKeys>) -> String {
     let mut index = rows.to_index(manifest.head).unwrap();
     assert_eq!(RowSet::of(&index), rows);
 
-    let chunk = index.chunks.remove(0);
+    let chunk = *std::mem::take(&mut index.chunks).first().unwrap();
     let entries = chunk.decode(&objects[0], keys).unwrap().unwrap();
     format!("{index:?} {:?} {entries:?}", (chunk.span, chunk.times_ms))
 }

@@ -14,7 +14,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::{Log, Position};
+use milonga_client::{Log, Position, Span};
 use milonga_wire::{ClusterId, Identity};
 use serde::{Deserialize, Serialize};
 
@@ -96,7 +96,13 @@ pub(super) async fn create_hold(
     let keys = store.keys().map(|it| it.preferring(original_key));
 
     index.head.end = end;
-    index.chunks.retain(|it| it.span.start < end);
+    let later = index
+        .chunks
+        .above(end)
+        .find(|chunk| chunk.span.start >= end);
+    if let Some(later) = later.map(|chunk| Span::new(chunk.span.start, Position(u64::MAX))) {
+        index.chunks.remove(later);
+    }
     let hold = StoredHold {
         cluster: log.caller().cluster,
         created_ms: log.host().clock.wall_ms(),
@@ -187,15 +193,19 @@ pub(super) struct HeldChunks {
 }
 
 impl HeldChunks {
-    /// Lists the holds, and reads the new ones. Call it after the commit (TIER-6).
+    /// Lists the holds, and reads the new ones. Call it after the commit (TIER-6). Returns true if
+    /// chunks that counted as held may be free now.
     ///
     /// Other clusters write the holds, so no failure here may stop the copies of this one.
-    pub(super) async fn refresh(&mut self, store: &SharedStore) {
+    pub(super) async fn refresh(&mut self, store: &SharedStore) -> bool {
+        let before: Vec<Identity> = self.names.keys().copied().collect();
         let failure = self.read_all(store).await.err();
         if let Some(why) = failure.as_ref().filter(|_| failure != self.failure) {
             tracing::warn!(why, "no chunk is deleted");
         }
-        self.failure = failure;
+        let had_failed = std::mem::replace(&mut self.failure, failure).is_some();
+        self.failure.is_none()
+            && (had_failed || before.iter().any(|id| !self.names.contains_key(id)))
     }
 
     async fn read_all(&mut self, store: &SharedStore) -> Result<(), String> {

@@ -8,7 +8,7 @@ use milonga_wire::{ClusterId, Identity, Protections, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::chunk::ChunkRef;
-use super::key_id::KeyId;
+use super::chunk_table::ChunkTable;
 use super::offload_history::OffloadHistory;
 use super::outcome::OpenBackupError;
 use super::part::ChunkPart;
@@ -92,8 +92,8 @@ pub(super) struct CopiedStream {
 #[derive(Clone, Debug)]
 pub(super) struct BackupIndex {
     pub(super) head: IndexHead,
-    /// In order and without a gap. The first may begin below `head.from`.
-    pub(super) chunks: Vec<ChunkRef>,
+    /// Without a gap. The first may begin below `head.from`.
+    pub(super) chunks: ChunkTable,
     pub(super) trims: TrimHistory,
     /// Empty unless the log has offloaded records to this backup.
     pub(super) offloads: OffloadHistory,
@@ -129,7 +129,7 @@ impl BackupIndex {
     pub(super) fn with_head(head: IndexHead) -> Self {
         Self {
             head,
-            chunks: vec![],
+            chunks: ChunkTable::default(),
             trims: TrimHistory::default(),
             offloads: OffloadHistory::default(),
             streams: BTreeMap::new(),
@@ -155,7 +155,9 @@ impl BackupIndex {
             last_junk: None,
             ..self.head
         };
+        (self.chunks).remove(Span::new(Position::FIRST, Position(u64::MAX)));
         *self = Self {
+            chunks: std::mem::take(&mut self.chunks),
             earlier_streams,
             ..Self::with_head(head)
         };
@@ -180,25 +182,15 @@ impl BackupIndex {
         )
     }
 
-    /// The indexes of the chunks that have positions of `span`.
-    pub(super) fn overlapping(&self, span: Span) -> std::ops::Range<usize> {
-        if span.is_empty() {
-            return 0..0;
-        }
-        let first = self.chunks.partition_point(|it| it.span.end <= span.start);
-        first..self.chunks.partition_point(|it| it.span.start < span.end)
-    }
-
     /// True if it lists the object of `chunk`.
     pub(super) fn has_chunk(&self, chunk: ChunkRef) -> bool {
-        let overlapping = &self.chunks[self.overlapping(chunk.span)];
-        overlapping.iter().any(|it| it.object == chunk.object)
+        self.chunks.find(chunk).is_some()
     }
 
     /// Adds `chunk`, in place of those that it overlaps.
     pub(super) fn insert(&mut self, chunk: ChunkRef, parts: &[ChunkPart]) {
         parts.iter().for_each(|part| self.note_part(part));
-        self.chunks.splice(self.overlapping(chunk.span), [chunk]);
+        self.chunks.insert(chunk);
     }
 
     fn note_part(&mut self, part: &ChunkPart) {
@@ -303,7 +295,9 @@ impl BackupIndex {
             expired.extend(round.trims);
         }
 
-        self.chunks.retain(|it| it.span.end > self.head.from);
+        let last_dead = self.chunks.below(self.head.from).next();
+        let dead_to = last_dead.map_or_default(|chunk| chunk.span.end);
+        self.chunks.remove(Span::new(Position::FIRST, dead_to));
         self.skipped_to.retain(|to| *to > self.head.from);
         self.mark_for_pruning(Span::new(Position::FIRST, self.head.from));
         for trim in expired.points() {
@@ -333,8 +327,12 @@ impl BackupIndex {
     }
 
     fn mark_for_pruning(&mut self, span: Span) {
-        for at in self.overlapping(span) {
-            self.chunks[at].needs_pruning = true;
+        let unmarked = (self.chunks.overlapping(span)).filter(|chunk| !chunk.needs_pruning);
+        for chunk in unmarked.copied().collect::<Vec<_>>() {
+            self.chunks.insert(ChunkRef {
+                needs_pruning: true,
+                ..chunk
+            });
         }
     }
 
@@ -362,7 +360,7 @@ impl BackupIndex {
             .iter()
             .filter(|(_, end)| oldest.is_none_or(|oldest| **end < oldest));
         let due: BTreeSet<StreamId> = due.map(|(stream, _)| *stream).collect();
-        if due.is_empty() || self.chunks.iter().any(|it| it.needs_pruning) {
+        if due.is_empty() || self.chunks.to_prune().next().is_some() {
             return;
         }
 
@@ -435,16 +433,11 @@ impl BackupIndex {
             }
 
             highest = highest.min(tombstone);
-            let below = &self.chunks[..self.chunks.partition_point(|it| it.span.end <= highest)];
-            let last_ms = below.iter().rev().find_map(|it| Some(it.times_ms?.1));
+            let last_ms = (self.chunks.below(highest)).find_map(|chunk| Some(chunk.times_ms?.1));
             until_ms = last_ms.unwrap_or_default().saturating_sub(1);
         }
         ranges.reverse();
         ranges
-    }
-
-    pub(super) fn keys(&self) -> BTreeSet<KeyId> {
-        self.chunks.iter().filter_map(|it| it.key).collect()
     }
 
     pub(super) fn summary(&self) -> BackupSummary {
@@ -458,10 +451,10 @@ impl BackupIndex {
             taken: format_seconds(head.taken_ms.unwrap_or_default()),
             keep_ms: head.keep_ms,
             chunks: self.chunks.len(),
-            bytes: self.chunks.iter().map(|it| it.object.bytes).sum(),
-            irreparable_chunks: self.chunks.iter().filter(|it| it.is_irreparable).count(),
+            bytes: self.chunks.bytes(),
+            irreparable_chunks: self.chunks.irreparable().len(),
             gaps: self.restorable().len().saturating_sub(1),
-            keys: self.keys().iter().map(KeyId::to_string).collect(),
+            keys: self.chunks.keys().map(|key| key.to_string()).collect(),
         }
     }
 }

@@ -4,9 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use milonga_client::Position;
+use tokio::runtime::Runtime;
+
 use super::fault_tests::{HOUR, small};
+use super::manifest::RowSet;
 use super::object::object_name;
 use super::tests::SavedCluster;
+use super::version::{BackupVersion, KnownVersion};
 use super::*;
 use crate::Observer;
 
@@ -133,4 +138,102 @@ async fn an_older_manifest_does_not_pass_for_the_newest_in_a_large_backup() {
         opened,
         Err(OpenBackupError::Store(StoreError::DamagedIndex(_)))
     ));
+}
+
+/// The bytes that `work` allocates.
+fn allocated_by(runtime: &Runtime, work: impl Future<Output = ()>) -> u64 {
+    allocation_counter::measure(|| runtime.block_on(work)).bytes_total
+}
+
+#[test]
+fn the_memory_that_a_round_or_an_offload_allocates_does_not_grow_with_the_backup() {
+    let [(few_rounds, few_reads), (many_rounds, many_reads)] = [100, 1_600].map(|chunks| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+        let _entered = runtime.enter();
+        let saved = runtime.block_on(SavedCluster::with_chunks(chunks));
+        let (store, observer) = (saved.store.client(), Observer::silent());
+        // With the usual size, the changes of these rounds fit their manifests.
+        let mut writer = BackupWriter::new(&saved.log, &store, BackupOptions::default());
+        let first = runtime.block_on(writer.run_round(Duration::ZERO, &observer));
+        let reader = RecordReader::new(&store, first.unwrap().identity, saved.log.host());
+        runtime.block_on(reader.verify(&[])).unwrap();
+
+        let (mut rounds, mut reads) = (0, 0);
+        for _ in 0..5 {
+            runtime.block_on(saved.append("k"));
+            rounds += allocated_by(&runtime, async {
+                writer.run_round(Duration::ZERO, &observer).await.unwrap();
+            });
+            reads += allocated_by(&runtime, async {
+                reader.verify(&[]).await.unwrap();
+            });
+        }
+        (rounds, reads)
+    });
+
+    assert!(many_rounds < 2 * few_rounds, "{few_rounds} {many_rounds}");
+    assert!(many_reads < 2 * few_reads, "{few_reads} {many_reads}");
+}
+
+/// Its rounds merge chunks and layers, prune records, and drop the start of the log.
+#[tokio::test(start_paused = true)]
+async fn an_index_that_follows_the_changes_equals_one_that_is_read_whole() {
+    let saved = SavedCluster::new("k").await;
+    let (store, observer) = (saved.store.client(), Observer::silent());
+    let mut writer = BackupWriter::new(&saved.log, &store, small(true));
+    let mut followed: Option<BackupVersion> = None;
+
+    for round in 1..=60 {
+        saved.append(&"skskks"[..=round % 6]).await;
+        let summary = writer.run_round(HOUR, &observer).await.unwrap();
+        if round % 7 == 0 {
+            saved.trim(summary.end - 3).await;
+        }
+        if round % 25 == 0 {
+            saved.log.trim(Position(summary.end / 2)).await.unwrap();
+        }
+
+        let known = followed.as_ref().map(|version| KnownVersion {
+            version,
+            rereads: &|_| false,
+        });
+        let next = BackupVersion::read(&store, None, known).await.unwrap();
+        let index = next.as_ref().unwrap().index(&store).unwrap();
+        let whole = BackupVersion::read_index(&store).await.unwrap().unwrap();
+        assert_eq!(RowSet::of(&index), RowSet::of(&whole));
+        followed = next;
+
+        let objects = saved.store.objects();
+        let stored = objects.iter().filter(|(name, _)| name.starts_with(CHUNKS));
+        let sizes: Vec<u64> = stored.map(|(_, bytes)| bytes.len() as u64).collect();
+        for summary in [summary, index.summary()] {
+            assert_eq!(summary.chunks, sizes.len());
+            assert_eq!(summary.bytes, sizes.iter().sum::<u64>());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_replaces_a_damaged_copy_of_a_layer_after_an_hour() {
+    let saved = SavedCluster::with_chunks(20).await;
+    let (store, observer) = (saved.store.client(), Observer::silent());
+    let mut writer = BackupWriter::new(&saved.log, &store, small(false));
+    writer.run_round(HOUR, &observer).await.unwrap();
+    let bad_copies = async || {
+        let report = verify(&store, VerifyDepth::Sizes, &|_, _| ()).await;
+        report.unwrap().bad_copies.len()
+    };
+
+    let layers = saved.store.objects().clone();
+    let mut layers = layers.into_iter();
+    let (name, intact) = layers.find(|(name, _)| name.starts_with(INDEX)).unwrap();
+    let mut damaged = intact.to_vec();
+    damaged[intact.len() / 2] ^= 1;
+    saved.store.objects().insert(name, damaged.into());
+    assert_eq!(bad_copies().await, 1);
+
+    tokio::time::advance(HOUR).await;
+    writer.run_round(HOUR, &observer).await.unwrap();
+    assert_eq!(bad_copies().await, 0);
 }

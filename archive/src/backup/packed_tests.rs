@@ -61,7 +61,7 @@ impl SavedCluster {
         let (store, cluster) = (self.store.client(), self.log.caller().cluster);
         let draft = BackupDraft::open(&store, cluster, &self.log.host().random, 400).await;
         let mut draft = draft.unwrap();
-        let chunk = draft.index.chunks[0];
+        let mut chunk = *draft.index.chunks.first().unwrap();
 
         let (mut builder, mut payloads) = (ChunkBuilder::default(), vec![]);
         for entries in draft.read(chunk).await.unwrap().unwrap() {
@@ -76,8 +76,9 @@ impl SavedCluster {
         object.extend(crc32fast::hash(&object).to_le_bytes());
 
         let nonce = u64::from_str_radix(name.rsplit_once('-').unwrap().1, 16).unwrap();
-        draft.index.chunks[0].object = ObjectRef::to(&object, number_in(&name).unwrap(), nonce);
-        draft.index.chunks[0].front_bytes = None;
+        chunk.object = ObjectRef::to(&object, number_in(&name).unwrap(), nonce);
+        chunk.front_bytes = None;
+        draft.index.chunks.insert(chunk);
         self.store.objects().insert(name, object.into());
         draft.commit().await.unwrap();
     }
@@ -408,7 +409,7 @@ async fn a_thousand_small_streams_share_their_blocks() {
         .unwrap()
         .index;
     assert_eq!(index.chunks.len(), 1);
-    assert!(index.chunks[0].front_bytes.unwrap() < 1_000);
+    assert!(index.chunks.first().unwrap().front_bytes.unwrap() < 1_000);
 }
 
 /// TIER-5.

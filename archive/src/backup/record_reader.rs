@@ -28,7 +28,7 @@ use super::read_ahead::{FinishedRead, ReadAhead};
 use super::selection::{ChunkSource, FetchRoute, Selection};
 use super::shared_store::SharedStore;
 use super::verify::DamageReport;
-use super::version::{ATTEMPTS, BackupVersion};
+use super::version::{ATTEMPTS, BackupVersion, KnownVersion};
 
 /// The most chunks that are fetched ahead of a read. Each takes two round trips, often for a few
 /// kilobytes.
@@ -304,23 +304,18 @@ impl RecordReader {
             return Err(ReadError::Short(index.head.end));
         }
 
-        let mut numbers: Vec<usize> = vec![];
-        for overlapping in spans.iter().map(|it| index.overlapping(*it)) {
-            let next = numbers.last().map_or(0, |last| last + 1);
-            numbers.extend(overlapping.start.max(next)..overlapping.end);
-        }
+        let mut chunks = chunks_within(&index, spans);
 
         let mut verified = Verification::default();
         let mut open = wanted.to_vec();
         let (mut count, mut failed) = (0, vec![]);
-        for numbers in numbers.chunks(VERIFIED_AT_ONCE) {
+        while let next @ [_, ..] = &Vec::from_iter(chunks.by_ref().take(VERIFIED_AT_ONCE))[..] {
             if count >= VERIFIED_CHUNKS_MAX {
                 verified.is_partial = true;
                 break;
             }
 
-            let reads = numbers.iter().map(|at| {
-                let chunk = index.chunks[*at];
+            let reads = next.iter().map(|&chunk| {
                 let within = |(stream, span): &(StreamId, Span)| {
                     Some((*stream, span.intersect(chunk.span))).filter(|(_, it)| !it.is_empty())
                 };
@@ -404,8 +399,8 @@ impl RecordReader {
         (span, bytes): (Span, u64),
         to: Position,
     ) {
-        let below = index.chunks.partition_point(|it| it.span.end <= span.start);
-        let earliest = index.chunks.get(below.saturating_sub(CHUNKS_AHEAD_MAX));
+        let earliest = index.chunks.below(span.start).take(CHUNKS_AHEAD_MAX).last();
+        let earliest = earliest.or(index.chunks.first());
         let read = FinishedRead {
             stream,
             span,
@@ -415,7 +410,7 @@ impl RecordReader {
         let window = self.scans.lock().note(&read, self.cache.clock.now());
 
         // A lone chunk is read for a search, for example.
-        let passed = index.overlapping(window.span).len();
+        let passed = (index.chunks.overlapping(window.span).take(CHUNKS_AHEAD_MAX)).count();
         let rest = Span::new(span.end, to.min(index.head.end).max(span.end));
         if passed > 1 {
             let mut chunks = chunks_of(index, stream, &[rest], rest);
@@ -537,7 +532,11 @@ impl RecordReader {
         }
 
         let known = self.version.lock().clone();
-        let read = BackupVersion::read(store, None, known.as_deref());
+        let known = known.as_deref().map(|version| KnownVersion {
+            version,
+            rereads: &|_| false,
+        });
+        let read = BackupVersion::read(store, None, known);
         let version = self.cache.call(read).await?;
         let Some(own) = version.filter(|version| version.manifest.head.identity == self.identity)
         else {
@@ -585,17 +584,28 @@ fn chunks_of(
     rest: Span,
 ) -> Vec<ChunkRef> {
     let rest = stream.map_or(rest, |it| rest.intersect(index.span_of(it)));
-    let mut numbers = spans
-        .iter()
-        .flat_map(|span| index.overlapping(span.intersect(rest)));
+    let spans = spans.iter().map(|span| span.intersect(rest));
+    chunks_within(index, spans).take(CHUNKS_AHEAD_MAX).collect()
+}
 
-    let mut chunks: Vec<ChunkRef> = vec![];
-    while chunks.len() < CHUNKS_AHEAD_MAX
-        && let Some(chunk) = numbers.next().map(|at| index.chunks[at])
-    {
-        chunks.extend((chunks.last() != Some(&chunk)).then_some(chunk));
-    }
-    chunks
+/// The chunks that have positions of `spans`, whose starts ascend. Each comes once.
+fn chunks_within(
+    index: &BackupIndex,
+    spans: impl IntoIterator<Item = Span>,
+) -> impl Iterator<Item = ChunkRef> {
+    let (mut spans, mut passed) = (spans.into_iter().peekable(), Position::FIRST);
+    std::iter::from_fn(move || {
+        loop {
+            let rest = spans
+                .peek()?
+                .intersect(Span::new(passed, Position(u64::MAX)));
+            if let Some(chunk) = index.chunks.overlapping(rest).next() {
+                passed = chunk.span.end;
+                return Some(*chunk);
+            }
+            spans.next();
+        }
+    })
 }
 
 /// The position below which the backup may have pruned records of `stream`, or of all.

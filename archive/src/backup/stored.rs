@@ -51,7 +51,7 @@ pub(super) struct ChunkReader {
 impl ChunkReader {
     /// A reader of all chunks, if `store` has a backup.
     pub(super) async fn open(store: &SharedStore) -> Result<Option<Self>, StoreError> {
-        let Some(version) = BackupVersion::read_checked(store).await? else {
+        let Some(version) = BackupVersion::read_checked(store, None).await? else {
             return Ok(None);
         };
         let index = Arc::new(version.index(store)?);
@@ -78,10 +78,9 @@ impl ChunkReader {
             } else {
                 TRANSFERS
             };
-            let ahead = self.index.overlapping(self.rest).take(count);
-            for at in ahead.skip(self.reads.len()) {
-                let (store, chunk) = (self.store.clone(), self.index.chunks[at]);
-                let local = self.local.clone();
+            let ahead = self.index.chunks.overlapping(self.rest).take(count);
+            for chunk in ahead.skip(self.reads.len()).copied() {
+                let (store, local) = (self.store.clone(), self.local.clone());
                 self.reads.push_back(Box::pin(async move {
                     let entries = match local {
                         Some(local) => local.read(&store, chunk).await?,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use milonga_host::Random;
 
 use super::chunk::ChunkRef;
+use super::chunk_table::ChunkTable;
 use super::draft::BackupDraft;
 use super::object::{CHUNKS, INDEX};
 use super::outcome::StoreError;
@@ -67,13 +68,12 @@ impl Sweep {
         listed.extend(page.objects);
         draft.delete_unused(listed.keys()).await?;
 
-        let is_suspect = |chunk: &&ChunkRef| {
-            let name = chunk.name();
-            let is_covered = name > after && last.as_ref().is_none_or(|last| name <= *last);
-            is_covered && listed.get(&name) != Some(&chunk.object.bytes)
-        };
-        let suspects = draft.index.chunks.iter().filter(is_suspect);
-        let suspects = suspects.copied().collect();
+        let is_covered = |name: &String| last.as_ref().is_none_or(|last| name <= last);
+        let suspects = (draft.chunks_after(&after))
+            .take_while(|(name, _)| is_covered(name))
+            .filter(|(name, chunk)| listed.get(*name) != Some(&chunk.object.bytes))
+            .map(|(_, chunk)| *chunk)
+            .collect();
 
         *self = match last {
             Some(name) => Self::After { name, has_start },
@@ -88,10 +88,10 @@ impl Sweep {
 }
 
 /// A random place in a long listing, so that writers which never get through it still cover it.
-fn choose_start(chunks: &[ChunkRef], random: &Random) -> String {
+fn choose_start(chunks: &ChunkTable, random: &Random) -> String {
     if chunks.len() <= PAGE_NAMES {
         return String::new();
     }
     let before = random.below((chunks.len() + PAGE_NAMES) as u64) as usize;
-    chunks.get(before).map_or_default(ChunkRef::name)
+    chunks.iter().nth(before).map_or_default(ChunkRef::name)
 }

@@ -80,7 +80,7 @@ pub async fn verify(
     depth: VerifyDepth,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<BackupReport, OpenBackupError> {
-    let version = BackupVersion::read_checked(store)
+    let version = BackupVersion::read_checked(store, None)
         .await?
         .ok_or(OpenBackupError::Unfinished)?;
     let index = Arc::new(version.index(store)?);
@@ -91,7 +91,7 @@ pub async fn verify(
         VerifyDepth::Contents => BTreeMap::new(),
     };
     let mut spans = vec![];
-    for chunk in &index.chunks {
+    for chunk in index.chunks.iter() {
         if listed.get(&chunk.name()) != Some(&chunk.object.bytes) {
             chunk.span.add_to(&mut spans);
         }

@@ -3,13 +3,15 @@
 //! - BACKUP-7 Only the manifest with the highest number counts. An object that it names and that
 //!   cannot be read is damage, unless a later manifest exists: then the reader goes on with that.
 
+use std::sync::Arc;
+
 use milonga_client::control::transfer::SavedEntries;
 use serde::de::DeserializeOwned;
 
 use super::chunk::ChunkRef;
 use super::index::{BackupIndex, IndexHead};
 use super::key_id::KeyId;
-use super::manifest::{Manifest, RowSet};
+use super::manifest::{IndexRows, Manifest, RowSet};
 use super::object::{
     self, CHUNKS, INDEX, MANIFESTS, ObjectRef, both_copies, manifest_name, names_from, number_in,
 };
@@ -25,15 +27,28 @@ pub(super) const TRANSFERS: usize = 4;
 pub(super) struct BackupVersion {
     pub(super) number: u64,
     pub(super) manifest: Manifest,
-    pub(super) layers: Vec<RowSet>,
+    pub(super) layers: Vec<Arc<RowSet>>,
+    /// The sum of its layers and changes.
+    pub(super) rows: IndexRows,
     /// The copies of the manifest or a layer that cannot be read.
     pub(super) bad_copies: Vec<String>,
+}
+
+/// A version that was read before. A later one costs only the layers that the two do not share.
+#[derive(Clone, Copy)]
+pub(super) struct KnownVersion<'a> {
+    pub(super) version: &'a BackupVersion,
+    /// Selects the shared layers that are downloaded all the same, to find damage.
+    pub(super) rereads: &'a (dyn Fn(&ObjectRef) -> bool + Sync),
 }
 
 impl BackupVersion {
     /// Reads the newest version, if any was committed. It refuses a backup whose other objects show
     /// that it has lost a later manifest.
-    pub(super) async fn read_checked(store: &SharedStore) -> Result<Option<Self>, StoreError> {
+    pub(super) async fn read_checked(
+        store: &SharedStore,
+        known: Option<KnownVersion<'_>>,
+    ) -> Result<Option<Self>, StoreError> {
         // An object is written only once the manifest before its own exists.
         let newest = newest_number(store).await?;
         let unexpected = newest.map_or(1, |newest| newest.saturating_add(2));
@@ -44,15 +59,14 @@ impl BackupVersion {
             let numbers = listed.filter_map(|name| number_in(&name)?.checked_sub(1));
             proven = proven.max(numbers.max());
         }
-        Self::read(store, proven, None).await
+        Self::read(store, proven, known).await
     }
 
-    /// Reads the newest version, if any was committed. One of the number `proven` has existed. The
-    /// layers that it shares with a `known` one are not downloaded again.
+    /// Reads the newest version, if any was committed. One of the number `proven` has existed.
     pub(super) async fn read(
         store: &SharedStore,
         proven: Option<u64>,
-        known: Option<&Self>,
+        known: Option<KnownVersion<'_>>,
     ) -> Result<Option<Self>, StoreError> {
         let mut failed = None;
         for _ in 0..ATTEMPTS {
@@ -77,7 +91,7 @@ impl BackupVersion {
     async fn read_number(
         store: &SharedStore,
         number: u64,
-        known: Option<&Self>,
+        known: Option<KnownVersion<'_>>,
     ) -> Result<Self, StoreError> {
         let mut bad_copies = vec![];
         let manifest: Manifest =
@@ -86,52 +100,84 @@ impl BackupVersion {
         let mut layers = vec![];
         for layer in &manifest.layers {
             let name = layer.name(INDEX);
+            let shared = known.filter(|known| !(known.rereads)(layer));
             // It must still exist, or records would be offloaded to an archive without an index.
-            if let Some(rows) = known.and_then(|known| known.layer(layer))
-                && (store.read_range(&name, layer.checksum_range()).await?)
-                    .is_some_and(|found| layer.has_checksum(&found))
+            if let Some(rows) = shared.and_then(|known| known.version.layer(layer))
+                && has_both_copies(store, layer).await?
             {
-                layers.push(rows.clone());
+                layers.push(Arc::clone(rows));
                 continue;
             }
 
             let is_expected = |object: &[u8]| layer.matches(object);
             let rows = read_either(store, &name, is_expected, &mut bad_copies).await?;
-            layers.push(rows);
+            layers.push(Arc::new(rows));
         }
-        Ok(Self {
+
+        let mut version = Self {
             number,
             manifest,
             layers,
+            rows: IndexRows::default(),
             bad_copies,
+        };
+        let rows = match known.map(|known| known.version) {
+            Some(known) => {
+                let change = (version.changes_beyond(&known.manifest.layers))
+                    .toggled(&known.changes_beyond(&version.manifest.layers));
+                known.rows.clone().toggled(&change)
+            }
+            None => IndexRows::default().toggled(&version.changes_beyond(&[])),
+        };
+        version.rows = rows.ok_or_else(|| StoreError::DamagedIndex(manifest_name(number)))?;
+        Ok(version)
+    }
+
+    /// The layers with their content, oldest first.
+    pub(super) fn layers(&self) -> impl DoubleEndedIterator<Item = (&ObjectRef, &Arc<RowSet>)> {
+        self.manifest.layers.iter().zip(&self.layers)
+    }
+
+    fn layer(&self, wanted: &ObjectRef) -> Option<&Arc<RowSet>> {
+        (self.layers()).find_map(|(layer, rows)| (layer == wanted).then_some(rows))
+    }
+
+    /// The sum of its changes, and of its layers other than `shared`.
+    pub(super) fn changes_beyond(&self, shared: &[ObjectRef]) -> RowSet {
+        let own = self.layers().filter(|(layer, _)| !shared.contains(layer));
+        own.rfold(self.manifest.changes.clone(), |sum, (_, rows)| {
+            sum.toggled(rows)
         })
     }
 
-    fn layer(&self, wanted: &ObjectRef) -> Option<&RowSet> {
-        let mut layers = self.manifest.layers.iter().zip(&self.layers);
-        layers.find_map(|(layer, rows)| (layer == wanted).then_some(rows))
-    }
-
-    pub(super) fn rows(&self) -> RowSet {
-        self.layers
-            .iter()
-            .rfold(self.manifest.changes.clone(), |rows, layer| {
-                rows.toggled(layer)
-            })
+    /// The names of both copies of its layers.
+    pub(super) fn layer_names(&self) -> impl Iterator<Item = String> {
+        (self.manifest.layers.iter()).flat_map(|layer| both_copies(&layer.name(INDEX)))
     }
 
     /// The index, if `store` has the keys of all its chunks. A writer that went on without one
     /// would report a backup that cannot be restored.
     pub(super) fn index(&self, store: &SharedStore) -> Result<BackupIndex, StoreError> {
-        let index = self.rows().to_index(self.manifest.head);
+        let index = self.rows.to_index(self.manifest.head);
         let index = index.ok_or_else(|| StoreError::DamagedIndex(manifest_name(self.number)))?;
 
         let is_missing = |key: &KeyId| store.keys().is_none_or(|it| !it.has(*key));
-        match index.keys().into_iter().find(is_missing) {
+        match self.rows.chunks.keys().find(is_missing) {
             Some(key) => Err(StoreError::MissingKey(key)),
             None => Ok(index),
         }
     }
+}
+
+/// True if both copies of `layer` exist, and end with its checksum.
+async fn has_both_copies(store: &SharedStore, layer: &ObjectRef) -> Result<bool, StoreError> {
+    for name in both_copies(&layer.name(INDEX)) {
+        let found = store.read_range(&name, layer.checksum_range()).await?;
+        if !found.is_some_and(|found| layer.has_checksum(&found)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The head of the newest manifest, if there is one. It reads no layer.

@@ -12,7 +12,7 @@ use super::chunk::{CHUNK_BYTES, ChunkRef};
 use super::cold::ColdChunks;
 use super::compaction::{next_rewrite, rewrite};
 use super::copy::{BackupOptions, RoundCopy};
-use super::draft::BackupDraft;
+use super::draft::{BackupDraft, CHECKPOINT_CHUNKS};
 use super::index::BackupSummary;
 use super::outcome::{BackupError, BackupNotice, StoreError};
 use super::retry::StoreRetries;
@@ -25,7 +25,7 @@ use super::verify::DamageReport;
 use super::version::ATTEMPTS;
 use crate::Observer;
 
-/// The time after which a writer reads the index again, and commits even if the log is idle.
+/// The time after which a writer checks the stored index, and commits even if the log is idle.
 const REOPEN_AFTER: Duration = Duration::from_secs(3_600);
 /// The time between two rounds in which the log may have deleted and forgotten a stream.
 const COMPARE_AFTER: Duration = Duration::from_secs(60);
@@ -157,7 +157,7 @@ impl BackupWriter {
         let observer = Observer::silent();
         for _ in 0..ATTEMPTS {
             let checked = async {
-                let mut draft = self.open_draft().await?;
+                let mut draft = self.open_draft(None).await?;
                 let copy = RoundCopy::new(&self.log, &mut draft, self.options, &observer);
                 copy.check_continues().await?;
 
@@ -192,15 +192,15 @@ impl BackupWriter {
     }
 
     /// True if a round would have nothing to do, unless the log has changed.
-    pub(crate) fn may_rest(&self) -> bool {
-        self.last.as_ref().is_some_and(|last| {
-            let (draft, now) = (&last.draft, self.log.host().clock.now());
+    pub(crate) fn may_rest(&mut self) -> bool {
+        self.last.as_mut().is_some_and(|last| {
+            let (draft, now) = (&mut last.draft, self.log.host().clock.now());
             // One round counts for only a part of the time for which dead records stay (BACKUP-8).
             let step = Duration::from_millis(draft.index.head.keep_ms / STEPS);
             now.since(last.opened) < REOPEN_AFTER
                 && now.since(last.began) < step
                 && draft.holds.failure.is_none()
-                && next_rewrite(&draft.index.chunks, draft.chunk_bytes, &self.cold).is_none()
+                && next_rewrite(&mut draft.index.chunks, draft.chunk_bytes, &self.cold).is_none()
         })
     }
 
@@ -233,7 +233,7 @@ impl BackupWriter {
             {
                 (last.draft, last.opened, Some(began.since(last.began)))
             }
-            last => (self.reopen_draft(last).await?, began, None),
+            last => (self.open_draft(last).await?, began, None),
         };
 
         let is_current = self
@@ -258,33 +258,31 @@ impl BackupWriter {
         is_current.and(Ok(summary))
     }
 
-    /// Reads the backup again. If a lifecycle rule has taken its index, the `last` draft writes a
-    /// new one, without which nothing could be restored or continued.
-    async fn reopen_draft(&mut self, last: Option<LastRound>) -> Result<BackupDraft, BackupError> {
-        match (self.open_draft().await, last) {
-            (Err(BackupError::Store(StoreError::Cold(_))), Some(mut last))
-                if last.draft.is_current().await? =>
-            {
-                last.draft.discard_layers();
-                Ok(last.draft)
-            }
-            (opened, _) => opened,
+    /// Checks the backup, and reads it unless the `last` draft is still its newest version.
+    async fn open_draft(
+        &mut self,
+        mut last: Option<LastRound>,
+    ) -> Result<BackupDraft, BackupError> {
+        if let Some(LastRound { draft, .. }) = &mut last
+            && !draft.recheck().await?
+        {
+            last = None;
         }
-    }
-
-    async fn open_draft(&mut self) -> Result<BackupDraft, BackupError> {
-        let cluster = self.log.caller().cluster;
-        let chunk_bytes = self.options.chunk_bytes.min(CHUNK_BYTES);
-        let random = &self.log.host().random;
-        let mut draft = BackupDraft::open(&self.store, cluster, random, chunk_bytes).await?;
+        let mut draft = if let Some(last) = last {
+            last.draft
+        } else {
+            let cluster = self.log.caller().cluster;
+            let chunk_bytes = self.options.chunk_bytes.min(CHUNK_BYTES);
+            let random = &self.log.host().random;
+            BackupDraft::open(&self.store, cluster, random, chunk_bytes).await?
+        };
         check_owner(&self.log, draft.base_head(), self.options.archive)?;
         draft.begin().await?;
         self.sweep.renew();
 
         let chunks = &draft.index.chunks;
-        let irreparable = chunks.iter().filter(|chunk| chunk.is_irreparable);
-        let suspects = irreparable.chain(chunks.last()).copied().collect();
-        self.cold.check(&self.store, chunks).await?;
+        let suspects = chunks.irreparable().chain(chunks.last()).copied().collect();
+        self.cold.check(&self.store, &mut draft).await?;
         self.note_damaged(&draft, suspects).await?;
         Ok(draft)
     }
@@ -374,9 +372,9 @@ impl BackupWriter {
         while self.damaged.is_empty()
             && clock.now().since(began) < time
             && let Some(chunks) =
-                next_rewrite(&draft.index.chunks, draft.chunk_bytes, &self.cold).map(<[_]>::to_vec)
+                next_rewrite(&mut draft.index.chunks, draft.chunk_bytes, &self.cold)
         {
-            if rewrites >= draft.checkpoint_chunks() {
+            if rewrites >= CHECKPOINT_CHUNKS {
                 draft.commit().await?;
                 rewrites = 0;
             }
