@@ -23,6 +23,7 @@ mod failures;
 mod file_systems;
 mod full_disks;
 mod hostile;
+mod idempotency;
 mod illness;
 mod kafka;
 mod keyspaces;

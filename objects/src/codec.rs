@@ -416,6 +416,15 @@ fn check_end(rest: &[u8]) -> Result<(), OperationError> {
 }
 
 impl CommitRecord {
+    /// The encoded updates of the object that is written first.
+    pub(crate) fn first_updates(&self) -> impl Iterator<Item = &Bytes> {
+        let is_own = |write: &&ObjectWrite| write.object == self.writes[0].object;
+        (self.writes.iter().filter(is_own)).filter_map(|write| match &write.change {
+            EncodedChange::Update(update) => Some(update),
+            EncodedChange::Reset(_) => None,
+        })
+    }
+
     /// Parses a record; `None` unless it is a transaction.
     pub(crate) fn parse(record: &[u8]) -> Option<Self> {
         match ObjectRecord::parse(record) {

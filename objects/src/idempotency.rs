@@ -17,6 +17,25 @@ pub const KEY_LIFETIME: u64 = 1 << 20;
 /// Bytes of the longest outcome that is remembered with a key.
 const OUTCOME_BYTES_MAX: usize = 1 << 10;
 
+/// The CRC-32 of the first two updates of a write, by which another write with its key is told from
+/// a repetition after its record is trimmed. A snapshot below feature level 3 has none.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct UpdateChecksums([Option<u32>; 2]);
+
+impl UpdateChecksums {
+    /// Those of a write with these encoded `updates`.
+    pub(crate) fn of(updates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let mut checksums = (updates.into_iter()).map(|update| crc32fast::hash(update.as_ref()));
+        Self([checksums.next(), checksums.next()])
+    }
+
+    /// True if the write began with the updates of `start`; `None` if it has no checksums.
+    pub(crate) fn begins_with(self, start: Self) -> Option<bool> {
+        let mut pairs = self.0.into_iter().zip(start.0);
+        self.0[0].map(|_| pairs.all(|(own, other)| other.is_none() || own == other))
+    }
+}
+
 /// The live keys. Positions alone decide when a key expires, so all replicas forget it at the same
 /// place.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -32,6 +51,9 @@ pub(crate) struct KeyedUpdate {
     until: Position,
     /// Its outcome, unless that was too long.
     pub(crate) outcome: Option<Bytes>,
+    /// A snapshot has them as a separate item.
+    #[serde(skip)]
+    pub(crate) checksums: UpdateChecksums,
 }
 
 impl KeyTable {
@@ -47,6 +69,7 @@ impl KeyTable {
         position: Position,
         once: &IdempotencyKey,
         outcome: Option<Vec<u8>>,
+        checksums: UpdateChecksums,
     ) {
         while let Some((end, _)) = self.ends.first()
             && *end <= position
@@ -62,6 +85,7 @@ impl KeyTable {
             position,
             until,
             outcome: outcome.map(Bytes::from),
+            checksums,
         };
         self.insert(once.key.clone(), entry);
     }
@@ -95,18 +119,20 @@ mod tests {
     #[test]
     fn a_key_is_remembered_for_as_many_positions_as_it_asked_for() {
         let mut table = KeyTable::default();
-        table.remember(Position(10), &once("a", 5), Some(vec![1]));
+        let none = UpdateChecksums::default();
+        table.remember(Position(10), &once("a", 5), Some(vec![1]), none);
         let first =
             |table: &KeyTable, at| table.find(Position(at), b"a").map(|entry| entry.position.0);
         assert_eq!(first(&table, 14), Some(10));
         assert_eq!(first(&table, 15), None);
 
-        table.remember(Position(20), &once("b", u64::MAX), None);
+        table.remember(Position(20), &once("b", u64::MAX), None, none);
         assert_eq!(table.len(), 1);
         table.remember(
             Position(21),
             &once("a", 5),
             Some(vec![0; OUTCOME_BYTES_MAX + 1]),
+            none,
         );
         assert_eq!(first(&table, 25), Some(21));
         assert_eq!(table.find(Position(22), b"a").unwrap().outcome, None);

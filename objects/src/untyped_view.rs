@@ -172,17 +172,15 @@ impl UntypedView {
         &self,
         in_steps: bool,
     ) -> Result<Option<(ObjectImage, UpdateVolume)>, SnapshotError> {
+        let known = self.objects.log().layout().await;
+        let level = known.map_err(PlayError::from)?.layout.level;
         let (mut image, steps, unsaved) = {
             let state = self.lock_for_snapshot().await?;
             let object = state.any_playable(&self.object)?;
             let behind = state.next_position(self.object.stream, object);
             let spool = ImageSpool::new(object.cache(), object.snapshot_bytes().unwrap_or(0));
             let spool = spool.map_err(|why| PlayError::from(spool_failure(why)))?;
-            let (items, steps) = if in_steps || spool.is_on_disk() {
-                object.begin_snapshot()
-            } else {
-                (object.snapshot(), None)
-            };
+            let (items, steps) = object.begin_snapshot(level, in_steps || spool.is_on_disk());
             let image = ObjectImage {
                 object: self.object.clone(),
                 as_of: behind,

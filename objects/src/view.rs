@@ -19,7 +19,7 @@ use crate::codec::{
 use crate::error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 use crate::follow::ChangeSignal;
 use crate::full_disk::FullDisk;
-use crate::idempotency::ONCE_BYTES_MAX;
+use crate::idempotency::{ONCE_BYTES_MAX, UpdateChecksums};
 use crate::objects::Objects;
 use crate::replay::any_object::{ObjectKind, UpdateOutcome, UpdateVolume};
 use crate::replay::player::OwnRecords;
@@ -389,6 +389,27 @@ impl<O: Object> View<O> {
         let applied = Box::pin(self.append_and_play(record, &[self.stream()], space)).await;
         self.check_exists()?;
         applied
+    }
+
+    /// Tells if the write at `first`, which has used the idempotency `key`, began with `updates`,
+    /// even if its record is trimmed. Only the first two of them are compared.
+    ///
+    /// Returns `None` if the key has expired, or comes from a snapshot below feature level 3.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn began_with(
+        &self,
+        first: Position,
+        key: &[u8],
+        updates: &[&O::Update],
+    ) -> Result<Option<bool>, PlayError> {
+        let start = UpdateChecksums::of(updates.iter().map(codec::bytes_of));
+        self.sync().await?;
+        let state = self.objects().replay_state();
+        let used = state.playable::<O>(self.named())?.once.find(first, key);
+        let used = used.filter(|used| used.position == first);
+        Ok(used.and_then(|used| used.checksums.begins_with(start)))
     }
 
     /// Appends updates that [`View::record`] has encoded, in order and in few batches, and replays

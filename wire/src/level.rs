@@ -46,6 +46,8 @@ impl FeatureLevel {
     pub const OWN_KEYSPACES: Self = Self(3);
     /// A layout names missing positions that are not given up yet, and no client fills them.
     pub const SOUGHT_POSITIONS: Self = Self(3);
+    /// The snapshot of an object has the checksums of the writes that used its idempotency keys.
+    pub const KEYED_CHECKSUMS: Self = Self(3);
 
     /// The highest level that this program supports.
     pub const NEWEST: Self = Self(3);

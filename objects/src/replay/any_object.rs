@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use milonga_client::Log;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{FeatureLevel, Position, StreamId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::Object;
 use crate::cache::{CheckpointHold, ObjectCache};
 use crate::codec::{IdempotencyKey, ObjectId, OperationError, bytes_of, decode};
 use crate::error::PlayError;
-use crate::idempotency::{KeyTable, KeyedUpdate};
+use crate::idempotency::{KeyTable, KeyedUpdate, UpdateChecksums};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::replay::pending_outcomes::PendingOutcomes;
 use crate::state_machine::{EncodedUpdate, SnapshotProgress, SnapshotSteps};
@@ -57,16 +57,23 @@ pub(crate) trait AnyObject: Any + Send {
     /// True if the update changes something of `part`, or may.
     fn may_change(&self, update: &[u8], part: &ObjectPart) -> bool;
     fn find_key(&self, at: Position, key: &[u8]) -> Option<Position>;
-    fn remember_key(&mut self, at: Position, once: &IdempotencyKey);
+    fn remember_key(&mut self, at: Position, once: &IdempotencyKey, checksums: UpdateChecksums);
     /// Updates applied since the newest snapshot that this process knows of.
     fn unsaved(&self) -> UpdateVolume;
     /// Counts a record of its stream that changes nothing, since only a snapshot frees it.
     fn count_unsaved(&mut self, bytes: usize);
     /// Notes that a snapshot now covers this many updates.
     fn mark_saved(&mut self, unsaved: UpdateVolume);
-    fn snapshot(&self) -> ImageWriter;
-    /// The first items of a snapshot, and the steps for the others, if there are any.
-    fn begin_snapshot(&self) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>);
+    /// A snapshot for any feature level.
+    fn snapshot(&self) -> ImageWriter {
+        self.begin_snapshot(FeatureLevel::OLDEST, false).0
+    }
+    /// The first items of a snapshot for `level`, and the steps for the others, if there are any.
+    fn begin_snapshot(
+        &self,
+        level: FeatureLevel,
+        in_steps: bool,
+    ) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>);
     fn snapshot_bytes(&self) -> Option<u64>;
     fn refers_to(&self) -> Option<Position>;
     fn use_cache(&mut self, cache: ObjectCache);
@@ -141,7 +148,7 @@ pub(crate) struct TypedObject<O: Object> {
     pub(crate) passed: Option<Position>,
     stopped: Option<PlayError>,
     unsaved: UpdateVolume,
-    once: KeyTable,
+    pub(crate) once: KeyTable,
     pub(crate) outcomes: PendingOutcomes<UpdateOutcome<O::Outcome>>,
 }
 
@@ -177,13 +184,22 @@ impl<O: Object> TypedObject<O> {
     }
 
     /// Begins a snapshot with the runtime's own part.
-    fn write_header(&self) -> ImageWriter {
+    fn write_header(&self, level: FeatureLevel) -> ImageWriter {
         let mut image = ImageWriter::default();
-        image.write(&RuntimeHead::V1 {
-            changed: self.changed,
-            keys: self.once.len() as u64,
+        let (changed, keys) = (self.changed, self.once.len() as u64);
+        let has_checksums = keys > 0 && level >= FeatureLevel::KEYED_CHECKSUMS;
+        image.write(&if has_checksums {
+            RuntimeHead::V2 { changed, keys }
+        } else {
+            RuntimeHead::V1 { changed, keys }
         });
-        self.once.all().for_each(|entry| image.write(&entry));
+
+        for (key, entry) in self.once.all() {
+            image.write(&(key, entry));
+            if has_checksums {
+                image.write(&entry.checksums);
+            }
+        }
         image
     }
 
@@ -238,10 +254,14 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 
 /// Reads the runtime's own part, which precedes the object's items.
 fn read_header(image: &mut ImageReader) -> Result<(Option<Position>, KeyTable), ImageError> {
-    let RuntimeHead::V1 { changed, keys } = image.read_required()?;
+    let head = image.read_required()?;
+    let (RuntimeHead::V1 { changed, keys } | RuntimeHead::V2 { changed, keys }) = head;
     let mut once = KeyTable::default();
     for _ in 0..keys {
-        let (key, entry): (Bytes, KeyedUpdate) = image.read_required()?;
+        let (key, mut entry): (Bytes, KeyedUpdate) = image.read_required()?;
+        if matches!(head, RuntimeHead::V2 { .. }) {
+            entry.checksums = image.read_required()?;
+        }
         once.insert(key, entry);
     }
     Ok((changed, once))
@@ -252,6 +272,11 @@ fn read_header(image: &mut ImageReader) -> Result<(Option<Position>, KeyTable), 
 enum RuntimeHead {
     /// The position of the last change. This number of idempotency `keys` follows.
     V1 {
+        changed: Option<Position>,
+        keys: u64,
+    },
+    /// The same, with [`UpdateChecksums`] after each key.
+    V2 {
         changed: Option<Position>,
         keys: u64,
     },
@@ -303,7 +328,8 @@ impl<O: Object> AnyObject for TypedObject<O> {
         } else if let Some(outcome) = self.apply(at, update) {
             if let Some(once) = once {
                 let encoded = catch_panic(|| Ok(bytes_of(&outcome)));
-                self.once.remember(at, once, encoded.ok());
+                let checksums = UpdateChecksums::of([update]);
+                self.once.remember(at, once, encoded.ok(), checksums);
             }
             UpdateOutcome::First(outcome)
         } else {
@@ -370,8 +396,8 @@ impl<O: Object> AnyObject for TypedObject<O> {
         self.once.find(at, key).map(|entry| entry.position)
     }
 
-    fn remember_key(&mut self, at: Position, once: &IdempotencyKey) {
-        self.once.remember(at, once, None);
+    fn remember_key(&mut self, at: Position, once: &IdempotencyKey, checksums: UpdateChecksums) {
+        self.once.remember(at, once, None, checksums);
     }
 
     fn unsaved(&self) -> UpdateVolume {
@@ -388,14 +414,16 @@ impl<O: Object> AnyObject for TypedObject<O> {
         self.unsaved.bytes = self.unsaved.bytes.saturating_sub(unsaved.bytes);
     }
 
-    fn snapshot(&self) -> ImageWriter {
-        let mut image = self.write_header();
-        self.state.snapshot(&mut image);
-        image
-    }
-
-    fn begin_snapshot(&self) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>) {
-        let mut image = self.write_header();
+    fn begin_snapshot(
+        &self,
+        level: FeatureLevel,
+        in_steps: bool,
+    ) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>) {
+        let mut image = self.write_header(level);
+        if !in_steps {
+            self.state.snapshot(&mut image);
+            return (image, None);
+        }
         let Some(mut step) = self.state.begin_snapshot(&mut image) else {
             return (image, None);
         };
@@ -419,7 +447,7 @@ impl<O: Object> AnyObject for TypedObject<O> {
     }
 
     fn checkpoint(&mut self) -> Option<(ImageWriter, CheckpointHold)> {
-        let mut image = self.write_header();
+        let mut image = self.write_header(FeatureLevel::NEWEST);
         let hold = catch_panic(|| Ok(self.state.checkpoint(&mut image)));
         Some((image, hold.ok()??))
     }
@@ -427,4 +455,30 @@ impl<O: Object> AnyObject for TypedObject<O> {
 
 fn decode_outcome<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counter::{CounterState, CounterUpdate};
+
+    /// LEVEL-1: programs of the second level could not read them.
+    #[test]
+    fn a_snapshot_has_the_checksums_of_keyed_writes_only_from_their_level_on() {
+        let mut counter = TypedObject::<CounterState>::default();
+        let (key, lifetime) = (Bytes::from("key"), 100);
+        let update = bytes_of(&CounterUpdate::Add(1));
+        let once = IdempotencyKey { key, lifetime };
+        counter.update(Position(1), false, Some(&once), &update);
+
+        let levels = [FeatureLevel::OLDEST, FeatureLevel::KEYED_CHECKSUMS];
+        let is_known = levels.map(|level| {
+            let image = ImageReader::new(counter.begin_snapshot(level, false).0.finish().0);
+            let restored = TypedObject::<CounterState>::restored(Position(2), image).unwrap();
+            let used = restored.once.find(Position(2), &once.key).unwrap();
+            used.checksums.begins_with(UpdateChecksums::of([&update]))
+        });
+
+        assert_eq!(is_known, [None, Some(true)]);
+    }
 }

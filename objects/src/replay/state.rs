@@ -19,6 +19,7 @@ use crate::codec::{
     TransactionDecision, TransactionOutcome, WideId, WideRecord, is_same_set,
 };
 use crate::error::PlayError;
+use crate::idempotency::UpdateChecksums;
 use crate::image::ImageReader;
 use crate::replay::any_object::{AnyObject, TypedObject};
 use crate::replay::checked_objects::CheckedObjects;
@@ -897,7 +898,11 @@ impl ReplayState {
                 if number == 0
                     && let Some(once) = &commit.once
                 {
-                    object.remember_key(position, once);
+                    object.remember_key(
+                        position,
+                        once,
+                        UpdateChecksums::of(commit.first_updates()),
+                    );
                 }
             }
         }

@@ -377,12 +377,17 @@ async fn write_key(
         },
     };
 
-    if repeated {
-        let is_refusable = match first_updates(map, position).await? {
-            Some(first) if first.contains(update) => is_conditional(update),
-            Some(_) => return Err(reused_key(position)),
-            None => is_conditional(update) && fenced.fence.is_none(),
+    if let Some(once) = retry.once().filter(|_| repeated) {
+        let first = first_updates(map, position).await?;
+        let is_same = match &first {
+            Some(first) => Some(first.contains(update)),
+            None => map.began_with(position, &once.key, &[update]).await?,
         };
+        if is_same == Some(false) {
+            return Err(reused_key(position));
+        }
+
+        let is_refusable = is_conditional(update) && (first.is_some() || fenced.fence.is_none());
         if is_refusable && result.is_none() {
             result = map.outcome_at(position).await?;
         }

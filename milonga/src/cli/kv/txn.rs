@@ -95,7 +95,7 @@ struct KeyArgument {
 #[derive(Serialize)]
 struct PrintedTransaction {
     /// True if all conditions held, so that `then` was done, not `else`. `None` if the first run
-    /// was too long ago to know.
+    /// was trimmed below feature level 3.
     succeeded: Option<bool>,
     /// Position of the transaction; `None` if it wrote nothing.
     position: Option<u64>,
@@ -297,18 +297,20 @@ pub(super) async fn run(
         repeated: false,
         results: vec![],
     };
-    let (Some(first), Some(anchor)) = (committed.repeats, anchor) else {
+    let (Some(first), Some(anchor), Some(once)) = (committed.repeats, anchor, retry.once()) else {
         return print_transaction(context, done, results);
     };
 
     (done.position, done.repeated) = (Some(first.0), true);
-    let Some(updates) = first_updates(&anchor, first).await? else {
-        done.succeeded = None;
-        return print_transaction(context, done, vec![]);
+    done.succeeded = match first_updates(&anchor, first).await? {
+        Some(updates) => Some(first_branch(&updates, &digest).ok_or_else(|| reused_key(first))?),
+        None => trimmed_branch(&anchor, first, &once, digest).await?,
     };
-    let succeeded = first_branch(&updates, &digest).ok_or_else(|| reused_key(first))?;
-    let steps = if succeeded { then } else { otherwise };
-    done.succeeded = Some(succeeded);
+    let steps = match done.succeeded {
+        Some(true) => then,
+        Some(false) => otherwise,
+        None => vec![],
+    };
     let mut results = vec![];
     for (number, step) in steps.iter().enumerate() {
         results.extend(step.recall(first, &steps[..number]).await);
@@ -332,6 +334,26 @@ fn first_branch(updates: &[MapUpdate], digest: &Bytes) -> Option<bool> {
     let branch = remarks.next()?;
     let is_same = remarks.next().is_none_or(|stored| stored == digest);
     (is_same && (branch == THEN || branch == ELSE)).then_some(branch == THEN)
+}
+
+/// True if the trimmed transaction at `first` took `then`; `None` if `anchor` does not know. It
+/// fails if that had another digest.
+async fn trimmed_branch(
+    anchor: &Map,
+    first: Position,
+    once: &IdempotencyKey,
+    digest: Bytes,
+) -> Outcome<Option<bool>> {
+    let digest = MapUpdate::Remark(digest);
+    for branch in [THEN, ELSE] {
+        let remarks = [&MapUpdate::Remark(branch.into()), &digest];
+        match anchor.began_with(first, &once.key, &remarks).await? {
+            Some(true) => return Ok(Some(branch == THEN)),
+            Some(false) => {}
+            None => return Ok(None),
+        }
+    }
+    Err(reused_key(first))
 }
 
 /// A digest of the conditions and steps, whatever their spelling in the file. It is stored.
