@@ -6,6 +6,8 @@
 #
 # The default is the last release with other code than this checkout. A release is the commit that
 # added its files to tests/golden, so a clone needs its history, but no tags.
+#
+# The program of that revision is built once for all clones, and kept in ~/.cache/milonga-upgrade.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,15 +25,15 @@ if [ -z "$revision" ]; then
     echo "skipped: the history of this clone has no release with other code"
     exit
 fi
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-other=$target/upgrade/milonga-$(git rev-parse "$revision^{commit}")
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/milonga-upgrade
+other=$cache/milonga-$(git rev-parse "$revision^{commit}")
 if [ ! -x "$other" ]; then
-    sources=$(mktemp -d)
+    mkdir -p "$cache"
+    sources=$(mktemp -d -p "$cache")
     trap 'rm -rf "$sources"' EXIT
-    # With new times, or cargo would take the build of another revision for current.
-    git archive "$revision" | tar -x --touch -C "$sources"
+    git archive "$revision" | tar -x -C "$sources"
     # A newer clippy may dislike the code of an old release.
-    (cd "$sources" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked -p milonga --target-dir "$target/upgrade")
-    mv "$target/upgrade/debug/milonga" "$other"
+    (cd "$sources" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked -p milonga --target-dir target)
+    mv "$sources/target/debug/milonga" "$other"
 fi
 MILONGA_OTHER_BUILD=$other cargo test --locked -p milonga --test cluster upgraded_and_taken_back -- --ignored

@@ -1,7 +1,8 @@
 """Three machines go from an older program to this one, back, and forward again, and then raise the feature level.
 
 The soak's etcd and Kafka load runs all the time. No acknowledged write may be lost, repeated or out of order, and no
-read may go back. Needs root. `deploy/upgrade.sh` leaves the program of the last release in target/upgrade.
+read may go back. Needs root. `deploy/upgrade.sh` leaves the program of the last release in
+~/.cache/milonga-upgrade.
 
     MILONGA_OTHER_BUILD=OLD_MILONGA tests/clients/run.sh MILONGA upgrade
 """
