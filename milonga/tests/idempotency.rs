@@ -98,7 +98,7 @@ fn another_transaction_cannot_use_the_same_idempotency_key() {
 #[test]
 fn a_key_tells_writes_apart_after_their_records_are_trimmed() {
     let cluster = Cluster::separate(&SMALL);
-    let held = cluster.run(&["lock", "acquire", "l", "--ttl=1h", "-o", "json"]);
+    let held = cluster.run(&["lock", "acquire", "l", "--lease=1h", "-o", "json"]);
     let fence = format!("--fence=l@{}", held.done().json()["fence"]);
     let put = |value| cluster.run(&["kv", "put", "k", value, "--idempotency-key=a"]);
     let fenced = |value| cluster.run(&["kv", "put", "f", value, "--idempotency-key=b", &fence]);
