@@ -32,8 +32,9 @@
 //! - QUIC-7 A call whose reply is arriving gets up to eight more timeouts. A discarded reply would
 //!   still use the link, and so make the reply to each retry late, too.
 //! - QUIC-9 A peer that comes back is soon reached as before. Control clients begin a further
-//!   handshake twice a second. One that has waited for a stalled peer is made again, since QUIC
-//!   would resend late. A stall lengthens the timeouts of a connection for half a second only.
+//!   handshake twice a second, for all servers at one socket together. One that has waited for a
+//!   stalled peer is made again, since QUIC would resend late. A new connection has the idle ones
+//!   to its socket checked. A stall lengthens the timeouts of a connection for half a second only.
 
 mod byte_streams;
 mod client;

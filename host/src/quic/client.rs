@@ -3,6 +3,7 @@
 pub(super) mod connection;
 pub(super) mod dial;
 mod dial_error;
+pub(super) mod handshake_turns;
 pub(super) mod names;
 mod pending;
 pub(super) mod pool;

@@ -11,6 +11,7 @@ use quinn::Runtime;
 use tokio::sync::broadcast;
 
 use super::byte_streams::{ByteReceiver, ByteSender, ByteService, halves};
+use super::client::handshake_turns::HandshakeTurns;
 use super::client::pool::{ConnectionPool, PeerState, call_result};
 use super::client::port_check::PortCheck;
 use super::close::{CLOSE_WITHIN, CloseReason};
@@ -122,6 +123,7 @@ impl Transport {
                 level: Arc::new(Mutex::new(FeatureLevel::OLDEST)),
                 peers: Mutex::default(),
                 fastest: Arc::default(),
+                handshake_turns: HandshakeTurns::default(),
                 quiet_peers: broadcast::Sender::new(QUIET_PEERS_MAX),
             }),
             shared,

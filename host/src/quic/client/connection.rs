@@ -113,6 +113,12 @@ impl ClientConnection {
         started
     }
 
+    /// Makes the server send a packet.
+    pub(super) fn ping(&self) {
+        // Fails only if the connection has ended.
+        let _ = self.quic.send_datagram(Bytes::from_static(PING));
+    }
+
     /// Ends only if the server has sent no more than `datagrams`, and its port is closed (QUIC-5).
     async fn port_closed(&self, clock: &Clock, ports: &PortCheck, datagrams: u64) {
         let round_trip = self.round_trip(clock.now());
@@ -257,8 +263,7 @@ async fn watch_deadlines(
         if quiet.is_zero() {
             port_closed = None;
         } else {
-            // Fails only if the connection has ended.
-            let _ = connection.quic.send_datagram(Bytes::from_static(PING));
+            connection.ping();
             if port_closed.is_none() && (is_busy || quiet > SILENCE_CHECK_EVERY) {
                 port_closed = Some(Box::pin(connection.port_closed(&clock, &ports, datagrams)));
             }

@@ -119,14 +119,23 @@ impl ConnectionPool {
         // Applications come by the thousand, and their repetitions would swamp a busy server.
         let repeats = self.credentials.identity().may(Role::Control);
         let mut handshakes = FuturesUnordered::from_iter([connect()]);
+        let socket = *addresses.first().ok_or("its name has no address")?;
+        let mut turn = None;
         let first = loop {
-            match self.clock.within(HANDSHAKE_EVERY, handshakes.next()).await {
-                Ok(Some(connected)) => break connected?,
-                _ if repeats => handshakes.push(connect()),
-                _ => {}
+            let repetition = async {
+                self.clock.sleep(HANDSHAKE_EVERY).await;
+                if turn.is_none() {
+                    turn = self.handshake_turns.take(socket).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                connected = handshakes.select_next_some() => break connected?,
+                () = repetition, if repeats => handshakes.push(connect()),
             }
         };
-        drop(handshakes);
+        self.handshake_turns.release_all(socket);
+        drop((handshakes, turn));
 
         let measured = first.0.rtt();
         if measured < STALL_MIN {

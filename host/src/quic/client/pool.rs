@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, broadcast};
 
 use super::connection::ClientConnection;
 use super::dial_error::DialError;
+use super::handshake_turns::HandshakeTurns;
 use super::pending::{CallOutcome, PendingCall};
 use super::port_check::PortCheck;
 use crate::net::{NetworkRequest, NetworkResponse, timeout_min};
@@ -39,6 +40,7 @@ pub(crate) struct ConnectionPool {
     pub(crate) peers: Mutex<BTreeMap<Peer, PeerState>>,
     /// The shortest round trip of any handshake at each address.
     pub(crate) fastest: Arc<Mutex<BTreeMap<SocketAddr, Duration>>>,
+    pub(crate) handshake_turns: HandshakeTurns,
     /// QUIC-6.
     pub(crate) quiet_peers: broadcast::Sender<Peer>,
 }
@@ -251,7 +253,11 @@ impl ConnectionPool {
         let pool = self.clone();
         let peer = peer.clone();
         self.tasks.spawn(async move {
+            let began = pool.clock.now();
             let outcome = pool.dial(&peer, &answer).await;
+            if outcome.is_ok() {
+                pool.ping_others_at(&peer, began);
+            }
             let state = match outcome {
                 Ok(connection) => PeerState::Up {
                     connection,
@@ -266,6 +272,19 @@ impl ConnectionPool {
             drop(guard);
         });
         PeerLookup::Dialing(done)
+    }
+
+    /// Pings the connections to the socket of `peer` that were not heard `since` then. A process
+    /// that has restarted resets them, and so no call has to fail first (QUIC-9).
+    fn ping_others_at(&self, peer: &Peer, since: Moment) {
+        for (other, state) in &*self.peers.lock() {
+            if let PeerState::Up { connection, .. } = state
+                && other.address.socket() == peer.address.socket()
+                && *connection.heard_at.lock() < since
+            {
+                connection.ping();
+            }
+        }
     }
 
     fn back_off(&self, why: DialError, failures: u32) -> PeerState {

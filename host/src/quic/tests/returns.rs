@@ -134,3 +134,61 @@ async fn a_server_that_wakes_up_answers_the_newest_handshake_first() {
     let ages: Vec<_> = futures_util::StreamExt::collect(handshakes).await;
     assert_eq!(ages, Vec::from_iter((0..10).map(Some)));
 }
+
+/// Regression: a machine that was short of processor time answered them for seconds after a pause.
+#[tokio::test(start_paused = true)]
+async fn attempts_at_one_socket_share_their_repeated_handshakes() {
+    let options = TransportOptions::default();
+    let (server, client, ether) = Cluster::new(1).simulated_as(Role::Control, &options);
+    let handle = server.serve(Arc::new(Echo)).await;
+    let clock = &client.transport.pool.clock;
+    let peers = [None, Some("s")]
+        .map(|name| [None, Some(ServerKind::LogUnit)].map(|kind| peer(&handle, name, kind)));
+    let from = SocketAddr::from(([10, 0, 0, 2], 7_000));
+    *ether.slow.lock().unwrap() = Some((from, VecDeque::new()));
+    let come_back = async {
+        clock.sleep(Duration::from_millis(2_400)).await;
+        ether.slow.lock().unwrap().take();
+        (
+            client.transport.pool.endpoint.open_connections(),
+            clock.now(),
+        )
+    };
+    let calls = (peers.iter().flatten()).map(|to| client.probe(to, number(0)));
+
+    let (replies, (handshakes, back_at)) =
+        tokio::join!(futures_util::future::join_all(calls), come_back);
+
+    assert!(replies.iter().all(Result::is_ok));
+    assert_eq!(handshakes, 4 + 4);
+    assert!(clock.now().since(back_at) < Duration::from_millis(200));
+}
+
+/// Regression: the return of a unit failed, and appends waited for the next attempt.
+#[tokio::test(start_paused = true)]
+async fn a_new_connection_ends_the_idle_ones_to_an_earlier_process() {
+    let (server, client, ether) = Cluster::new(1).simulated(&TransportOptions::default());
+    let handle = server.serve(Arc::new(Echo)).await;
+    let (idle, busy) = (peer(&handle, None, None), peer(&handle, Some("s"), None));
+    let clock = client.transport.pool.clock.clone();
+    client.probe(&idle, number(0)).await.unwrap();
+
+    let address = handle.local_address();
+    let credentials = server.transport.pool.credentials.clone();
+    *ether.slow.lock().unwrap() = Some((address, VecDeque::new()));
+    drop((handle, server));
+    clock.sleep(Duration::from_secs(2)).await;
+    ether.slow.lock().unwrap().take();
+    let (tasks, options) = (Tasks::new(), TransportOptions::default());
+    let (socket, random) = (Arc::new(Plug(address, ether)), Random::seeded(3));
+    let transport =
+        Transport::over_socket(socket, options, credentials, clock.clone(), random, &tasks);
+    let transport = transport.unwrap();
+    let restarted = Node { transport, tasks };
+    let _handle = restarted.serve(Arc::new(Echo)).await;
+
+    client.probe(&busy, number(1)).await.unwrap();
+    clock.sleep(Duration::from_millis(10)).await;
+
+    client.probe(&idle, number(2)).await.unwrap();
+}
