@@ -23,6 +23,8 @@ use crate::log::{ClusterTrouble, Log};
 const TERM_TIME: Duration = Duration::from_millis(250);
 /// Pause after a quiet server has turned out to be alive. Probes add to an overload.
 const FALSE_ALARM_PAUSE: Duration = Duration::from_secs(1);
+/// The longest such pause. Meanwhile failed calls still report a server, a little later.
+const FALSE_ALARM_PAUSE_MAX: Duration = Duration::from_secs(16);
 
 /// Handles `trouble`. A client without the control role, or that may not change layouts, reports it
 /// instead.
@@ -86,8 +88,11 @@ async fn suspect_quiet_servers(log: Log) {
         .collect();
 
     let watch = async {
+        let mut pause = Duration::ZERO;
         loop {
+            let began = log.host().clock.now();
             let quiet = log.host().net.await_quiet(&peers).await;
+            pause = pause_after_alarm(pause, log.host().clock.now().since(began));
             log.report_obstacle();
 
             let failure = ServerFailure::Call(CallError::Lost {
@@ -96,7 +101,7 @@ async fn suspect_quiet_servers(log: Log) {
             });
             log.handle_failure(&log.backoff(), layout.term, &failure)
                 .await;
-            log.pause(FALSE_ALARM_PAUSE).await;
+            log.pause(pause).await;
         }
     };
     tokio::select! {
@@ -104,6 +109,15 @@ async fn suspect_quiet_servers(log: Log) {
         () = adopted => {}
         never = watch => never,
     }
+}
+
+/// The pause after an alarm that has followed the `last` pause by `calm`. It doubles while false
+/// alarms follow each other.
+fn pause_after_alarm(last: Duration, calm: Duration) -> Duration {
+    if calm > FALSE_ALARM_PAUSE_MAX {
+        return FALSE_ALARM_PAUSE;
+    }
+    (last * 2).clamp(FALSE_ALARM_PAUSE, FALSE_ALARM_PAUSE_MAX)
 }
 
 /// Finds or makes a layout newer than `term`. A client that may not change layouts only reports the
@@ -283,5 +297,16 @@ mod tests {
 
             assert_eq!(cluster.reports().len(), usize::from(!is_finished));
         }
+    }
+
+    #[test]
+    fn the_pause_grows_while_false_alarms_go_on_and_a_calm_time_ends_that() {
+        let mut pause = Duration::ZERO;
+        let pauses = [0, 1, 0, 5, 0, 16, 17, 0].map(|calm| {
+            pause = pause_after_alarm(pause, Duration::from_secs(calm));
+            pause.as_secs()
+        });
+
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 16, 1, 2]);
     }
 }
