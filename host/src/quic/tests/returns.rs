@@ -172,6 +172,8 @@ async fn a_new_connection_ends_the_idle_ones_to_an_earlier_process() {
     let (idle, busy) = (peer(&handle, None, None), peer(&handle, Some("s"), None));
     let clock = client.transport.pool.clock.clone();
     client.probe(&idle, number(0)).await.unwrap();
+    // Until its last acknowledgement is sent, the connection would be reset without a ping.
+    clock.sleep(Duration::from_secs(2)).await;
 
     let address = handle.local_address();
     let credentials = server.transport.pool.credentials.clone();
