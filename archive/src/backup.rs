@@ -11,7 +11,7 @@
 //! runs rounds: `copy.rs` adds the new entries to a draft, `compaction.rs` rewrites older chunks,
 //! `draft.rs` commits, and `sweep.rs` compares the store with the index. `stored.rs` serves a
 //! restore, and `record_reader.rs` and `verify.rs` only read. `object.rs` compresses, encrypts and
-//! checks each object.
+//! checks each object. `chunk_table.rs` keeps the cost of a round apart from the number of chunks.
 //!
 //! - BACKUP-1 Once a backup has finished, it can be restored at any time: a manifest is created
 //!   after all that it names, and an object is deleted only after a manifest without it.
