@@ -205,8 +205,11 @@ impl RepeatedFaultsRun<'_> {
             .collect();
         let times = self.acknowledged.lock().clone();
         for gap in times.windows(2).map(|pair| pair[1].since(pair[0])) {
-            if gap > Duration::from_secs(3) {
-                world.count("gap of more than 3 s");
+            match gap.as_secs() {
+                0 => {}
+                1 => world.count("gap of 1 to 2 s"),
+                2 => world.count("gap of 2 to 3 s"),
+                _ => world.count("gap of more than 3 s"),
             }
         }
         for second in 0..world.clock().now().since(began).as_secs() {
