@@ -4,6 +4,7 @@
 //! `append/`, `read/` and `trim.rs`. The steps behind them are functions of those modules, so that
 //! imports show which depends on which. Each part of the shared state has a type that owns it.
 
+mod absences;
 mod ends;
 pub(crate) mod latency;
 mod supervision;

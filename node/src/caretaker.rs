@@ -1,14 +1,11 @@
 //! The caretaker: a control client that keeps the cluster healthy. It runs beside a layout server,
 //! in the binary and in the simulator alike.
 //!
-//! It checks the cluster at once when a client suspects a server, and twice a second after any
-//! trouble. While there is none, the caretakers together make about one check a second. It starts a
-//! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
-//! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
-//! the sequencer to the region of most clients. It leaves out servers that hold up appends. In a
-//! cluster of machines it places the servers. It compares replicas and histories, and exports the
-//! cluster's status as metrics. Several caretakers may act at once: each step is idempotent.
-//! Turns or random pauses usually let one be first.
+//! Its reconciler restores appends and copies, and places the servers of machines. Beside that, it
+//! fills reported holes, leaves out servers that hold up appends, writes due snapshots, trims the
+//! log, and moves the sequencer to the region of most clients. It compares replicas and histories,
+//! and exports the cluster's status as metrics. Several caretakers may act at once: each step is
+//! idempotent.
 
 mod grants;
 mod placement;
@@ -21,20 +18,19 @@ use futures_util::{StreamExt, stream};
 use metrics::{describe_gauge, gauge};
 use milonga_client::Log;
 use milonga_client::control::caretaking::{
-    CheckOutcome, ClusterWatchdog, check_suspects, eject_outliers, set_other_histories_aside,
+    Alarms, Reconciler, RoundOutcome, eject_outliers, set_other_histories_aside,
 };
-use milonga_client::control::membership::place_servers;
 use milonga_client::control::transfer::pending_restore;
 use milonga_client::verify::BackgroundComparison;
 use milonga_host::restart::restart_after_panic;
 use milonga_host::sync::watch;
-use milonga_host::{BoxFuture, Credentials, Host, Moment};
+use milonga_host::{BoxFuture, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::{DIVERGED_CURSOR, RetentionTask};
 use milonga_objects::{Cursors, Objects};
 use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, SpaceClass, Span};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
 use self::grants::answer_grants;
 use self::placement::SequencerPlacement;
@@ -53,7 +49,7 @@ const HOLE_REPORTS_MAX: usize = 16;
 
 /// Tells `cluster status` of a caretaker's own problems.
 pub struct CaretakerHealth {
-    /// Receives the problems after each check. The layout server passes them on.
+    /// Receives the problems after each round. The layout server passes them on.
     pub status: watch::Sender<CaretakerStatus>,
     /// Its layout server. While that does not vote, as before `cluster init`, no layout is
     /// expected.
@@ -73,10 +69,10 @@ pub struct CaretakerRoleError(pub Role);
 pub struct Caretaker {
     log: Log,
     reports: Arc<ReportList>,
-    watchdog: ClusterWatchdog,
+    reconciler: Reconciler,
     placement: SequencerPlacement,
     health: CaretakerHealth,
-    /// Time of the last read of the layout, or of the last check while its server was not ready.
+    /// Time of the last read of the layout, or of the last round while its server was not ready.
     last_read: Moment,
 }
 
@@ -95,10 +91,10 @@ impl Caretaker {
             return Err(CaretakerRoleError(role));
         }
 
-        // Terms are started by the periodic check, not by errors while holes are filled.
+        // Terms are started by the reconciler, not by errors while holes are filled.
         let log = log.with_options(log.options().clone().with_reconfigure(false));
         Ok(Self {
-            watchdog: ClusterWatchdog::new(&log),
+            reconciler: Reconciler::new(&log),
             last_read: log.host().clock.now(),
             log,
             reports,
@@ -112,8 +108,8 @@ impl Caretaker {
         self.run_while(&|| true)
     }
 
-    /// Like [`Caretaker::run`], but asks `goes_on` before each check, and returns once that is
-    /// false. So it abandons no term that a check has begun. Copies go on in the client's tasks.
+    /// Like [`Caretaker::run`], but asks `goes_on` before each round of the reconciler, and
+    /// returns once that is false. It abandons no term that it has begun.
     pub fn run_while(self, goes_on: &(dyn Fn() -> bool + Sync)) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let log = self.log.clone();
@@ -121,11 +117,11 @@ impl Caretaker {
             let reports = Arc::clone(&self.reports);
             let (holes, reported) = mpsc::channel(HOLE_REPORTS_MAX);
 
-            let checks = restart_after_panic(
-                clock,
-                (self, goes_on, holes),
-                |(caretaker, goes_on, holes)| Box::pin(caretaker.supervise(*goes_on, holes)),
-            );
+            let alarms = self.reconciler.alarms();
+            let rounds = restart_after_panic(clock, (self, goes_on), |(caretaker, goes_on)| {
+                Box::pin(caretaker.supervise(*goes_on))
+            });
+            let relay = relay_reports(&log, Arc::clone(&reports), &alarms, holes);
             let fills = restart_after_panic(clock, (&log, reported), |(log, reported)| {
                 Box::pin(resolve_reported(log, reported))
             });
@@ -141,71 +137,39 @@ impl Caretaker {
                 Box::pin(answer_grants(log, reports))
             });
 
-            // Only the checks ever end.
+            // Only the rounds ever end.
             tokio::select! {
                 biased;
-                () = checks => {}
+                () = relay => {}
+                () = rounds => {}
                 () = fills => {}
                 () = grants => {}
                 () = comparisons => {}
                 () = restart_after_panic(clock, &log, |log| set_other_histories_aside(log)) => {}
                 () = ejections => {}
-                () = restart_after_panic(clock, &log, |log| place_servers(log)) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(export_status(log))) => {}
             }
         })
     }
 
-    async fn supervise(
-        &mut self,
-        goes_on: &(dyn Fn() -> bool + Sync),
-        fills: &mpsc::Sender<Vec<Span>>,
-    ) {
-        let (log, reports) = (self.log.clone(), Arc::clone(&self.reports));
-        let Host { clock, random, .. } = log.host();
-        let (is_reported, has_ended) = (Notify::new(), Notify::new());
-
-        // A check may wait for silent servers or for a repair, and a report must not wait for that.
-        let reactions = async {
-            loop {
-                let (suspects, holes) = tokio::select! {
-                    biased;
-                    () = has_ended.notified() => return,
-                    reports = reports.next() => split_reports(reports.into_iter()),
-                };
-                for spans in holes {
-                    // Readers repeat a report that finds no room.
-                    let _ = fills.try_send(spans);
-                }
-                // Other reports, such as those of damage, are left to the check.
-                if suspects.is_empty() || check_suspects(&log, suspects).await {
-                    is_reported.notify_one();
-                }
+    async fn supervise(&mut self, goes_on: &(dyn Fn() -> bool + Sync)) {
+        while goes_on() {
+            let outcome = self.reconciler.round().await;
+            self.publish_health(outcome);
+            if outcome == RoundOutcome::Serving {
+                self.placement.check(&self.log).await;
             }
-        };
-        let checks = async {
-            while goes_on() {
-                let pause = random.jittered(self.watchdog.pause());
-                let _ = clock.within(pause, is_reported.notified()).await;
-
-                let outcome = self.watchdog.check().await;
-                self.publish_health(outcome);
-                if outcome == CheckOutcome::Serving {
-                    self.placement.check(&log).await;
-                }
-            }
-            has_ended.notify_one();
-        };
-        tokio::join!(biased; reactions, checks);
+        }
+        self.reconciler.finish().await;
     }
 
     /// Tells `cluster status` if this caretaker cannot read the layout, now or soon.
-    fn publish_health(&mut self, outcome: CheckOutcome) {
+    fn publish_health(&mut self, outcome: RoundOutcome) {
         let now = self.log.host().clock.now();
         // Not held across an await: it would keep the directory of a stopped server locked.
         let server = || self.health.server.upgrade();
-        if outcome != CheckOutcome::NoLayout
+        if outcome != RoundOutcome::NoLayout
             || server().is_none_or(|server| server.ready().is_err())
         {
             self.last_read = now;
@@ -220,7 +184,24 @@ impl Caretaker {
     }
 }
 
-/// Resolves reported holes beside the checks, which no client may hold up by its reports.
+/// Passes reported holes on to `fills`, and all other reports to the reconciler. Never ends.
+async fn relay_reports(
+    log: &Log,
+    reports: Arc<ReportList>,
+    alarms: &Alarms,
+    fills: mpsc::Sender<Vec<Span>>,
+) {
+    loop {
+        let (suspects, holes) = split_reports(reports.next().await.into_iter());
+        for spans in holes {
+            // Readers repeat a report that finds no room.
+            let _ = fills.try_send(spans);
+        }
+        alarms.raise(log, &suspects);
+    }
+}
+
+/// Resolves reported holes beside the rounds, which no client may hold up by its reports.
 async fn resolve_reported(log: &Log, reported: &mut mpsc::Receiver<Vec<Span>>) {
     let resolve = |spans| async move {
         if let Err(error) = resolve_holes(log, spans).await {
@@ -258,7 +239,7 @@ fn split_reports(
                 suspects.insert(server);
             }
             HealthReport::Holes { spans, .. } => holes.push(spans),
-            // The unit remembers the damage and reports it to the next check.
+            // The unit remembers the damage and reports it to the next round.
             HealthReport::Damaged { .. }
             | HealthReport::Restarting { .. }
             | HealthReport::Progress(_)

@@ -8,7 +8,7 @@ use milonga_wire::{DecidedLayout, ServerName};
 use super::change::error::ChangeError;
 use super::change::genesis::{Genesis, InitError, init};
 use super::copy::repair::{RepairError, RepairResult, repair};
-use super::health::reconcile::reconfigure;
+use super::reconcile::appends::reconfigure;
 use super::request::apply::{apply_request, heal_all, plan, positions_to_copy, restore};
 use super::request::kinds::{ChangeRequest, ChangeRequestError};
 use super::request::preview::ChangePreview;

@@ -11,7 +11,8 @@
 //!              └── a layout was accepted ─┘
 //! ```
 //! - `change/` makes one change, by the steps above.
-//! - `health/` notices failed servers, judges them dead, and starts changes.
+//! - `health/` notices failed servers, and judges them dead.
+//! - `reconcile/` decides when to change the layout, with the durations of `timings.rs`.
 //! - `request/` turns the requests of admins into changes.
 //! - `copy/` moves records: healing, repair, restores and mirrors.
 //! - `machines/` places the servers of a cluster that consists of machines.
@@ -30,7 +31,9 @@ mod forget;
 mod handle;
 mod health;
 mod machines;
+mod reconcile;
 mod request;
+mod timings;
 pub mod trust;
 
 pub use change::error::ChangeError;
@@ -63,7 +66,8 @@ pub mod caretaking {
     pub use super::health::probe::{ClusterProbe, ProbedServer, probe_all};
     pub use super::health::readiness::{NotReady, check_standby_ready, check_unit_ready};
     pub use super::health::supervisor::changes;
-    pub use super::health::watchdog::{CheckOutcome, ClusterWatchdog, check_suspects};
+    pub use super::reconcile::alarms::Alarms;
+    pub use super::reconcile::rounds::{Reconciler, RoundOutcome};
     pub use super::request::relocate::relocate;
     pub use super::request::upgrade::UpgradeObstacles;
     pub use crate::cluster::phases::ChangeTimings;
@@ -78,7 +82,6 @@ pub mod membership {
         find_machine, found_cluster, plan_machine_state, prepare_first_machine, set_machine_state,
     };
     pub use super::machines::moved::{adopt_layout_of, fetch_layout_hint, relocate_machines};
-    pub use super::machines::placer::place_servers;
     pub use super::machines::restart::{HandOverError, check_machine_ready, hand_over};
     pub use super::machines::survey::describe_machine;
     pub use crate::append::trouble::find_broken_link;

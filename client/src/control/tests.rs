@@ -14,8 +14,9 @@ use crate::control::change::drive::change;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::gaps;
 use crate::control::copy::reset::reset_removed_unit;
-use crate::control::health::maintenance::{maintain, may_hold_missed_data};
-use crate::control::health::reconcile::reconfigure;
+use crate::control::copy::returns::may_hold_missed_data;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::heal_all;
 use crate::control::request::tests::maintain_for_a_while;
 use crate::control::*;
@@ -249,7 +250,7 @@ async fn a_removed_unit_returns_with_a_new_identity_and_gets_all_data() {
     assert_eq!(names(&cluster.layout().removed), ["u-01"]);
 
     cluster.heal();
-    maintain(&log).await;
+    restore_replication(&log).await;
     let layout = cluster.layout();
     assert_eq!(names(&layout.removed), Vec::<String>::new());
     assert_eq!(open(&cluster), ["u-00", "u-02", "u-01"]);
@@ -299,7 +300,7 @@ async fn a_spare_that_is_down_or_cannot_write_makes_no_term() {
 
         assert_eq!(cluster.layout().term, before);
         cluster.heal();
-        maintain(&log).await;
+        restore_replication(&log).await;
         assert!(open(&cluster).contains(&"s-0".to_owned()));
     }
 }
@@ -321,7 +322,7 @@ async fn a_spare_that_is_sealed_for_a_term_that_never_came_is_taken() {
     let calls = &log.calls;
     calls.unit(spare, next, UnitRequest::Seal).await.unwrap();
 
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     assert_eq!(open(&cluster), ["u-00", "u-02", "s-0"]);
 }
@@ -347,7 +348,7 @@ async fn a_unit_that_was_emptied_for_a_term_that_never_came_comes_back() {
         .await
         .unwrap();
 
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     assert!(cluster.layout().removed.is_empty());
     assert_eq!(open(&cluster), ["u-00", "u-02", "u-01"]);
@@ -370,10 +371,10 @@ async fn a_removed_unit_returns_after_the_configured_time() {
         fill_up(&log, 5, 8).await;
         cluster.heal();
         let clock = log.host().clock.clone();
-        let within = clock.within(short * 5, maintain(&log)).await;
+        let within = clock.within(short * 5, restore_replication(&log)).await;
         assert_eq!(within.is_ok(), return_after == short);
         assert_eq!(cluster.layout().removed.is_empty(), return_after == short);
-        maintain(&log).await;
+        restore_replication(&log).await;
         assert!(cluster.layout().removed.is_empty());
     }
 }
@@ -393,12 +394,12 @@ async fn a_removed_unit_that_cannot_write_stays_out() {
         let refuse = Fault::Refuse(Refusal::DiskFailed { why });
         (server == "u-01" && request.verb() == "probe").then_some(refuse)
     });
-    maintain(&log).await;
+    restore_replication(&log).await;
     assert_eq!(cluster.layout().removed.len(), 1);
     assert!(cluster.slot("u-01", 3).is_some());
 
     cluster.heal();
-    maintain(&log).await;
+    restore_replication(&log).await;
     assert_eq!(cluster.layout().removed.len(), 0);
 }
 
@@ -482,7 +483,7 @@ async fn a_removed_unit_is_not_emptied_while_data_is_missing() {
     cluster.damage("u-00", 3);
     cluster.damage("u-02", 3);
 
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     assert_eq!(cluster.layout().removed.len(), 1);
     assert!(cluster.slot("u-01", 3).is_some());

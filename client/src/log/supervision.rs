@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use milonga_host::Moment;
-use milonga_host::sync::Mutex;
-use milonga_wire::{ServerName, Term};
+use milonga_host::sync::{Mutex, watch};
+use milonga_wire::{Rank, ServerName, Term};
+
+use crate::log::absences::Absences;
 
 /// A client's reactions to failures, past and in progress.
 #[derive(Default)]
@@ -18,9 +20,10 @@ pub(crate) struct Supervision {
     attempts_ended: AtomicU64,
     /// All terms below this one were seen, or skipped.
     first_unseen_term: AtomicU64,
-    is_maintaining: AtomicBool,
+    has_upkeep: AtomicBool,
     reports_sent: AtomicUsize,
-    last_outage: Mutex<Option<(Term, Moment)>>,
+    proposals: watch::Sender<OwnProposals>,
+    pub(crate) absences: Mutex<Absences>,
     /// Held while last copies are read before a removed unit is emptied.
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
     /// Limits checks of the cluster for operations that servers keep asking to wait.
@@ -79,22 +82,65 @@ impl Supervision {
     }
 
     /// Claims the task of restoring full replication. False if it runs already.
-    pub(crate) fn begin_maintenance(&self) -> bool {
-        !self.is_maintaining.swap(true, Ordering::Relaxed)
+    pub(crate) fn begin_upkeep(&self) -> bool {
+        !self.has_upkeep.swap(true, Ordering::Relaxed)
     }
 
-    pub(crate) fn end_maintenance(&self) {
-        self.is_maintaining.store(false, Ordering::Relaxed);
+    pub(crate) fn end_upkeep(&self) {
+        self.has_upkeep.store(false, Ordering::Relaxed);
     }
 
-    /// Notes that too few units answer for any term to follow `term`.
-    pub(crate) fn note_outage(&self, term: Term, now: Moment) {
-        *self.last_outage.lock() = Some((term, now));
+    /// Notes that this client is making a term, until the result is dropped.
+    pub(crate) fn begin_proposal(&self) -> Proposal<'_> {
+        (self.proposals)
+            .send_modify(|own| (own.running, own.begun) = (own.running + 1, own.begun + 1));
+        Proposal(&self.proposals)
     }
 
-    /// The term and the time of the last outage that was noted.
-    pub(crate) fn last_outage(&self) -> Option<(Term, Moment)> {
-        *self.last_outage.lock()
+    /// The number of proposals that this client has ended; `None` during one.
+    pub(crate) fn count_proposals(&self) -> Option<u64> {
+        let own = self.proposals.borrow();
+        (own.running == 0).then_some(own.begun)
+    }
+
+    /// Waits until this client is making no term.
+    pub(crate) async fn await_proposals(&self) {
+        let mut proposals = self.proposals.subscribe();
+        // The sender outlives this call.
+        let _ = proposals.wait_for(|own| own.running == 0).await;
+    }
+
+    /// The last rank with which this client has asked for the term after `term`, unless it is still
+    /// at work. No proposer needs time to finish with it.
+    pub(crate) fn abandoned_rank(&self, term: Term) -> Option<Rank> {
+        let own = self.proposals.borrow();
+        let (from, rank) = own.last?;
+        (from == term && own.running == 0).then_some(rank)
+    }
+}
+
+/// The terms that one client has attempted.
+#[derive(Default)]
+struct OwnProposals {
+    running: usize,
+    begun: u64,
+    /// The last rank, and the term that it was to end.
+    last: Option<(Term, Rank)>,
+}
+
+/// The attempts of a client at one term.
+pub(crate) struct Proposal<'a>(&'a watch::Sender<OwnProposals>);
+
+impl Proposal<'_> {
+    /// Notes the `rank` with which it asks for the term after `from`.
+    pub(crate) fn note_rank(&self, from: Term, rank: Rank) {
+        self.0.send_modify(|own| own.last = Some((from, rank)));
+    }
+}
+
+impl Drop for Proposal<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|own| own.running -= 1);
     }
 }
 

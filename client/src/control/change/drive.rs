@@ -96,9 +96,10 @@ pub(crate) async fn make_layout_with(
     mut last_survey: Option<HealthSurvey>,
 ) -> Result<Arc<DecidedLayout>, ChangeError> {
     let host = log.host();
-    let mut own: Option<Rank> = None;
+    let mut own = log.shared.supervision.abandoned_rank(from);
+    let proposal = log.shared.supervision.begin_proposal();
     let mut may_survey_again = last_survey.is_none();
-    let mut suspect: Option<ServerName> = None;
+    let mut suspects = BTreeSet::new();
     for attempt in 0..TRIES {
         if attempt > 0 {
             await_newer(log, from, YIELD_PAUSE * (1 << attempt.min(5))).await;
@@ -121,7 +122,7 @@ pub(crate) async fn make_layout_with(
         let survey = match &mut last_survey {
             Some(survey) => survey,
             None => last_survey
-                .insert(HealthSurvey::collect(log, &known.decided, suspect.as_ref(), change).await),
+                .insert(HealthSurvey::collect(log, &known.decided, &suspects, change).await),
         };
 
         let mut is_newest = Ok(());
@@ -142,6 +143,7 @@ pub(crate) async fn make_layout_with(
         is_newest?;
 
         own = Some(rank);
+        proposal.note_rank(from, rank);
         if let Some(servers) = &change.layout_servers {
             layout_servers::send_history(log, servers, &known.decided).await?;
             stream_names::copy_names(log, servers, old.term).await;
@@ -165,7 +167,8 @@ pub(crate) async fn make_layout_with(
             Err(ProposalError::Failed(ChangeError::Plan(PlanError::Missing(units))))
                 if may_survey_again =>
             {
-                suspect = units.first().and_then(|unit| unit.parse().ok());
+                let names = units.iter().filter_map(|unit| unit.parse().ok());
+                suspects = names.map(|name: ServerName| name.site()).collect();
                 (last_survey, may_survey_again) = (None, false);
             }
             Err(ProposalError::Failed(error)) => return Err(error),

@@ -15,7 +15,7 @@ use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, lists
 pub(crate) type ServerDescriptions = BTreeMap<Identity, ServerDescription>;
 
 /// The answers of restarted units to [`milonga_wire::UnitRequest::CheckDirectory`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DirectoryChecks {
     pub is_intact: BTreeMap<Incarnation, bool>,
 }

@@ -4,7 +4,7 @@
 use milonga_wire::{Address, LayoutRequest, Request, Role, ServerEntry, Term};
 
 use crate::cluster::options::Options;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
 use crate::control::request::apply::apply_request;
 use crate::control::*;
 use crate::log::Log;

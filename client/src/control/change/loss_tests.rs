@@ -8,8 +8,9 @@ use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span,
 
 use crate::control::copy::heal::{gaps, heal};
 use crate::control::copy::repair::repair;
-use crate::control::health::maintenance::{maintain, return_removed_now};
-use crate::control::health::reconcile::reconfigure;
+use crate::control::copy::returns::return_removed_now;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::apply_request;
 use crate::control::request::apply::renumber_chains;
 use crate::control::request::tests::{
@@ -230,7 +231,7 @@ async fn a_removed_unit_is_not_emptied_before_lost_positions_are_trimmed() {
     assert!(cluster.slot("u-01", 3).is_some());
 
     log.trim(Position(16)).await.unwrap();
-    maintain(&log).await;
+    restore_replication(&log).await;
     assert_eq!(removed(), Vec::<String>::new());
     let layout = cluster.layout();
     assert!(
@@ -604,7 +605,7 @@ fn lose_most(cluster: &Cluster) {
 async fn records_after_healing(cluster: &Cluster, log: &Log) -> Vec<u64> {
     cluster.heal();
     repair(log, &"u-00".parse().unwrap()).await.unwrap();
-    maintain(log).await;
+    restore_replication(log).await;
     assert_eq!(gaps(&cluster.layout()), []);
     let options = VerifyOptions::default();
     let verified = verify(log, &options, &|_, _| {}).await.unwrap();

@@ -4,7 +4,7 @@
 //! ```text
 //! units of the open segment adopt the trim point ─▶ learn the trimmed streams ─▶ one term
 //! ```
-//! Units that no segment lists any more count as removed, and return as spares (`maintenance.rs`).
+//! Units that no segment lists any more count as removed, and return as spares.
 
 use std::sync::Arc;
 

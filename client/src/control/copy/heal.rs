@@ -291,22 +291,22 @@ pub fn heal<'a>(
     log: &'a Log,
     why: &'a str,
 ) -> BoxFuture<'a, Result<Option<Arc<DecidedLayout>>, ChangeError>> {
-    Box::pin(async move { heal_scope(log, why, &|_| CopyScope::All).await })
+    Box::pin(async move { heal_scope(log, why, CopyScope::All).await })
 }
 
 /// The copies to make: all that are missing, or only those that no other client is making.
 /// Background tasks use the latter, since several may run at once.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum CopyScope {
     All,
     Unclaimed,
 }
 
-/// [`heal`], with only the copies that `scope_of` chooses for the layout in which they are made.
+/// [`heal`], with only the copies of `scope`.
 pub(crate) async fn heal_scope(
     log: &Log,
     why: &str,
-    scope_of: &(dyn Fn(&Layout) -> CopyScope + Sync),
+    scope: CopyScope,
 ) -> Result<Option<Arc<DecidedLayout>>, ChangeError> {
     let mut newest = log.shared.layouts.read().await?.decided;
     let mut healed = None;
@@ -337,7 +337,7 @@ pub(crate) async fn heal_scope(
     }
 
     for gap in gaps_without(layout, &failed.union(&leave).copied().collect()) {
-        match copy_gap(log, &newest, &gap, scope_of(layout)).await {
+        match copy_gap(log, &newest, &gap, scope).await {
             Ok(true) => list.push((gap.segment, gap.chain, gap.unit.identity)),
             Ok(false) => leave.clear(),
             Err(error) => {

@@ -8,8 +8,8 @@ use milonga_wire::{Backpointers, Position, Request, Role, StreamId, UnitRequest}
 use crate::control::change::drive::change;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{MissingCopy, gaps, heal};
-use crate::control::health::maintenance::maintain;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::apply_request;
 use crate::control::request::tests::done;
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
@@ -425,7 +425,7 @@ async fn a_unit_that_only_keeps_closed_positions_comes_into_a_short_chain() {
     assert_eq!(open(&cluster), ["n-0"]);
     cluster.heal();
     rebuild(&log, "they answer again").await.unwrap();
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     let layout = cluster.layout();
     assert_eq!(layout.open_segment().chains[0].units.len(), 2, "{layout:?}");
@@ -466,7 +466,7 @@ async fn short_beside_closed_ranges() -> (Cluster, Log, u8) {
 #[tokio::test(start_paused = true)]
 async fn units_of_closed_ranges_take_over_from_each_other_until_one_is_free() {
     let (cluster, log, written) = short_beside_closed_ranges().await;
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     let layout = cluster.layout();
     assert_eq!(layout.open_segment().chains[0].units.len(), 2, "{layout:?}");
@@ -479,7 +479,7 @@ async fn units_of_closed_ranges_take_over_from_each_other_until_one_is_free() {
 async fn a_unit_with_other_entries_in_a_closed_range_is_not_listed_for_it() {
     let (cluster, log, written) = short_beside_closed_ranges().await;
     cluster.put("n-0", 2, cluster.slot("u-00", 3));
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     let listed = of_closed(&cluster, 0);
     assert!(!listed.contains(&"n-0".to_owned()), "{listed:?}");
@@ -493,7 +493,7 @@ async fn a_spare_on_an_empty_directory_is_listed_again() {
     let cluster = Cluster::new(1, 2, 1);
     let (log, spare) = with_spare(&cluster).await;
     cluster.change_identity("s-0");
-    maintain(&log).await;
+    restore_replication(&log).await;
     let spares = cluster.layout().spares;
     assert_eq!(spares.len(), 1);
     assert_ne!(spares[0].identity, spare.identity);
@@ -525,7 +525,7 @@ async fn the_only_holder_of_a_closed_range_stays_until_it_is_copied() {
     dead(&cluster, "u-01");
     rebuild(&log, "it answers again").await.unwrap();
     let term = cluster.layout().term;
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     let layout = cluster.layout();
     assert_eq!(of_closed(&cluster, 0), ["s-0", "u-00"]);

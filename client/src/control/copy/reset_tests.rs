@@ -9,8 +9,9 @@ use crate::control::change::loss_tests::beyond;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::gaps;
 use crate::control::copy::reset::reset_removed_unit;
+use crate::control::copy::returns::return_removed_now;
 use crate::control::copy::sole_copies::{find_sole_copies, reappend_records};
-use crate::control::health::maintenance::{maintain, return_removed_now};
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::apply_request;
 use crate::control::request::tests::{
     address, dead, done, evict, fill_up, maintain_for_a_while, refused,
@@ -76,7 +77,7 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
             .unwrap();
         assert_eq!(appended, again);
     }
-    maintain(&log).await;
+    restore_replication(&log).await;
     assert!(cluster.layout().removed.is_empty());
     let all = Span::new(Position::FIRST, Position(11));
     let entries = log.read_range(all).await.unwrap();
@@ -428,7 +429,7 @@ async fn a_removed_unit_is_kept_until_a_new_one_has_the_second_copy() {
     assert!(cluster.slot("u-01", 5).is_some());
 
     cluster.heal();
-    maintain(&log).await;
+    restore_replication(&log).await;
     assert!(cluster.slot("s-0", 5).is_some());
     assert!(cluster.layout().removed.is_empty());
 }
@@ -444,12 +445,12 @@ async fn a_removed_unit_returns_if_the_spare_for_the_second_copy_is_dead() {
     done(&log, ChangeRequest::AddSpare { unit }).await;
     dead(&cluster, "u-11");
     dead(&cluster, "s-0");
-    maintain(&log).await;
+    restore_replication(&log).await;
     cluster.heal();
     dead(&cluster, "s-0");
     assert_eq!(gaps(&cluster.layout())[0].unit.name.as_str(), "s-0");
 
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     assert_eq!(cluster.layout().segments[0].chains[1].units.len(), 2);
 }

@@ -8,15 +8,18 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join;
 use milonga_host::join_all;
-use milonga_wire::{Layout, ServerEntry, TermCause};
+use milonga_wire::{Layout, ServerDescription, ServerEntry, ServerKind, ServerState, TermCause};
 
 use crate::control::change::drive::make_layout;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::learner::Learner;
 use crate::control::copy::reset::{ResetError, reset_unit};
 use crate::control::copy::rewind::ReturnError;
+use crate::control::copy::sole_copies::describe_sound;
 use crate::control::copy::sources::Sources;
+use crate::control::health::describe::{describe_soon, describe_writable, is_empty, is_rewound};
 use crate::log::Log;
 
 /// Removed units that are ready for the next term, and those that are not.
@@ -159,4 +162,74 @@ pub(crate) async fn return_empty(log: &Log, unit: &ServerEntry) -> Result<(), Re
     let why = format!("{} answers again", unit.name);
     make_layout(log, newest.term, &change, &why).await?;
     Ok(())
+}
+
+/// Returns all removed units that answer now, without waiting. True if any returned.
+pub(crate) async fn return_removed_now(log: &Log) -> bool {
+    let Ok(known) = log.shared.layouts.read().await else {
+        return false;
+    };
+
+    let mut any = false;
+    for (unit, _) in removed_that_answer(log, &known.decided.layout).await {
+        let Some(newest) = log.shared.layouts.known() else {
+            break;
+        };
+        let layout = &newest.layout;
+        if !layout.removed.contains(unit) || !may_return(log, layout, unit).await {
+            continue;
+        }
+
+        match Box::pin(return_unit(log, layout, unit)).await {
+            Ok(has_returned) => any |= has_returned,
+            Err(error) => tracing::info!(%error, unit = %unit.name, "a removed unit cannot return"),
+        }
+    }
+    any
+}
+
+/// The removed units that answer, with a disk that works. An empty directory is accepted as well;
+/// any other unit at that address is not ours to empty, unless a machine runs it.
+pub(crate) async fn removed_that_answer<'a>(
+    log: &Log,
+    layout: &'a Layout,
+) -> Vec<(&'a ServerEntry, ServerDescription)> {
+    let answers = join_all(layout.removed.iter().map(|unit| async move {
+        let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
+        let is_own = now.identity == unit.identity
+            || is_rewound(&now, unit)
+            || layout.machines.host_of(unit).is_some();
+        let works = !matches!(now.state, ServerState::Failed | ServerState::Full);
+        (works && (is_own || is_empty(&now))).then_some((unit, now))
+    }));
+    answers.await.into_iter().flatten().collect()
+}
+
+/// True if the removed `unit` can write, and holds nothing that the log may miss.
+pub(crate) async fn may_return(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
+    let writable = describe_writable(log, unit, layout.term);
+    let (now, lacks_data) = join(writable, lacks_data(log, layout)).await;
+    now.is_some_and(|now| !lacks_data || holds_nothing(unit, &now))
+}
+
+/// True if the removed `unit` is not empty, and the log may miss data.
+pub(crate) async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
+    let now = describe_writable(log, unit, layout.term).await;
+    !now.is_some_and(|now| holds_nothing(unit, &now)) && lacks_data(log, layout).await
+}
+
+fn holds_nothing(unit: &ServerEntry, now: &ServerDescription) -> bool {
+    now.identity == unit.identity && is_empty(now)
+}
+
+/// True if data is unreachable, damaged or lost, as far as `layout` and its units report. No unit
+/// is then emptied without an operator: it may hold the last copy.
+async fn lacks_data(log: &Log, layout: &Layout) -> bool {
+    let units = layout.units.iter();
+    let descriptions = join_all(units.map(|unit| describe_sound(log, unit))).await;
+    let trimmed = descriptions.iter().flatten().map(|now| now.trimmed).max();
+    let mut chains = layout.chains();
+    layout.has_losses_from(trimmed.unwrap_or_default())
+        || chains.any(|(chain, _)| chain.unreachable)
+        || descriptions.contains(&None)
 }

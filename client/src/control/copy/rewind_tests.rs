@@ -15,7 +15,7 @@ use super::tombstone_tests::{SHORT, append, content, delete_and_forget, short_to
 use crate::cluster::options::Options;
 use crate::control::caretaking::{find_sole_copies, heal, reset_removed_unit};
 use crate::control::copy::heal::is_fully_replicated;
-use crate::control::health::maintenance::maintain;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::tests::maintain_for_a_while;
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
 use crate::log::Log;
@@ -55,7 +55,9 @@ fn start_again(cluster: &Cluster) {
 /// Runs the maintenance for much less than `return_after`.
 async fn maintain_briefly(log: &Log) {
     let clock = &log.host().clock;
-    let _ = clock.within(Duration::from_secs(2), maintain(log)).await;
+    let _ = clock
+        .within(Duration::from_secs(2), restore_replication(log))
+        .await;
 }
 
 /// The positions that were copied to [`UNIT`] since its start.
@@ -336,7 +338,11 @@ async fn a_unit_that_fails_again_soon_waits_for_its_next_return() {
 
     // Three flaps double the waiting time three times.
     let time = 10 * log.options.return_after;
-    let _ = log.host().clock.within(time, maintain(&log)).await;
+    let _ = log
+        .host()
+        .clock
+        .within(time, restore_replication(&log))
+        .await;
 
     assert_eq!(copied(&cluster), [0_u64; 0]);
     is_back_and_agrees(&cluster, &log).await;

@@ -6,8 +6,8 @@ use milonga_wire::{LayoutRequest, Position, Request, Role, Span, StreamId};
 
 use crate::control::ChangeRequest;
 use crate::control::copy::heal::heal;
-use crate::control::health::maintenance::maintain;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::apply_request;
 use crate::control::request::tests::{address, dead, done, evict, fill_up, refused};
 use crate::log::Log;
@@ -263,7 +263,7 @@ async fn records_that_all_listed_units_have_lost_are_taken_from_a_removed_one() 
         let hurried = log.with_deadline(Duration::from_secs(1));
         let _ = hurried.read(Position(9)).await;
 
-        maintain(&log).await;
+        restore_replication(&log).await;
 
         let layout = cluster.layout();
         assert_eq!((layout.lost, layout.found_lost), (vec![], vec![]));

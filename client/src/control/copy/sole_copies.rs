@@ -595,7 +595,7 @@ pub(crate) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
 }
 
 /// `newest` and the layouts before it, newest first.
-pub(super) async fn recent_layouts(
+pub(crate) async fn recent_layouts(
     log: &Log,
     newest: &Layout,
 ) -> Result<Vec<Layout>, LayoutsError> {

@@ -16,7 +16,7 @@ use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::heal;
 use crate::control::copy::repair::repair;
 use crate::control::copy::reset::plan_reset;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
 use crate::control::request::apply::{apply_request, plan, restore};
 use crate::control::tests::{dead, with_spare};
 use crate::control::*;

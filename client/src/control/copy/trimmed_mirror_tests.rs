@@ -14,7 +14,7 @@ use crate::control::copy::mirror::{
     MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote,
 };
 use crate::control::copy::source::SourceReader;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
 use crate::control::tests::dead;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::{Log, TrimError, Unavailable};

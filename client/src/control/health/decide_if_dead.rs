@@ -6,19 +6,14 @@
 //! count, made after they were asked: neither the client's own failed calls nor a silent layout
 //! server has any weight (H29).
 
-use std::time::Duration;
-
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::CallError;
 use milonga_wire::{Layout, LayoutReply, LayoutRequest, Refusal, ServerEntry, ServerKind};
 
 use crate::cluster::calls::ServerFailure;
 use crate::control::change::layout_servers::send_layouts;
+use crate::control::timings::TIMINGS;
 use crate::log::Log;
-
-/// Least timeout for a layout server's answer. It may have to wait for two probes, the running one
-/// and the one that counts, and one of them may wait for a unit that is restarting.
-const WAIT: Duration = Duration::from_millis(6_500);
 
 /// Answer of one layout server.
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
@@ -65,7 +60,9 @@ async fn probe_suspect(
     kind: ServerKind,
     enough: fn(&[ProbeResult]) -> bool,
 ) -> Vec<ProbeResult> {
-    let calls = log.calls.with_timeout(log.calls.within.max(WAIT));
+    let calls = log
+        .calls
+        .with_timeout(log.calls.within.max(TIMINGS.verdict));
     let request = LayoutRequest::ProbeSuspect {
         of: Box::new(suspect.clone()),
         kind,
@@ -135,9 +132,7 @@ pub(crate) async fn decide_if_dead(
 ) -> DeathVerdict {
     let results = probe_suspect(log, layout, suspect, kind, |_| false).await;
     let verdict = majority_verdict(&results);
-    if !layout.is_placeholder(suspect) {
-        tracing::info!(server = %suspect.name, ?verdict, "failure confirmation");
-    }
+    tracing::debug!(server = %suspect.name, ?verdict, "failure confirmation");
     verdict
 }
 
@@ -155,6 +150,8 @@ pub(crate) async fn is_reached_by_any(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use milonga_wire::{DecidedLayout, Role};
 
     use super::*;

@@ -12,10 +12,8 @@ use milonga_wire::{
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::LayoutsError;
+use crate::control::timings::TIMINGS;
 use crate::log::Log;
-
-/// Timeout of a description, before the server is taken for down or its failure is confirmed.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Asks a server for its identity and state, and waits `within` for the answer.
 ///
@@ -68,11 +66,11 @@ pub(crate) async fn within_short_timeout<F: Future + Unpin>(
 ) -> Option<F::Output> {
     let clock = &log.host().clock;
     let net = &log.host().net;
-    if let Ok(description) = clock.within(SHORT_TIMEOUT, &mut description).await {
+    if let Ok(description) = clock.within(TIMINGS.answer, &mut description).await {
         return Some(description);
     }
-    let within = net::probe_timeout(&**net, &Peer::listed(server, kind), SHORT_TIMEOUT);
-    let left = within.saturating_sub(SHORT_TIMEOUT);
+    let within = net::probe_timeout(&**net, &Peer::listed(server, kind), TIMINGS.answer);
+    let left = within.saturating_sub(TIMINGS.answer);
     clock.within(left, description).await.ok()
 }
 

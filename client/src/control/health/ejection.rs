@@ -4,7 +4,7 @@
 //! client ── "appends are slow" ─▶ caretakers ── probes ─▶ all sites     `outliers.rs` judges
 //! outlier ─▶ one term removes its units, and moves the sequencer ─▶ probation ─▶ one term readmits
 //! ```
-//! The units are removed like failed ones, and return in the same way (`maintenance.rs`). So a
+//! The units are removed like failed ones, and return in the same way (`reconcile/`). So a
 //! wrong verdict costs a few terms and, for a while, one copy; never a record. Meanwhile they
 //! get copies in the background (`learner.rs`).
 //!
@@ -29,13 +29,11 @@ use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::heal::{gaps, is_fully_replicated};
 use crate::control::copy::learner::copy_to_ejected;
-use crate::control::copy::returns::return_unit;
+use crate::control::copy::returns::{may_hold_missed_data, return_unit};
 use crate::control::copy::rewind::ReturnError;
 use crate::control::health::decide_if_dead::is_reached_by_any;
 use crate::control::health::describe::{describe_soon, described_server, is_empty};
-use crate::control::health::maintenance::may_hold_missed_data;
 use crate::control::health::outliers::{OutlierDetector, Sample, writable_units};
-use crate::control::health::supervisor::maintain;
 use crate::control::machines::placement::has_room_for_copy;
 use crate::control::machines::restart::{plan_hand_over_keeping, silent_servers};
 use crate::control::machines::survey::describe_machine;
@@ -265,9 +263,8 @@ async fn eject(log: &Log, layout: &Layout, site: ServerName, symptom: Symptom) {
         );
     };
 
-    match make_layout(log, layout.term, &edit, &why).await {
-        Ok(_) => maintain(log),
-        Err(error) => tracing::info!(%error, why, "a site was not ejected"),
+    if let Err(error) = make_layout(log, layout.term, &edit, &why).await {
+        tracing::info!(%error, why, "a site was not ejected");
     }
 }
 
@@ -539,7 +536,7 @@ fn can_serve(ejection: &Ejection, samples: &[Sample]) -> bool {
     })
 }
 
-/// Ends `ejection`, unless it has ended. Maintenance then returns the units.
+/// Ends `ejection`, unless it has ended. The reconciler then returns the units.
 async fn readmit(log: &Log, ejection: &Ejection) -> Result<(), ReturnError> {
     let edit = LayoutEdit {
         ejection: Some(Ejection {
@@ -554,11 +551,10 @@ async fn readmit(log: &Log, ejection: &Ejection) -> Result<(), ReturnError> {
         let newest = log.shared.layouts.read().await.map_err(ChangeError::from)?;
         let layout = &newest.decided.layout;
         if !layout.ejections.contains(ejection) {
-            maintain(log);
             return Ok(());
         }
 
-        // Maintenance passes over a full unit. Its return ends the ejection, too.
+        // The reconciler passes over a full unit. Its return ends the ejection, too.
         let mut removed = layout.removed.iter();
         if let Some(unit) = removed.find(|it| it.name.site() == ejection.site)
             && describe_soon(log, unit, ServerKind::LogUnit)
@@ -567,7 +563,6 @@ async fn readmit(log: &Log, ejection: &Ejection) -> Result<(), ReturnError> {
             && !may_hold_missed_data(log, layout, unit).await
             && return_unit(log, layout, unit).await?
         {
-            maintain(log);
             return Ok(());
         }
         make_layout(log, layout.term, &edit, &why).await?;

@@ -5,16 +5,11 @@ use std::time::Duration;
 
 use milonga_host::join_all;
 use milonga_wire::{
-    Identity, Layout, Position, ServerDescription, ServerEntry, ServerKind, ServerName,
-    ServerState, Term,
+    Identity, Layout, Position, ServerDescription, ServerEntry, ServerKind, ServerState, Term,
 };
 
-use crate::control::change::trimmed_segments::trimmed_segments_end;
 use crate::control::health::describe::{describe, metrics};
 use crate::log::Log;
-
-/// Everything that may change between two probes: incarnation, term and state of each server.
-pub(crate) type ClusterFingerprint = Vec<Option<(u64, Term, ServerState)>>;
 
 /// One server of a layout, with its answer to a probe.
 #[derive(Clone, Debug)]
@@ -53,20 +48,6 @@ impl ProbedServer {
     pub fn lags(&self, term: Term) -> bool {
         !self.is_replaced() && self.answer().is_some_and(|answer| answer.term < term)
     }
-
-    fn fingerprint(&self) -> Option<(u64, Term, ServerState)> {
-        let description = self.answer()?;
-        Some((
-            description.incarnation.0,
-            description.term,
-            description.state,
-        ))
-    }
-}
-
-fn highest_trim_point(units: &[ProbedServer]) -> Option<Position> {
-    let answers = units.iter().filter_map(ProbedServer::answer);
-    answers.map(|answer| answer.trimmed).max()
 }
 
 /// The answers of all servers of one layout. A silent server is not a confirmed failure.
@@ -84,8 +65,6 @@ pub struct ClusterProbe {
     pub units: Vec<ProbedServer>,
     /// The spare log units.
     pub spares: Vec<ProbedServer>,
-    /// True if the layout has segments that healing would drop.
-    pub has_trimmed_segments: bool,
     /// Log units of the open segment.
     open: BTreeSet<Identity>,
 }
@@ -105,9 +84,7 @@ impl ClusterProbe {
             all(&layout.spares, ServerKind::LogUnit),
         );
 
-        let trimmed = highest_trim_point(&units).unwrap_or_default();
         Self {
-            has_trimmed_segments: trimmed_segments_end(layout, trimmed).is_some(),
             term: layout.term,
             layout_servers,
             sequencer,
@@ -126,35 +103,22 @@ impl ClusterProbe {
     /// Tells whether a control client must start a term: after a restart, a failed disk or an
     /// unfinished term, or if the sequencer or a unit of the open segment does not answer.
     pub fn needs_new_term(&self) -> bool {
-        self.reasons_for_term().next().is_some()
-    }
-
-    /// The servers that need a new term, each with its reason.
-    pub(crate) fn reasons_for_term(&self) -> impl Iterator<Item = TermReason<'_>> {
-        self.units
-            .iter()
-            .chain([&self.sequencer])
-            .filter_map(|server| self.reason_for_term(server))
-    }
-
-    fn reason_for_term<'a>(&self, server: &'a ProbedServer) -> Option<TermReason<'a>> {
-        let name = &server.listed.name;
-        let is_needed =
-            server.kind == ServerKind::Sequencer || self.open.contains(&server.listed.identity);
-        let Some(answer) = server.answer() else {
-            return is_needed.then_some(TermReason::Silent(name));
-        };
-        match answer.state {
-            ServerState::Failed if is_needed => Some(TermReason::FailedDisk(name)),
-            _ if !server.runs_as_listed() => Some(TermReason::Restarted(name)),
-            // A new term would not help.
-            ServerState::Failed | ServerState::Full => None,
-            ServerState::Serving if answer.term == self.term => None,
-            ServerState::Serving
-            | ServerState::Blank
-            | ServerState::Restarted
-            | ServerState::Sealed => Some(TermReason::Unfinished(name, answer.term.max(self.term))),
-        }
+        let mut servers = self.units.iter().chain([&self.sequencer]);
+        servers.any(|server| {
+            let is_needed =
+                server.kind == ServerKind::Sequencer || self.open.contains(&server.listed.identity);
+            let Some(answer) = server.answer() else {
+                return is_needed;
+            };
+            match answer.state {
+                _ if !server.runs_as_listed() => true,
+                ServerState::Failed => is_needed,
+                // A new term would not help.
+                ServerState::Full => false,
+                ServerState::Serving => answer.term != self.term,
+                ServerState::Blank | ServerState::Restarted | ServerState::Sealed => true,
+            }
+        })
     }
 
     /// Tells whether neither the sequencer nor a standby answers.
@@ -163,30 +127,9 @@ impl ClusterProbe {
         sequencers.all(|it| it.description.is_err())
     }
 
-    /// Tells whether a closed range is under-replicated because a unit does not answer, or whether
-    /// a spare was formatted again and is not ready.
-    pub fn lacks_copy(&self) -> bool {
-        let mut units = self.units.iter();
-        units.any(|unit| unit.description.is_err() && !self.open.contains(&unit.listed.identity))
-            || self.spares.iter().any(ProbedServer::is_replaced)
-    }
-
-    /// Tells whether a layout server missed the newest layout. It does not vote until it is
-    /// updated.
-    pub fn has_lagging_server(&self) -> bool {
-        self.layout_servers
-            .iter()
-            .any(|server| server.lags(self.term))
-    }
-
     /// The descriptions of all servers that answered.
     pub fn answers(&self) -> impl Iterator<Item = &ServerDescription> {
         self.servers().filter_map(ProbedServer::answer)
-    }
-
-    /// Tells whether every server answered.
-    pub(crate) fn all_answer(&self) -> bool {
-        self.servers().all(|server| server.answer().is_some())
     }
 
     fn servers(&self) -> impl Iterator<Item = &ProbedServer> {
@@ -207,53 +150,9 @@ impl ClusterProbe {
 
     /// The highest trim point of the log units.
     pub fn trimmed(&self) -> Option<Position> {
-        highest_trim_point(&self.units)
+        let answers = self.units.iter().filter_map(ProbedServer::answer);
+        answers.map(|answer| answer.trimmed).max()
     }
-
-    /// A log unit of the open segment with a failed disk.
-    pub fn failed_unit(&self) -> Option<ServerName> {
-        let failed = |it: &&ProbedServer| {
-            it.answer()
-                .is_some_and(|answer| answer.state == ServerState::Failed)
-        };
-        let mut open = self
-            .units
-            .iter()
-            .filter(|unit| self.open.contains(&unit.listed.identity));
-        open.find(failed).map(|unit| unit.listed.name.clone())
-    }
-
-    /// Log units with damaged positions, and their number.
-    pub fn damaged(&self) -> Vec<(ServerName, u64)> {
-        let damaged = |unit: &ProbedServer| {
-            let answer = unit.answer().filter(|answer| answer.damaged > 0)?;
-            Some((unit.listed.name.clone(), answer.damaged))
-        };
-        self.units.iter().filter_map(damaged).collect()
-    }
-
-    /// State of all servers, to compare two probes.
-    pub(crate) fn fingerprint(&self) -> ClusterFingerprint {
-        let all = self
-            .units
-            .iter()
-            .chain([&self.sequencer])
-            .chain(&self.standbys);
-        all.map(ProbedServer::fingerprint).collect()
-    }
-}
-
-/// The reason why a server needs a new term.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TermReason<'a> {
-    #[error("{0} does not answer")]
-    Silent(&'a ServerName),
-    #[error("the disk of {0} failed")]
-    FailedDisk(&'a ServerName),
-    #[error("{0} restarted")]
-    Restarted(&'a ServerName),
-    #[error("{0} waits for term {1} to begin")]
-    Unfinished(&'a ServerName, Term),
 }
 
 /// Asks servers of one kind concurrently, each with the timeout `within`.

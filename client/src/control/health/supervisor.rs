@@ -15,12 +15,11 @@ use crate::control::change::drive::{await_newer, make_layout};
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::repair::repair;
-use crate::control::health::maintenance;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::start_upkeep;
+use crate::control::timings::TIMINGS;
 use crate::log::{ClusterTrouble, Log};
 
-/// Time that another client gets to decide a term that it has sealed, or to put it into effect.
-const TERM_TIME: Duration = Duration::from_millis(250);
 /// Pause after a quiet server has turned out to be alive. Probes add to an overload.
 const FALSE_ALARM_PAUSE: Duration = Duration::from_secs(1);
 /// The longest such pause. Meanwhile failed calls still report a server, a little later.
@@ -61,7 +60,7 @@ pub(crate) fn supervise(log: Log, trouble: ClusterTrouble) -> BoxFuture<'static,
             }
         }
         if log.options.reconfigure && log.options.maintain {
-            maintain(&log);
+            start_upkeep(&log);
         }
     })
 }
@@ -138,7 +137,7 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
         return Ok(());
     }
     if let Some(Refusal::StaleTerm { .. }) = failure.refusal() {
-        await_newer(log, term, TERM_TIME).await;
+        await_newer(log, term, TIMINGS.term).await;
         if log.is_newer_than(term) {
             return Ok(());
         }
@@ -161,7 +160,7 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
 async fn leave_to_caretakers(log: &Log, term: Term, failure: &ServerFailure) {
     match failure.refusal() {
         Some(Refusal::StaleTerm { .. } | Refusal::Decided { .. }) => {
-            await_newer(log, term, TERM_TIME).await;
+            await_newer(log, term, TIMINGS.term).await;
         }
         Some(
             Refusal::FutureTerm { .. }
@@ -180,7 +179,7 @@ async fn leave_to_caretakers(log: &Log, term: Term, failure: &ServerFailure) {
     }
 }
 
-/// True if the sequencer has come to serve the known term after `failure`, within [`TERM_TIME`].
+/// True if the sequencer has come to serve the known term after `failure`, within the time for a term.
 async fn takes_effect(log: &Log, failure: &ServerFailure) -> bool {
     let Some(known) = log.shared.layouts.known() else {
         return false;
@@ -191,7 +190,7 @@ async fn takes_effect(log: &Log, failure: &ServerFailure) -> bool {
     }
 
     let Host { clock, random, .. } = log.host();
-    let mut backoff = Backoff::new(clock, random, TERM_TIME);
+    let mut backoff = Backoff::new(clock, random, TIMINGS.term);
     while backoff.pause(String::new).await.is_ok() {
         let probed = log.ask_sequencer(&known.layout, SequencerRequest::Probe);
         if let Ok(SequencerReply::Probed { serving: true }) = probed.await {
@@ -212,28 +211,6 @@ fn has_own_caretakers(log: &Log) -> bool {
 /// The last layout changes made by this client, oldest first.
 pub fn changes(log: &Log) -> Vec<ChangeTimings> {
     log.shared.changes.all()
-}
-
-/// Restores full replication in the background, as far as units are available: spares replace
-/// removed units and get copies of closed segments, and removed units that answer again return.
-/// Only for control clients; one such task runs at a time.
-pub(crate) fn maintain(log: &Log) {
-    let known = log.shared.layouts.known();
-    if known.is_some_and(|known| maintenance::needs_maintenance(&known.layout)) {
-        replace_failed_units(log);
-    }
-}
-
-/// [`maintain`], although the layout lists every unit: for callers that found a unit down
-/// which only closed segments need, or trimmed segments. Neither starts a term by itself.
-pub(crate) fn replace_failed_units(log: &Log) {
-    if !log.caller().may(Role::Control) || !log.shared.supervision.begin_maintenance() {
-        return;
-    }
-    log.background(|log| async move {
-        maintenance::maintain(&log).await;
-        log.shared.supervision.end_maintenance();
-    });
 }
 
 #[cfg(test)]
@@ -293,7 +270,7 @@ mod tests {
                 }
             };
             tokio::join!(biased; leave_to_caretakers(&front_end, term, &failure), finish);
-            front_end.pause(TERM_TIME).await;
+            front_end.pause(TIMINGS.term).await;
 
             assert_eq!(cluster.reports().len(), usize::from(!is_finished));
         }

@@ -28,7 +28,7 @@ use crate::control::health::unit_history::{ReadableUnit, is_foreign};
 use crate::log::Log;
 
 /// Health of the servers of a layout.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct HealthSurvey {
     /// A layout of the next term was accepted, or a unit or the sequencer is sealed for it: another
     /// client is making that term, or died while it did.
@@ -39,7 +39,9 @@ pub(crate) struct HealthSurvey {
     /// Servers whose failure a majority of the layout servers confirmed, and standbys and spares
     /// that do not answer soon: once service has stopped, nothing waits for them.
     pub down: BTreeSet<Identity>,
-    /// The number of these servers that the open segment or the sequencer role needs.
+    /// Those of them that report a failed disk.
+    failed_disks: BTreeSet<Identity>,
+    /// The number of the failed servers that the open segment or the sequencer role needs.
     needed_down: usize,
     /// Needed servers that do not answer this client, and whose failure the layout servers do not
     /// confirm. None is removed for that, and no term begins for it (H29).
@@ -52,6 +54,16 @@ pub(crate) struct HealthSurvey {
     pub foreign: BTreeSet<Identity>,
     /// The results of the restarted units that have checked their directories.
     pub directories: DirectoryChecks,
+}
+
+/// The servers that appends wait for: the units of the open segment, and the sequencer.
+pub(crate) fn needed_servers(layout: &Layout) -> impl Iterator<Item = &ServerEntry> {
+    let servers = layout.units.iter().chain([&layout.sequencer]);
+    servers.filter(|server| is_needed(layout, server))
+}
+
+fn is_needed(layout: &Layout, server: &ServerEntry) -> bool {
+    server.identity == layout.sequencer.identity || !is_closed_only(layout, server)
 }
 
 /// True if `unit`, listed for closed segments only, took no part in the term of `layout` and might
@@ -68,18 +80,20 @@ enum ServerHealth {
     Reachable(Box<ServerDescription>),
     /// A majority of the layout servers confirmed its failure.
     Failed,
+    /// The same, for one that says that its disk has failed.
+    FailedDisk,
     /// It does not answer this client, and the layout servers do not confirm that it failed.
     Unconfirmed,
 }
 
 impl HealthSurvey {
-    /// Asks every server of the newest layout, and has the layout servers check those of the site
-    /// of `suspect`, and those that do not answer. The servers that `change` leaves unsealed are
+    /// Asks every server of the newest layout, and has the layout servers check those on the
+    /// sites of `suspects`, and those that do not answer. The servers that `change` leaves unsealed are
     /// not asked, and count as failed.
     pub(crate) async fn collect(
         log: &Log,
         known: &DecidedLayout,
-        suspect: Option<&ServerName>,
+        suspects: &BTreeSet<ServerName>,
         change: &LayoutEdit,
     ) -> Self {
         let (layout, unsealed) = (&known.layout, &change.unsealed);
@@ -96,7 +110,7 @@ impl HealthSurvey {
             {
                 return (server, kind, ServerHealth::Reachable(Box::new(now)));
             }
-            let is_suspect = suspect.is_some_and(|it| it.site() == server.name.site());
+            let is_suspect = suspects.contains(&server.name.site());
             (
                 server,
                 kind,
@@ -121,10 +135,13 @@ impl HealthSurvey {
 
         let mut back = vec![];
         for (server, kind, found) in found {
-            let is_needed = kind == ServerKind::Sequencer || !is_closed_only(layout, server);
+            let is_needed = is_needed(layout, server);
             let description = match found {
                 ServerHealth::Reachable(description) => description,
-                ServerHealth::Failed => {
+                ServerHealth::Failed | ServerHealth::FailedDisk => {
+                    if matches!(found, ServerHealth::FailedDisk) {
+                        survey.failed_disks.insert(server.identity);
+                    }
                     survey.down.insert(server.identity);
                     survey.needed_down += usize::from(is_needed);
                     continue;
@@ -385,13 +402,49 @@ impl HealthSurvey {
         now.is_some_and(|now| now.incarnation == server.incarnation)
     }
 
-    /// True if the sequencer and all units of `layout` serve its term.
-    pub(crate) fn is_in_effect(&self, layout: &Layout) -> bool {
+    /// True if the sequencer or a unit of `layout` has yet to learn that its term has begun.
+    pub(crate) fn awaits_activation(&self, layout: &Layout) -> bool {
         let mut servers = layout.units.iter().chain([&layout.sequencer]);
-        servers.all(|server| {
-            let now = self.descriptions.get(&server.identity);
-            now.is_some_and(|now| (now.term, now.state) == (layout.term, ServerState::Serving))
+        servers.any(|server| {
+            let Some(now) = self.descriptions.get(&server.identity) else {
+                return false;
+            };
+            let waits = matches!(now.state, ServerState::Blank | ServerState::Sealed);
+            if is_needed(layout, server) {
+                waits || now.term < layout.term
+            } else {
+                waits && now.term == layout.term
+            }
         })
+    }
+
+    /// The reasons for a term after `layout`, for display.
+    pub(crate) fn explain(&self, layout: &Layout) -> String {
+        let servers = layout.units.iter().chain([&layout.sequencer]);
+        let reasons = servers.filter_map(|server| {
+            let ServerEntry { name, identity, .. } = server;
+            Some(match self.descriptions.get(identity) {
+                None if !is_needed(layout, server) => return None,
+                None if self.failed_disks.contains(identity) => {
+                    format!("the disk of {name} failed")
+                }
+                None if self.foreign.contains(identity) => format!("{name} has another history"),
+                None => format!("{name} does not answer"),
+                Some(now) if now.incarnation != server.incarnation => format!("{name} restarted"),
+                Some(now) if now.term > layout.term => {
+                    format!("{name} waits for term {} to begin", now.term)
+                }
+                Some(_) => return None,
+            })
+        });
+
+        let reasons: Vec<String> = reasons.collect();
+        match reasons[..] {
+            [] if self.unfinished_term => "a term was unfinished".to_owned(),
+            [] if self.servers_returned => "a unit of closed segments answers again".to_owned(),
+            [] => "a chain has too few units".to_owned(),
+            _ => reasons.join("; "),
+        }
     }
 
     /// True if something is wrong that only a new term resolves.
@@ -401,12 +454,7 @@ impl HealthSurvey {
 
     /// True if a server that the layout needs does not answer.
     pub(crate) fn lacks_needed_servers(&self) -> bool {
-        self.missing_servers() > 0
-    }
-
-    /// The number of servers that the layout needs and that do not answer.
-    pub(crate) fn missing_servers(&self) -> usize {
-        self.needed_down + self.unconfirmed.len()
+        self.needed_down > 0 || self.has_unconfirmed_failure()
     }
 
     /// Checks that `change` can succeed at all, before anything is sealed for it.
@@ -563,6 +611,9 @@ async fn check_server(
     };
 
     match (found, verdict) {
+        (Some(now), DeathVerdict::Dead) if now.state == ServerState::Failed => {
+            ServerHealth::FailedDisk
+        }
         (_, DeathVerdict::Dead) => ServerHealth::Failed,
         (Some(description), _) => ServerHealth::Reachable(description),
         // A single broken connection must not cost the whole survey.

@@ -27,7 +27,7 @@ const VOTERS_MAX: usize = 5;
 
 /// The condition of a machine, as a caretaker sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Presence {
+pub(crate) enum Presence {
     /// It serves.
     Up,
     /// It serves, but has little room, or has failed to open a unit.
@@ -44,18 +44,18 @@ pub(super) enum Presence {
 
 /// The observations that a step depends on.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MachineFacts {
+pub(crate) struct MachineFacts {
     /// By machine. One that is missing is away.
     pub(super) presence: BTreeMap<ServerName, Presence>,
     /// Units that have left their open chains, and may soon return with their records.
-    pub(super) awaited: BTreeSet<Identity>,
+    pub(crate) awaited: BTreeSet<Identity>,
     /// Layout servers and units whose machine serves without them: their directories are lost.
     pub(super) wiped: BTreeSet<Identity>,
 }
 
 /// One change of the layout, with machines where it will have servers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct PlacementStep {
+pub(crate) struct PlacementStep {
     /// The next table of machines.
     pub(super) table: MachineTable,
     pub(super) replicas: Option<u16>,
@@ -84,7 +84,7 @@ pub(super) struct PlacementStep {
 }
 
 /// The next change that `layout` needs, if any.
-pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<PlacementStep> {
+pub(crate) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<PlacementStep> {
     let nothing = PlacementStep {
         table: layout.machines.clone(),
         ..PlacementStep::default()

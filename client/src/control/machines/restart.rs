@@ -20,10 +20,9 @@ use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::{LayoutEdit, is_closed_only};
 use crate::control::copy::heal::gaps;
+use crate::control::copy::returns::return_removed_now;
 use crate::control::health::describe::describe_soon;
-use crate::control::health::maintenance::return_removed_now;
 use crate::control::health::readiness::{NotReady, check_unit_ready};
-use crate::control::health::supervisor::maintain;
 use crate::control::machines::survey::describe_server;
 use crate::log::Log;
 
@@ -74,7 +73,6 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
                     && layout.active_ejections().next().is_some()
                     && return_removed_now(log).await =>
                 {
-                    maintain(log);
                     HandOverError::Needed
                 }
                 None if silent.is_empty() && is_worth_waiting(layout) => HandOverError::Needed,

@@ -51,11 +51,12 @@ pub(super) async fn describe_server(
 }
 
 /// A machine that serves.
-pub(super) struct ServingMachine {
+#[derive(Clone)]
+pub(crate) struct ServingMachine {
     pub(super) entry: MachineEntry,
     pub(super) description: MachineDescription,
     /// Its units that no chain lists, and that are no spares.
-    pub(super) unlisted: Vec<(ServerEntry, ServerDescription)>,
+    pub(crate) unlisted: Vec<(ServerEntry, ServerDescription)>,
     /// The identity of its layout server, if the layout lists one there.
     pub(super) voter: Option<Identity>,
 }
@@ -82,7 +83,7 @@ impl ServingMachine {
 }
 
 /// Finds the machines of `layout` that serve its history, among those that are `asked`.
-pub(super) async fn survey(
+pub(crate) async fn survey(
     log: &Log,
     layout: &Layout,
     asked: impl Fn(&ServerName) -> bool,

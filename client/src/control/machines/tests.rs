@@ -13,7 +13,7 @@ use super::placement::{MachineFacts, PlacementStep, Presence, choose_substitutes
 use super::restart::plan_hand_over;
 use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, next};
 use crate::control::copy::heal::{gaps, is_fully_replicated};
-use crate::control::health::turns::time_until_turn;
+use crate::control::reconcile::turns::count_earlier_turns;
 use crate::control::request::effect::took_effect;
 
 struct Fleet {
@@ -584,11 +584,11 @@ fn a_lost_machine_keeps_the_fifth_vote_unless_the_others_then_depend_on_one_zone
 fn a_machine_that_is_away_has_no_turn_and_one_that_has_failed_the_last() {
     let mut fleet = Fleet::of(5, 0);
     fleet.fail(1);
-    let seconds = |name: &str| {
+    let turns = |name: &str| {
         let is_away = |machine: &ServerName| machine.as_str() == "m3";
-        time_until_turn(&fleet.layout, &name.parse().unwrap(), is_away).as_secs()
+        count_earlier_turns(&fleet.layout, &name.parse().unwrap(), is_away)
     };
 
-    assert_eq!(["m2", "m4", "m5", "m1"].map(seconds), [0, 2, 4, 6]);
-    assert_eq!(seconds("admin"), 0);
+    assert_eq!(["m2", "m4", "m5", "m1"].map(turns), [0, 1, 2, 3]);
+    assert_eq!(turns("admin"), 0);
 }

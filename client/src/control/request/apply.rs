@@ -22,11 +22,11 @@ use crate::control::copy::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
 };
 use crate::control::copy::moved_segments::{move_edit, move_segments};
+use crate::control::copy::returns::return_removed_now;
 use crate::control::copy::salvage::{check_open_records, salvage, search_sought};
 use crate::control::health::describe::listed_servers;
-use crate::control::health::maintenance::return_removed_now;
-use crate::control::health::reconcile::reconfigure;
 use crate::control::health::survey::check_directories;
+use crate::control::reconcile::appends::reconfigure;
 use crate::control::request::effect::{is_already_set, took_effect};
 use crate::control::request::kinds::{ChangeRequest, ChangeRequestError};
 use crate::control::request::lookup::is_named;

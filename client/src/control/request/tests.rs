@@ -10,7 +10,7 @@ use milonga_wire::{
     Span, Term, UnitRequest, WriteMode,
 };
 
-use crate::control::health::maintenance::maintain;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::{apply_request, heal_all, plan};
 use crate::control::*;
 use crate::log::Log;
@@ -91,7 +91,11 @@ pub(crate) async fn done(log: &Log, request: ChangeRequest) -> Arc<DecidedLayout
 /// Beside a unit that may not return, [`maintain`] goes on for more than an hour.
 pub(crate) async fn maintain_for_a_while(log: &Log) {
     let time = 5 * log.options.return_after;
-    let _ = log.host().clock.within(time, maintain(log)).await;
+    let _ = log
+        .host()
+        .clock
+        .within(time, restore_replication(log))
+        .await;
 }
 
 pub(crate) async fn refused(log: &Log, request: ChangeRequest) -> ChangeRequestError {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use milonga_wire::{HealthReport, Role, Term};
 
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
 use crate::control::tests::{dead, fill_up, numbers, open, records};
 use crate::control::*;
 use crate::log::Log;

@@ -8,8 +8,9 @@ use milonga_wire::{LayoutRequest, Request, RestartTrust, Role, Span, UnitRequest
 use crate::control::ChangeRequest;
 use crate::control::caretaking::heal;
 use crate::control::change::catch_up::CATCH_UP_STEPS_MAX;
-use crate::control::health::maintenance::{maintain, return_removed_now};
-use crate::control::health::reconcile::reconfigure;
+use crate::control::copy::returns::return_removed_now;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::restore;
 use crate::control::request::tests::done;
 use crate::control::tests::{dead, fill_up, numbers, open, records};
@@ -254,7 +255,9 @@ async fn a_learner_that_fails_in_each_term_gets_ever_fewer() {
     let term = cluster.layout().term;
 
     let clock = &log.host().clock;
-    let _ = clock.within(Duration::from_secs(60), maintain(&log)).await;
+    let _ = clock
+        .within(Duration::from_secs(60), restore_replication(&log))
+        .await;
 
     assert_eq!(cluster.layout().term.0 - term.0, 3);
 }

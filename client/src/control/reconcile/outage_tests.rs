@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use milonga_wire::{LayoutRequest, Request, RestartTrust, Role, UnitReply, UnitRequest};
 
-use crate::control::health::maintenance::maintain;
-use crate::control::health::reconcile::reconfigure;
+use crate::control::reconcile::appends::reconfigure;
+use crate::control::reconcile::rounds::restore_replication;
 use crate::control::request::apply::restore;
 use crate::control::request::tests::{address, done, evict, refused};
 use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
@@ -118,7 +118,7 @@ async fn units_of_closed_segments_return_to_a_short_chain() {
     log.pause(Duration::from_millis(100)).await;
     reconfigure(&log, "a test", None).await.unwrap();
 
-    maintain(&log).await;
+    restore_replication(&log).await;
 
     assert!(
         cluster
@@ -286,7 +286,7 @@ async fn a_removed_unit_returns_though_its_witnesses_have_restarted_since() {
         cluster.heal();
         reconfigure(&log, "a test", None).await.unwrap();
 
-        maintain(&log).await;
+        restore_replication(&log).await;
 
         assert_eq!(open(&cluster), ["u-01", "u-02", "u-00"]);
     }
