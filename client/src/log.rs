@@ -476,10 +476,7 @@ impl Log {
     }
 
     pub(crate) fn is_newer_than(&self, term: Term) -> bool {
-        self.shared
-            .layouts
-            .known()
-            .is_some_and(|known| known.layout.term > term)
+        self.shared.layouts.knows_later(term)
     }
 
     /// Has the supervisor handle `trouble` in the background.

@@ -130,6 +130,13 @@ impl<W> HealthTable<W> {
         is_needed
     }
 
+    /// True if the present probe of `suspect` is only for a report. It need not go beyond finding
+    /// out that the suspect is not silent, since no verdict rests on its success (E1).
+    pub(crate) fn is_only_reported(&self, suspect: &Suspect) -> bool {
+        let row = self.rows.get(suspect);
+        row.is_some_and(|row| row.earlier.is_empty() && row.failure.is_none())
+    }
+
     /// Notes the `failure` that a probe has found, if any. Returns the requests that it answers.
     pub(crate) fn end_probe(&mut self, suspect: &Suspect, failure: Option<String>) -> Vec<W> {
         let Some(row) = self.rows.get_mut(suspect) else {
@@ -196,6 +203,22 @@ mod tests {
         assert_eq!(table.end_probe(&one, None), ["late"]);
         assert!(!table.begin_probe(&one, now));
         assert!(table.rows.is_empty() && table.waiting_count == 0);
+    }
+
+    /// E1: a unit whose disk hangs still describes itself.
+    #[test]
+    fn only_the_probe_for_a_report_may_end_at_the_first_answer() {
+        let (failed, now) = (suspect(1), Clock::real().now());
+        let mut table = with_failed(&failed, now);
+        table.ask(&suspect(2), "a question", now);
+        table.note_suspicion(&suspect(0), now);
+
+        let may_end = [suspect(0), failed, suspect(2)].map(|suspect| {
+            assert!(table.begin_probe(&suspect, now));
+            table.is_only_reported(&suspect)
+        });
+
+        assert_eq!(may_end, [true, false, false]);
     }
 
     /// E1. Regression: each survey waited for the whole timeout again.

@@ -162,6 +162,9 @@ impl SuspectProber {
             if let Some(why) = suspect.diagnose(answer) {
                 return Some(why);
             }
+            if self.table.lock().is_only_reported(suspect) {
+                break;
+            }
         }
         None
     }

@@ -170,9 +170,10 @@ fn check(report: &HealthReport) -> Result<(), Refusal> {
         HealthReport::Suspect { why, .. } => {
             Refusal::check_count("bytes of text in a report", why.len(), 0..=TEXT_BYTES_MAX)
         }
-        HealthReport::Restarting { .. } | HealthReport::Progress(_) | HealthReport::SlowAppends => {
-            Ok(())
-        }
+        HealthReport::Restarting { .. }
+        | HealthReport::Progress(_)
+        | HealthReport::SlowAppends
+        | HealthReport::Stalled => Ok(()),
     }
 }
 
@@ -182,9 +183,10 @@ fn subject(report: &HealthReport) -> (Discriminant<HealthReport>, Option<&Server
         HealthReport::Suspect { server, .. } => (Some(server), &[][..]),
         HealthReport::Holes { spans, .. } => (None, &spans[..]),
         HealthReport::Damaged { server, spans } => (Some(server), &spans[..]),
-        HealthReport::Restarting { .. } | HealthReport::Progress(_) | HealthReport::SlowAppends => {
-            (None, &[][..])
-        }
+        HealthReport::Restarting { .. }
+        | HealthReport::Progress(_)
+        | HealthReport::SlowAppends
+        | HealthReport::Stalled => (None, &[][..]),
     };
     (discriminant(report), server, spans)
 }

@@ -243,7 +243,8 @@ fn split_reports(
             HealthReport::Damaged { .. }
             | HealthReport::Restarting { .. }
             | HealthReport::Progress(_)
-            | HealthReport::SlowAppends => {}
+            | HealthReport::SlowAppends
+            | HealthReport::Stalled => {}
         }
     }
     (suspects, holes)

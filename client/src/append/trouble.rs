@@ -38,17 +38,20 @@ impl Log {
 
     /// Tells all caretakers of a `suspect`, unless this client has just told them of it. Each of
     /// them may have the first turn.
-    pub(crate) fn report_suspect_to_all(&self, suspect: &ServerName, why: &str) -> bool {
+    pub(crate) fn report_suspect_to_all(&self, suspect: &ServerName, why: &str) {
         let (now, interval) = (self.host().clock.now(), self.options.call / 4);
-        let is_due = self
-            .shared
-            .supervision
-            .admit_suspect(suspect, now, interval);
-        if is_due {
+        if (self.shared.supervision).admit_suspect(suspect, now, interval) {
             let (server, why) = (suspect.clone(), truncate(why.to_owned()));
             self.report_to_all(HealthReport::Suspect { server, why });
         }
-        is_due
+    }
+
+    /// Tells all caretakers that servers wait for a term, unless this client has just done so.
+    pub(crate) fn report_stall(&self) {
+        let reports = &self.shared.supervision.stall_reports;
+        if reports.admit(self.host().clock.now(), REPORT_INTERVAL) {
+            self.report_to_all(HealthReport::Stalled);
+        }
     }
 
     /// The fault may be at any layout server, or on its links.

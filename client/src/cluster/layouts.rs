@@ -145,11 +145,9 @@ impl Layouts {
         ended.1.clone().map_or(Ok(()), Err)
     }
 
-    /// Waits until a later layout than that of `term` is known. The layout servers tell of it, so
-    /// that the many clients which wait during an outage cause no load. Never ends if none of them
-    /// does: the caller needs a timeout, and a read after it.
-    pub(crate) async fn await_later(&self, term: Term) {
-        let is_known = || self.known().is_some_and(|known| known.layout.term > term);
+    /// Asks the layout servers to tell of a later layout than that of `term`, and adopts it. Ends
+    /// once none of them is waiting any more.
+    pub(crate) async fn ask_for_later(&self, term: Term) {
         let ask = |address: Address| async move {
             loop {
                 let asked = (self.calls).layout_at(&address, term, LayoutRequest::AwaitLater);
@@ -162,33 +160,32 @@ impl Layouts {
                 }
             }
         };
-        let told = async {
-            let mut waits: FuturesUnordered<_> = self.addresses().into_iter().map(ask).collect();
-            while let Some(told) = waits.next().await {
-                if let Some(decided) = told {
-                    self.offer(&decided);
-                    if !is_known() {
-                        // It does not follow the known one directly. A later read reports errors.
-                        let _ = self.refresh().await;
-                    }
+        let mut waits: FuturesUnordered<_> = self.addresses().into_iter().map(ask).collect();
+        while let Some(told) = waits.next().await {
+            if let Some(decided) = told {
+                self.offer(&decided);
+                if !self.knows_later(term) {
+                    // It does not follow the known one directly. A later read reports errors.
+                    let _ = self.refresh().await;
                 }
             }
-            std::future::pending::<()>().await;
-        };
-        let adopted = async {
-            loop {
-                let adopted = self.adopted.notified();
-                if is_known() {
-                    return;
-                }
-                adopted.await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = adopted => {}
-            () = told => {}
         }
+    }
+
+    /// Waits until a later layout than that of `term` is known. Sends no request.
+    pub(crate) async fn await_later(&self, term: Term) {
+        loop {
+            let adopted = self.adopted.notified();
+            if self.knows_later(term) {
+                return;
+            }
+            adopted.await;
+        }
+    }
+
+    /// True if a later layout than that of `term` is known.
+    pub(crate) fn knows_later(&self, term: Term) -> bool {
+        self.known().is_some_and(|known| known.layout.term > term)
     }
 
     /// The error of the last [`Layouts::refresh`], if it failed.
@@ -323,13 +320,17 @@ impl Layouts {
         let found = self.fetch_decided(term).await?;
 
         if is_earlier && let Some(found) = &found {
-            let mut earlier = self.earlier.lock();
-            earlier.insert(term, found.clone());
-            if earlier.len() > EARLIER_MAX {
-                earlier.pop_first();
-            }
+            self.keep_earlier(found);
         }
         Ok(found)
+    }
+
+    fn keep_earlier(&self, decided: &DecidedLayout) {
+        let mut earlier = self.earlier.lock();
+        earlier.insert(decided.layout.term, decided.clone());
+        if earlier.len() > EARLIER_MAX {
+            earlier.pop_first();
+        }
     }
 
     async fn fetch_decided(&self, term: Term) -> Result<Option<DecidedLayout>, LayoutsError> {
@@ -422,6 +423,10 @@ impl Layouts {
             if let Some(known) = &*newest {
                 self.calls
                     .stop_waiting_for_replaced(&known.layout, &decided.layout);
+                // A client that has needed earlier layouts will soon need this one.
+                if !self.earlier.lock().is_empty() {
+                    self.keep_earlier(known);
+                }
             }
             *newest = Some(Arc::new(decided));
             self.adopted.notify_waiters();

@@ -23,6 +23,8 @@ pub(crate) struct Supervision {
     has_upkeep: AtomicBool,
     reports_sent: AtomicUsize,
     proposals: watch::Sender<OwnProposals>,
+    /// The term whose successor a task of this client waits for.
+    watched_term: Mutex<Option<Term>>,
     pub(crate) absences: Mutex<Absences>,
     /// Held while last copies are read before a removed unit is emptied.
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
@@ -32,6 +34,8 @@ pub(crate) struct Supervision {
     suspect_reports: Mutex<BTreeMap<ServerName, Moment>>,
     /// Limits reports of slow appends.
     pub(crate) delay_reports: Throttle,
+    /// Limits reports of terms that do not take effect.
+    pub(crate) stall_reports: Throttle,
     /// Limits reports of damaged records.
     pub(crate) damage_reports: Throttle,
 }
@@ -88,6 +92,19 @@ impl Supervision {
 
     pub(crate) fn end_upkeep(&self) {
         self.has_upkeep.store(false, Ordering::Relaxed);
+    }
+
+    /// Claims the task of waiting for a term after `term`. False if it runs already.
+    pub(crate) fn begin_watch(&self, term: Term) -> bool {
+        self.watched_term.lock().replace(term) != Some(term)
+    }
+
+    pub(crate) fn is_watching(&self, term: Term) -> bool {
+        *self.watched_term.lock() == Some(term)
+    }
+
+    pub(crate) fn end_watch(&self, term: Term) {
+        self.watched_term.lock().take_if(|watched| *watched == term);
     }
 
     /// Notes that this client is making a term, until the result is dropped.

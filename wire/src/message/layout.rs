@@ -68,6 +68,8 @@ pub enum HealthReport {
     Progress(UnitProgress),
     /// Appends are slow, or fail at a server. The caretakers find out whether one site is to blame.
     SlowAppends,
+    /// Servers answer, but wait for a term. None of them needs a probe.
+    Stalled,
 }
 
 impl HealthReport {
@@ -75,7 +77,7 @@ impl HealthReport {
     pub fn needs(&self) -> Role {
         match self {
             Self::Holes { .. } | Self::Damaged { .. } => Role::Reader,
-            Self::Suspect { .. } | Self::SlowAppends => Role::Writer,
+            Self::Suspect { .. } | Self::SlowAppends | Self::Stalled => Role::Writer,
             Self::Restarting { .. } | Self::Progress(_) => Role::Control,
         }
     }

@@ -20,6 +20,7 @@ use milonga_wire::{
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
+use crate::control::change::await_term::await_newer;
 use crate::control::change::catch_up::LastCopies;
 use crate::control::change::error::{ChangeError, TRIES, is_over};
 use crate::control::change::finish::activate;
@@ -45,16 +46,6 @@ const PROPOSAL_ROUNDS: u32 = 10;
 const ROUND_MIN: Duration = Duration::from_millis(4);
 /// Maximum number of rival proposers to wait for.
 const RIVALS_MAX: u32 = 4;
-
-/// Pauses for about `time`, or until a term after `term` is decided.
-pub(crate) async fn await_newer(log: &Log, term: Term, time: Duration) {
-    let Host { clock, random, .. } = log.host();
-    let later = Box::pin(log.shared.layouts.await_later(term));
-    if clock.within(random.jittered(time), later).await.is_err() {
-        // The caller's next read reports an error that lasts.
-        let _ = log.shared.layouts.refresh().await;
-    }
-}
 
 /// Makes the next layout now, with `change`; without any, the same servers take part in their
 /// present incarnations.
@@ -102,7 +93,8 @@ pub(crate) async fn make_layout_with(
     let mut suspects = BTreeSet::new();
     for attempt in 0..TRIES {
         if attempt > 0 {
-            await_newer(log, from, YIELD_PAUSE * (1 << attempt.min(5))).await;
+            let pause = host.random.jittered(YIELD_PAUSE * (1 << attempt.min(5)));
+            await_newer(log, from, pause).await;
         }
         let known = await_rivals(log, from, own).await?;
         if known.decided.layout.term > from {
@@ -205,9 +197,7 @@ async fn await_rivals(
         if now.since(rival.1) >= timeout || now.since(began) >= timeout * RIVALS_MAX {
             return Ok(known);
         }
-        let later = Box::pin(log.shared.layouts.await_later(from));
-        let left = timeout.saturating_sub(now.since(rival.1));
-        let _ = clock.within(left, later).await;
+        await_newer(log, from, timeout.saturating_sub(now.since(rival.1))).await;
     }
 }
 

@@ -6,6 +6,7 @@
 //! into effect, and tells the new sequencer where each stream ends (`stream_tails.rs`). The first
 //! layout has no predecessor: `genesis.rs` writes it.
 
+pub(crate) mod await_term;
 pub(crate) mod catch_up;
 pub(crate) mod drive;
 pub(crate) mod error;

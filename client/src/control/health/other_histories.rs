@@ -20,11 +20,10 @@ use crate::cluster::calls::ServerFailure;
 use crate::cluster::history::{NewestAnswer, holds};
 use crate::cluster::layouts::HistoryCheck;
 use crate::control::health::describe::described_server;
+use crate::control::timings::TIMINGS;
 use crate::log::Log;
 
-/// Pause between two rounds while a server is silent, and so may return with any directory.
-const BUSY_PAUSE: Duration = Duration::from_millis(500);
-/// Pause between two rounds while all servers answer. A new term ends it.
+/// Time between two comparisons of a server that answers. A new term ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// Time for an answer to [`find_dissenters`], whose caller has already waited for all servers.
 const DISSENT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,25 +31,47 @@ const DISSENT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Sets servers of other histories aside. `log` needs the control role. Never ends.
 pub fn set_other_histories_aside(log: &Log) -> BoxFuture<'_, ()> {
     Box::pin(async move {
+        let layouts = &log.shared.layouts;
         loop {
-            let adopted = log.shared.layouts.adopted.notified();
-            let mut pause = IDLE_PAUSE;
+            let adopted = layouts.adopted.notified();
+            let rounds = async {
+                if let Some(known) = layouts.known() {
+                    watch_histories(log, &known.layout).await;
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = adopted => {}
+                () = rounds => {}
+            }
+        }
+    })
+}
 
-            if let Some(known) = log.shared.layouts.known() {
-                for (name, address, check) in compare_all(log, &known.layout).await {
-                    if !matches!(check, HistoryCheck::Same) {
-                        pause = BUSY_PAUSE;
-                    }
-                    if matches!(check, HistoryCheck::Other(_))
-                        && let Err(error) = set_aside(log, &known.layout, &address).await
-                    {
-                        tracing::warn!(%name, %error, "a server of another history has not confirmed that it is set aside");
+/// Compares all servers of `layout` now and then, and silent ones in each round: they may return
+/// with any directory. Never ends.
+async fn watch_histories(log: &Log, layout: &Layout) {
+    let clock = &log.host().clock;
+    loop {
+        let until = clock.now().plus(IDLE_PAUSE);
+        let mut doubted = list_histories(layout);
+        while !doubted.is_empty() && clock.now() < until {
+            for (name, address, check) in compare_all(log, layout, doubted.clone()).await {
+                match check {
+                    HistoryCheck::Same => drop(doubted.remove(&address)),
+                    HistoryCheck::Unknown => {}
+                    HistoryCheck::Other(_) => {
+                        if let Err(error) = set_aside(log, layout, &address).await {
+                            tracing::warn!(%name, %error, "a server of another history has not confirmed that it is set aside");
+                        }
                     }
                 }
             }
-            let _ = log.host().clock.within(pause, adopted).await;
+            clock.sleep(TIMINGS.round).await;
         }
-    })
+        clock.sleep_until(until).await;
+    }
 }
 
 /// The machines and separate layout servers of `layout` that answer with another history.
@@ -59,7 +80,9 @@ pub fn find_other_histories<'a>(
     layout: &'a Layout,
 ) -> BoxFuture<'a, Vec<ServerName>> {
     Box::pin(async move {
-        let all = compare_all(log, layout).await.into_iter();
+        let all = compare_all(log, layout, list_histories(layout))
+            .await
+            .into_iter();
         all.filter_map(|(name, _, check)| matches!(check, HistoryCheck::Other(_)).then_some(name))
             .collect()
     })
@@ -142,8 +165,8 @@ pub(crate) async fn compare_machine(log: &Log, layout: &Layout, address: &Addres
     compare(log, layout, &MachineServer::Layout.address_on(address)).await
 }
 
-/// Compares each machine and each separate layout server. The addresses are of layout servers.
-async fn compare_all(log: &Log, layout: &Layout) -> Vec<(ServerName, Address, HistoryCheck)> {
+/// Each machine and each separate layout server, by the address of the layout server.
+fn list_histories(layout: &Layout) -> BTreeMap<Address, ServerName> {
     let mut names = BTreeMap::new();
     for voter in &layout.layout_servers {
         names.insert(voter.address.clone(), voter.name.clone());
@@ -154,7 +177,14 @@ async fn compare_all(log: &Log, layout: &Layout) -> Vec<(ServerName, Address, Hi
             machine.name.clone(),
         );
     }
+    names
+}
 
+async fn compare_all(
+    log: &Log,
+    layout: &Layout,
+    names: BTreeMap<Address, ServerName>,
+) -> Vec<(ServerName, Address, HistoryCheck)> {
     join_all(names.into_iter().map(|(address, name)| async move {
         let check = compare(log, layout, &address).await;
         (name, address, check)

@@ -11,19 +11,18 @@ use milonga_wire::{
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::phases::ChangeTimings;
 use crate::cluster::retry::Backoff;
-use crate::control::change::drive::{await_newer, make_layout};
+use crate::control::change::await_term::{await_newer, watch_for_newer};
+use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::repair::repair;
 use crate::control::reconcile::appends::reconfigure;
 use crate::control::reconcile::rounds::start_upkeep;
-use crate::control::timings::TIMINGS;
+use crate::control::timings::{TIMINGS, retry_pause};
 use crate::log::{ClusterTrouble, Log};
 
-/// Pause after a quiet server has turned out to be alive. Probes add to an overload.
-const FALSE_ALARM_PAUSE: Duration = Duration::from_secs(1);
-/// The longest such pause. Meanwhile failed calls still report a server, a little later.
-const FALSE_ALARM_PAUSE_MAX: Duration = Duration::from_secs(16);
+/// The pause after a first false alarm is as long as that after so many attempts in vain.
+const FALSE_ALARM_ATTEMPTS: u32 = 3;
 
 /// Handles `trouble`. A client without the control role, or that may not change layouts, reports it
 /// instead.
@@ -87,11 +86,11 @@ async fn suspect_quiet_servers(log: Log) {
         .collect();
 
     let watch = async {
-        let mut pause = Duration::ZERO;
+        let mut alarms = 0;
         loop {
             let began = log.host().clock.now();
             let quiet = log.host().net.await_quiet(&peers).await;
-            pause = pause_after_alarm(pause, log.host().clock.now().since(began));
+            let pause = pause_after_alarm(&mut alarms, log.host().clock.now().since(began));
             log.report_obstacle();
 
             let failure = ServerFailure::Call(CallError::Lost {
@@ -110,13 +109,16 @@ async fn suspect_quiet_servers(log: Log) {
     }
 }
 
-/// The pause after an alarm that has followed the `last` pause by `calm`. It doubles while false
-/// alarms follow each other.
-fn pause_after_alarm(last: Duration, calm: Duration) -> Duration {
-    if calm > FALSE_ALARM_PAUSE_MAX {
-        return FALSE_ALARM_PAUSE;
-    }
-    (last * 2).clamp(FALSE_ALARM_PAUSE, FALSE_ALARM_PAUSE_MAX)
+/// Counts an alarm that has come after a time of `calm`, and returns the pause after it. That
+/// doubles while false alarms follow each other, since probes add to an overload. Meanwhile failed
+/// calls still report a server, a little later.
+fn pause_after_alarm(alarms: &mut u32, calm: Duration) -> Duration {
+    let earlier = if calm > TIMINGS.retry_max { 0 } else { *alarms };
+    *alarms = earlier.saturating_add(1);
+    retry_pause(
+        earlier.saturating_add(FALSE_ALARM_ATTEMPTS),
+        TIMINGS.retry_max,
+    )
 }
 
 /// Finds or makes a layout newer than `term`. A client that may not change layouts only reports the
@@ -128,19 +130,24 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
         return Ok(());
     }
 
-    log.shared.layouts.read().await?;
+    // Each retry of each operation fails, so a client that only waits does not read each time.
+    if may_change || !log.shared.supervision.is_watching(term) {
+        log.shared.layouts.read().await?;
+    }
+    if log.caller().may(Role::Control) {
+        if let Some(Refusal::StaleTerm { .. }) = failure.refusal() {
+            await_newer(log, term, TIMINGS.term).await;
+        }
+        if !may_change {
+            watch_for_newer(log, term);
+        }
+    }
     if log.is_newer_than(term) {
         return Ok(());
     }
     if !may_change {
         log.suspect(failure).await;
         return Ok(());
-    }
-    if let Some(Refusal::StaleTerm { .. }) = failure.refusal() {
-        await_newer(log, term, TIMINGS.term).await;
-        if log.is_newer_than(term) {
-            return Ok(());
-        }
     }
 
     let suspect = failure.server().filter(|_| {
@@ -158,25 +165,34 @@ async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result
 /// Reports `failure`, unless a term that is under way ends it soon. All front ends meet each
 /// failure, and would hold up that term if they looked into it.
 async fn leave_to_caretakers(log: &Log, term: Term, failure: &ServerFailure) {
-    match failure.refusal() {
-        Some(Refusal::StaleTerm { .. } | Refusal::Decided { .. }) => {
+    match (failure.refusal(), failure.server()) {
+        (Some(Refusal::StaleTerm { .. } | Refusal::Decided { .. }), _) => {
             await_newer(log, term, TIMINGS.term).await;
+            if !log.is_newer_than(term) {
+                log.report_stall();
+            }
         }
-        Some(
-            Refusal::FutureTerm { .. }
-            | Refusal::NotAnnounced { .. }
-            | Refusal::NotBootstrapped { .. },
-        ) if takes_effect(log, failure).await => return,
-        Some(_) | None => {}
+        (
+            Some(
+                Refusal::FutureTerm { .. }
+                | Refusal::NotAnnounced { .. }
+                | Refusal::NotBootstrapped { .. },
+            ),
+            _,
+        ) => {
+            if takes_effect(log, failure).await {
+                return;
+            }
+            log.report_stall();
+        }
+        (Some(Refusal::TooFewReplicas { .. }), _) | (_, None) => log.report_stall(),
+        (_, Some(server)) if !log.is_newer_than(term) => {
+            log.report_suspect_to_all(&server, &failure.to_string());
+        }
+        (_, Some(_)) => {}
     }
-
-    if !log.is_newer_than(term)
-        && let Some(server) = failure.server()
-        && log.report_suspect_to_all(&server, &failure.to_string())
-    {
-        // Calls that wait for the suspect end when this client learns of its removal.
-        log.background(move |log| async move { await_newer(&log, term, log.options.call).await });
-    }
+    // Calls that wait for a failed server end when this client learns of its removal.
+    watch_for_newer(log, term);
 }
 
 /// True if the sequencer has come to serve the known term after `failure`, within the time for a term.
@@ -272,18 +288,20 @@ mod tests {
             tokio::join!(biased; leave_to_caretakers(&front_end, term, &failure), finish);
             front_end.pause(TIMINGS.term).await;
 
-            assert_eq!(cluster.reports().len(), usize::from(!is_finished));
+            let expected = Vec::from_iter((!is_finished).then_some(HealthReport::Stalled));
+            assert_eq!(cluster.reports(), expected);
         }
     }
 
     #[test]
     fn the_pause_grows_while_false_alarms_go_on_and_a_calm_time_ends_that() {
-        let mut pause = Duration::ZERO;
-        let pauses = [0, 1, 0, 5, 0, 16, 17, 0].map(|calm| {
-            pause = pause_after_alarm(pause, Duration::from_secs(calm));
-            pause.as_secs()
-        });
+        let mut alarms = 0;
+        let pauses_ms = [0, 1, 0, 5, 0, 15, 16, 0]
+            .map(|calm| pause_after_alarm(&mut alarms, Duration::from_secs(calm)).as_millis());
 
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 16, 1, 2]);
+        assert_eq!(
+            pauses_ms,
+            [800, 1_600, 3_200, 6_400, 12_800, 15_000, 800, 1_600]
+        );
     }
 }

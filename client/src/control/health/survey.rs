@@ -7,8 +7,8 @@ use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
     DecidedLayout, Identity, Incarnation, Layout, LayoutOrigin, Position, Refusal,
-    ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span, Term, UnitReply,
-    UnitRequest,
+    SequencerRequest, ServerDescription, ServerEntry, ServerKind, ServerName, ServerState, Span,
+    Term, UnitReply, UnitRequest,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -87,9 +87,9 @@ enum ServerHealth {
 }
 
 impl HealthSurvey {
-    /// Asks every server of the newest layout, and has the layout servers check those on the
-    /// sites of `suspects`, and those that do not answer. The servers that `change` leaves unsealed are
-    /// not asked, and count as failed.
+    /// Asks every server of the newest layout, probes those on the sites of `suspects`, and has the
+    /// layout servers check those that fail. The servers that `change` leaves unsealed are not
+    /// asked, and count as failed.
     pub(crate) async fn collect(
         log: &Log,
         known: &DecidedLayout,
@@ -569,9 +569,9 @@ async fn is_foreign_sequencer(
         && matches!(is_on_other_history(log, layout, server).await, Ok(true))
 }
 
-/// Finds out the health of one server. The layout servers are asked about a server only if it is
-/// the suspect, does not answer soon, or reports a failed disk. A server that they confirm as
-/// failed is not waited for.
+/// Finds out the health of one server. The layout servers are asked about it only if it does not
+/// answer soon, reports a failed disk, or is a suspect that fails this client's own probe. A server
+/// that they confirm as failed is not waited for.
 async fn check_server(
     log: &Log,
     layout: &Layout,
@@ -588,15 +588,13 @@ async fn check_server(
         description.map(Box::new)
     };
 
-    let soon = if is_suspect {
-        None
-    } else {
-        within_short_timeout(log, server, kind, &mut description).await
-    };
+    let soon = within_short_timeout(log, server, kind, &mut description).await;
     let (found, verdict) = match soon.map(answers) {
-        // A unit that reports a failed disk is checked by the layout servers as well.
-        Some(Some(description)) if description.state != ServerState::Failed => {
-            return ServerHealth::Reachable(description);
+        Some(Some(now)) if now.state != ServerState::Failed => {
+            if !is_suspect || passes_probe(log, layout, server, &now).await {
+                return ServerHealth::Reachable(now);
+            }
+            (Some(now), asked.await)
         }
         Some(found) => (found, asked.await),
         None => match select(&mut description, &mut asked).await {
@@ -623,4 +621,25 @@ async fn check_server(
             .map_or(ServerHealth::Unconfirmed, ServerHealth::Reachable),
         (None, DeathVerdict::Undecided) => ServerHealth::Unconfirmed,
     }
+}
+
+/// True if `server`, which has described itself as `now`, soon passes the last step of a probe. A
+/// false alarm then costs one request, and not a probe by each layout server.
+async fn passes_probe(
+    log: &Log,
+    layout: &Layout,
+    server: &ServerEntry,
+    now: &ServerDescription,
+) -> bool {
+    let running = described_server(now, &server.address);
+    let probe = Box::pin(async {
+        if now.kind == ServerKind::LogUnit {
+            let probed = log.calls.unit(&running, layout.term, UnitRequest::Probe);
+            probed.await.is_ok()
+        } else {
+            let probed = (log.calls).sequencer(&running, layout.term, SequencerRequest::Probe);
+            probed.await.is_ok()
+        }
+    });
+    within_short_timeout(log, server, now.kind, probe).await == Some(true)
 }

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use milonga_host::BoxFuture;
+use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{DecidedLayout, Refusal, ServerName};
 
 use crate::cluster::calls::ServerFailure;
-use crate::control::change::drive::{await_newer, has_accepted, make_layout_with};
+use crate::control::change::await_term::await_newer;
+use crate::control::change::drive::{has_accepted, make_layout_with};
 use crate::control::change::error::ChangeError;
 use crate::control::change::finish::activate;
 use crate::control::change::plan::{LayoutEdit, PlanError};
@@ -29,7 +30,8 @@ pub(crate) fn reconfigure<'a>(
         let suspects = suspect.iter().map(|suspect| suspect.site()).collect();
         let facts = ServerFacts::observe(log, &suspects).await?;
         if facts.is_stalled() {
-            return restore_appends(log, facts, suspects, Some(why)).await;
+            let since = facts.asked_at;
+            return restore_appends(log, facts, since, suspects, Some(why)).await;
         }
 
         // A false alarm must not add to the overload that may have caused it.
@@ -40,17 +42,18 @@ pub(crate) fn reconfigure<'a>(
     })
 }
 
-/// Ends the stall that `facts` show, unless another client does. Without `why`, the next layout
-/// names the servers that have caused it.
+/// Ends the stall that `facts` show, and that has lasted `since` then, unless another client does.
+/// Without `why`, the next layout names the servers that have caused it.
 pub(super) fn restore_appends<'a>(
     log: &'a Log,
     mut facts: ServerFacts,
+    since: Moment,
     mut suspects: BTreeSet<ServerName>,
     why: Option<&'a str>,
 ) -> BoxFuture<'a, Result<Arc<DecidedLayout>, ChangeError>> {
     Box::pin(async move {
         let clock = &log.host().clock;
-        let mut stall = Stall::new(&facts);
+        let mut stall = Stall::new(since);
         let mut term = facts.layout().term;
         loop {
             let newest = log.shared.layouts.known();
@@ -76,7 +79,7 @@ pub(super) fn restore_appends<'a>(
                         return result;
                     }
                     facts = ServerFacts::observe(log, &suspects).await?;
-                    (stall, term) = (Stall::new(&facts), facts.layout().term);
+                    (stall, term) = (Stall::new(since), facts.layout().term);
                     continue;
                 }
             }

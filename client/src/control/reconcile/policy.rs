@@ -55,8 +55,8 @@ struct Placement {
     presences: Presences,
     /// The machines that served at the last survey.
     serving: BTreeMap<ServerName, ServingMachine>,
-    /// The term and time of that survey, if it has found nothing to do or to wait for.
-    idle_since: Option<(Term, Moment)>,
+    /// The term of that survey and the time of the next, unless one is due in each round.
+    idle_until: Option<(Term, Moment)>,
 }
 
 /// True if the layout lacks units or copies that a client can give it.
@@ -179,7 +179,7 @@ impl Policy {
 
     /// True if the machines are to be surveyed in each round.
     pub(super) fn is_placing(&self) -> bool {
-        (self.placement.as_ref()).is_some_and(|placement| placement.idle_since.is_none())
+        (self.placement.as_ref()).is_some_and(|placement| placement.idle_until.is_none())
     }
 
     /// True if a removed unit answers.
@@ -221,10 +221,8 @@ impl Policy {
 
     fn decide_survey(&mut self, layout: &Layout, now: Moment) -> Option<Step> {
         let placement = self.placement.get_or_insert_default();
-        placement.idle_since.take_if(|(term, since)| {
-            *term != layout.term || now.since(*since) >= TIMINGS.machine_survey
-        });
-        let is_due = placement.idle_since.is_none() && !self.schedule.is_running(Task::Place);
+        (placement.idle_until).take_if(|(term, until)| *term != layout.term || now >= *until);
+        let is_due = placement.idle_until.is_none() && !self.schedule.is_running(Task::Place);
         let step = is_due.then_some(Step::SurveyMachines);
         (self.schedule).admit(Task::SurveyMachines, step, Duration::ZERO, now)
     }
@@ -247,11 +245,14 @@ impl Policy {
         let empty = empty.filter(|_| place.is_none());
 
         let is_moving = |state| matches!(state, MachineState::Joining | MachineState::Removing);
-        let is_busy = place.is_some()
-            || placement.presences.misses_machine()
-            || has_short_chain(layout)
-            || (layout.machines.members()).any(|machine| is_moving(machine.state));
-        placement.idle_since = (!is_busy).then_some((layout.term, now));
+        let is_busy =
+            place.is_some() || (layout.machines.members()).any(|machine| is_moving(machine.state));
+        let pause = if placement.presences.misses_machine() || has_short_chain(layout) {
+            TIMINGS.turn
+        } else {
+            TIMINGS.machine_survey
+        };
+        placement.idle_until = (!is_busy).then_some((layout.term, now.plus(pause)));
         placement.serving = serving;
 
         let place = self.schedule.admit(Task::Place, place, Duration::ZERO, now);

@@ -16,6 +16,7 @@ use crate::control::reconcile::jobs::{EndedJob, Jobs};
 use crate::control::reconcile::policy::{Duty, Policy, needs_upkeep};
 use crate::control::reconcile::return_waits::DOUBLINGS_MAX;
 use crate::control::reconcile::steps::{Step, Task};
+use crate::control::reconcile::turns::count_earlier_turns;
 use crate::control::timings::{TIMINGS, retry_pause};
 use crate::log::Log;
 
@@ -32,6 +33,10 @@ pub struct Reconciler {
     jobs: Jobs,
     /// The reported sites that no round has checked yet.
     suspects: BTreeSet<ServerName>,
+    /// The time of the first report since the last round.
+    alarmed_at: Option<Moment>,
+    /// The sites whose layout servers did not answer in the last round.
+    absent_voters: BTreeSet<ServerName>,
     /// The term that the last round has seen.
     term: Option<Term>,
     /// The rounds in a row that have left appends stopped.
@@ -66,6 +71,8 @@ impl Reconciler {
             policy: Policy::new(log.caller().name.clone(), duty, log.options.return_after),
             jobs: Jobs::default(),
             suspects: BTreeSet::new(),
+            alarmed_at: None,
+            absent_voters: BTreeSet::new(),
             term: None,
             failures: 0,
             interval: PollInterval::new(TIMINGS.round),
@@ -86,7 +93,7 @@ impl Reconciler {
                 self.suspects.append(&mut self.alarms.take());
                 // Without an outcome, the round was interrupted.
                 if let Some(outcome) = self.try_round().await {
-                    self.suspects.clear();
+                    (self.suspects, self.alarmed_at) = (BTreeSet::new(), None);
                     return outcome;
                 }
             }
@@ -111,20 +118,48 @@ impl Reconciler {
         let layouts = &log.shared.layouts;
         loop {
             let adopted = layouts.adopted.notified();
-            if self.term.is_some_and(|term| log.is_newer_than(term)) {
+            let earlier_turns = self.count_earlier_turns();
+            if earlier_turns == 0 && self.term.is_some_and(|term| log.is_newer_than(term)) {
                 return;
             }
 
             let due = self.policy.next_due().filter(|_| self.failures == 0);
-            let until = self.next_round.min(due.unwrap_or(self.next_round));
+            // A survey by each caretaker would add to the overload that causes false alarms.
+            let checked = (self.alarmed_at).map(|at| at.plus(TIMINGS.turn / 2 * earlier_turns));
+            let until = due
+                .into_iter()
+                .chain(checked)
+                .fold(self.next_round, Moment::min);
             tokio::select! {
                 biased;
                 ended = self.jobs.next_ended() => self.note_end(ended),
-                () = self.alarms.await_any() => return,
-                () = adopted => {}
                 () = log.host().clock.sleep_until(until) => return,
+                () = self.alarms.await_any() => self.note_alarms().await,
+                () = adopted => {}
             }
         }
+    }
+
+    async fn note_alarms(&mut self) {
+        let reported = self.alarms.take();
+        let is_news = self.alarmed_at.is_none() || !reported.is_subset(&self.suspects);
+        self.alarmed_at.get_or_insert(self.log.host().clock.now());
+        self.suspects.extend(reported);
+
+        if is_news && self.count_earlier_turns() > 0 {
+            // A newer layout may give it the first turn. The round reports an error that lasts.
+            let _ = self.log.shared.layouts.refresh().await;
+        }
+    }
+
+    /// The number of caretakers that should act before this one, as far as it knows.
+    fn count_earlier_turns(&self) -> u32 {
+        let is_away =
+            |site: &ServerName| self.suspects.contains(site) || self.absent_voters.contains(site);
+        let known = self.log.shared.layouts.known();
+        known.map_or(0, |known| {
+            count_earlier_turns(&known.layout, &self.log.caller().name, is_away)
+        })
     }
 
     async fn try_round(&mut self) -> Option<RoundOutcome> {
@@ -156,11 +191,12 @@ impl Reconciler {
         let upkeep = UpkeepFacts::observe(&log, &servers);
         let upkeep = self.unless_alarmed(upkeep).await?;
         self.start_upkeep(&servers, &upkeep);
+        self.absent_voters = upkeep.absent_voters;
         if is_stalled {
             return Some(RoundOutcome::Changing);
         }
 
-        let all_answer = servers.survey.down.is_empty() && upkeep.absent_voters.is_empty();
+        let all_answer = servers.survey.down.is_empty() && self.absent_voters.is_empty();
         let awaits_nothing = servers.layout().removed.is_empty() && !self.policy.is_placing();
         let is_busy = is_new_term || !all_answer || !awaits_nothing;
         self.plan_round(is_busy, servers.layout().layout_servers.len(), began);
@@ -185,8 +221,12 @@ impl Reconciler {
         }
 
         let term = servers.layout().term;
-        match restore_appends(&self.log, servers.clone(), self.suspects.clone(), None).await {
-            Ok(decided) if decided.layout.term > term => {
+        let since = self.alarmed_at.take().unwrap_or(servers.asked_at);
+        let suspects = self.suspects.clone();
+        let is_own =
+            |next: &DecidedLayout| next.layout.origin.by == self.log.caller().name.as_str();
+        match restore_appends(&self.log, servers.clone(), since, suspects, None).await {
+            Ok(decided) if decided.layout.term > term && is_own(&decided) => {
                 let (term, why) = (decided.layout.term, &decided.layout.origin.why);
                 tracing::info!(%term, why, "the term is in effect");
             }
@@ -215,7 +255,8 @@ impl Reconciler {
         let longest = (TIMINGS.round * 2 * voters as u32).min(TIMINGS.round_max);
         self.interval.note_round(is_busy, longest);
         let earliest = clock.now().plus(TIMINGS.retry);
-        self.next_round = began.plus(random.jittered(self.pause())).max(earliest);
+        let pause = (self.pause() * (1 + self.count_earlier_turns())).min(TIMINGS.round_max);
+        self.next_round = began.plus(random.jittered(pause)).max(earliest);
     }
 
     fn start_upkeep(&mut self, servers: &ServerFacts, upkeep: &UpkeepFacts) {

@@ -36,9 +36,9 @@ pub(super) struct Stall {
 }
 
 impl Stall {
-    pub(super) fn new(facts: &ServerFacts) -> Self {
+    pub(super) fn new(since: Moment) -> Self {
         Self {
-            since: facts.asked_at,
+            since,
             proposed_since: None,
         }
     }
@@ -70,7 +70,7 @@ impl Stall {
             self.since.plus(turn)
         };
         if own_turn > now {
-            return StallStep::AwaitProposer(own_turn.since(now).min(TIMINGS.round * 2));
+            return StallStep::AwaitProposer(own_turn.since(now).min(turn / 2 + TIMINGS.term));
         }
 
         let latest = self.since.plus(TIMINGS.restart_grace * GRACES_MAX);
