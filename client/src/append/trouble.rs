@@ -134,11 +134,16 @@ mod tests {
         let cluster = Cluster::new(1, 3, 1);
         let log = cluster.client(Role::Control);
         let report = |name: &str| log.report_suspect_to_all(&name.parse().unwrap(), "silent");
+        log.layout().await.unwrap();
 
-        let first = ["a.unit-1", "b.unit-1", "a.sequencer"].map(report);
+        for name in ["a.unit-1", "b.unit-1", "a.sequencer"] {
+            report(name);
+        }
+        log.pause(log.options.call).await;
+        let at_first = cluster.seen("l-0", "report");
+        report("a.sequencer");
         log.pause(log.options.call).await;
 
-        assert_eq!(first, [true, true, false]);
-        assert!(report("a.sequencer"));
+        assert_eq!((at_first, cluster.seen("l-0", "report")), (2, 3));
     }
 }

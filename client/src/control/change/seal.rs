@@ -1,5 +1,6 @@
 //! Seals: each ends all lower terms on one server.
 
+use futures_util::future::join;
 use milonga_host::join_all;
 use milonga_wire::{
     Position, Refusal, SealReply, SequencerReply, SequencerRequest, ServerDescription, ServerEntry,
@@ -48,8 +49,10 @@ pub(crate) type SealResult = Result<(SealReply, bool), ServerFailure>;
 
 /// Seals `unit` for `term`.
 pub(crate) async fn seal_unit(log: &Log, unit: &ServerEntry, term: Term) -> SealResult {
-    let (unit, description) = describe_listed(log, unit, ServerKind::LogUnit).await?;
-    match log.calls.unit(&unit, term, UnitRequest::Seal).await? {
+    let seal =
+        |unit: ServerEntry| async move { log.calls.unit(&unit, term, UnitRequest::Seal).await };
+    let (unit, description, reply) = seal_running(log, unit, ServerKind::LogUnit, seal).await?;
+    match reply {
         UnitReply::Sealed(sealed) if sealed.identity == unit.identity => {
             Ok((*sealed, description.damaged > 0))
         }
@@ -95,13 +98,30 @@ pub(crate) async fn seal_sequencer(
     server: &ServerEntry,
     term: Term,
 ) -> Result<(ServerEntry, Option<Position>), ServerFailure> {
-    let (server, _) = describe_listed(log, server, ServerKind::Sequencer).await?;
-    match log
-        .calls
-        .sequencer(&server, term, SequencerRequest::Seal)
-        .await?
-    {
+    let seal = |server: ServerEntry| async move {
+        (log.calls.sequencer(&server, term, SequencerRequest::Seal)).await
+    };
+    let (server, _, reply) = seal_running(log, server, ServerKind::Sequencer, seal).await?;
+    match reply {
         SequencerReply::Sealed { counter } => Ok((server, counter)),
         _ => Err(unexpected(&server.name)),
     }
+}
+
+/// Sends `seal` to the present incarnation of `server`, and returns that with its description and
+/// the reply. It takes one round trip unless the server has restarted.
+async fn seal_running<R, F: Future<Output = Result<R, ServerFailure>>>(
+    log: &Log,
+    server: &ServerEntry,
+    kind: ServerKind,
+    seal: impl Fn(ServerEntry) -> F,
+) -> Result<(ServerEntry, ServerDescription, R), ServerFailure> {
+    let (described, reply) = join(describe_listed(log, server, kind), seal(server.clone())).await;
+    let (running, description) = described?;
+    let reply = if running.incarnation == server.incarnation {
+        reply?
+    } else {
+        seal(running.clone()).await?
+    };
+    Ok((running, description, reply))
 }

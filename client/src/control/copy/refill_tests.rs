@@ -52,7 +52,7 @@ async fn appends_that_wait_for_units_share_one_check_a_second() {
     append_in_vain(&log).await;
 
     let seconds = log.host().clock.now().since(began).as_secs() as usize;
-    assert!((1..=seconds).contains(&cluster.seen("u-00", "describe")));
+    assert!((1..=seconds).contains(&cluster.seen("q-0", "describe")));
 }
 
 /// Regression: on a busy machine the probes failed at times, and the sequencer was replaced.

@@ -6,11 +6,11 @@
 //! That term may also drop the unit whose failure has stopped appends. No position is then left
 //! with a single copy, so any two machines of three can go on, whatever came before.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join;
 use milonga_host::join_all;
-use milonga_wire::{Layout, ServerDescription, ServerEntry, ServerKind, ServerState, TermCause};
+use milonga_wire::{
+    Identity, Layout, ServerDescription, ServerEntry, ServerKind, ServerState, TermCause,
+};
 
 use crate::control::change::drive::make_layout;
 use crate::control::change::plan::LayoutEdit;
@@ -134,32 +134,63 @@ pub(crate) async fn return_unit(
     if returns.unfit.is_empty() {
         return Ok(returns.edit.join.len() > returns.left_out.len());
     }
-    return_empty(log, unit).await.map(|()| true)
+    let emptied = empty_for_return(log, unit).await?;
+    list_emptied(log, vec![emptied]).await.map(|()| true)
 }
 
-/// Resets `unit`, and lists it as a spare, which a short chain takes in the same term.
+/// A removed unit or a spare after its reset.
+pub(crate) struct EmptiedUnit {
+    /// The identity under which the layout has it.
+    listed: Identity,
+    now: ServerEntry,
+}
+
+/// Resets `unit`, which cannot return with its records.
+///
+/// # Errors
+/// [`ResetError`].
+pub(crate) async fn empty_for_return(
+    log: &Log,
+    unit: &ServerEntry,
+) -> Result<EmptiedUnit, ResetError> {
+    let reset = reset_unit(log, &unit.address, Some(unit.identity), false).await?;
+    Ok(EmptiedUnit {
+        listed: unit.identity,
+        now: reset.unit,
+    })
+}
+
+/// Lists the `emptied` units as spares, in one term. Short chains take them in the same term.
 ///
 /// # Errors
 /// [`ReturnError`].
-pub(crate) async fn return_empty(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
-    let reset = reset_unit(log, &unit.address, Some(unit.identity), false).await?;
-    let newest = log.shared.layouts.read().await.map_err(ResetError::from)?;
-    let newest = newest.decided.layout;
-    let mut waiting = newest.removed.iter().chain(&newest.spares);
-    if !waiting.any(|waiting| waiting.identity == unit.identity) {
-        // Another client has listed it, or an operator has dismissed it.
+pub(crate) async fn list_emptied(
+    log: &Log,
+    mut emptied: Vec<EmptiedUnit>,
+) -> Result<(), ReturnError> {
+    if emptied.is_empty() {
         return Ok(());
     }
+    let newest = log.shared.layouts.read().await.map_err(ResetError::from)?;
+    let newest = newest.decided.layout;
+    // Another client may have listed some, or an operator may have dismissed them.
+    emptied.retain(|unit| {
+        let mut waiting = newest.removed.iter().chain(&newest.spares);
+        waiting.any(|waiting| waiting.identity == unit.listed)
+    });
+    let Some(first) = emptied.first() else {
+        return Ok(());
+    };
 
     let change = LayoutEdit {
-        spares: vec![reset.unit],
-        // The layout may still list it as a spare, under its old identity.
-        leave: BTreeSet::from([unit.identity]),
+        spares: emptied.iter().map(|unit| unit.now.clone()).collect(),
+        // The layout may still list them as spares, under their old identities.
+        leave: emptied.iter().map(|unit| unit.listed).collect(),
         heal: true,
-        cause: TermCause::UnitReturned(unit.name.clone()),
+        cause: TermCause::UnitReturned(first.now.name.clone()),
         ..LayoutEdit::default()
     };
-    let why = format!("{} answers again", unit.name);
+    let why = format!("{} answers again", first.now.name);
     make_layout(log, newest.term, &change, &why).await?;
     Ok(())
 }

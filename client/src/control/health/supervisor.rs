@@ -195,7 +195,7 @@ async fn leave_to_caretakers(log: &Log, term: Term, failure: &ServerFailure) {
     watch_for_newer(log, term);
 }
 
-/// True if the sequencer has come to serve the known term after `failure`, within the time for a term.
+/// True if the sequencer comes to serve the known term soon after `failure`.
 async fn takes_effect(log: &Log, failure: &ServerFailure) -> bool {
     let Some(known) = log.shared.layouts.known() else {
         return false;

@@ -18,13 +18,14 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Asks for a round, in which the layout servers probe the sites of the `suspects`. Names that
+    /// Asks for a round, in which the layout servers probe the sites of the `suspects`. Sites that
     /// the layout of `log` lacks are passed over.
     pub fn raise(&self, log: &Log, suspects: &BTreeSet<ServerName>) {
         let known = log.shared.layouts.known();
         let servers = known.iter().flat_map(|known| known.layout.all_servers());
-        let listed = servers.filter(|server| suspects.contains(&server.name));
-        let sites = listed.map(|server| server.name.site());
+        let reported: BTreeSet<ServerName> = suspects.iter().map(ServerName::site).collect();
+        let sites = servers.map(|server| server.name.site());
+        let sites = sites.filter(|site| reported.contains(site));
         self.suspects.lock().get_or_insert_default().extend(sites);
         self.raised.notify_one();
     }

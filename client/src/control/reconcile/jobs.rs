@@ -15,7 +15,7 @@ use crate::control::change::layout_servers::catch_up;
 use crate::control::copy::heal::{CopyScope, heal_scope};
 use crate::control::copy::repair::repair;
 use crate::control::copy::reset::{ResetError, reset_unit};
-use crate::control::copy::returns::{Returns, may_return, return_empty};
+use crate::control::copy::returns::{Returns, empty_for_return, list_emptied, may_return};
 use crate::control::copy::rewind::ReturnError;
 use crate::control::copy::salvage::search_sought;
 use crate::control::machines::placer::place_servers;
@@ -115,7 +115,7 @@ async fn carry_out(
             }
         }
         Step::Repair(units) => return repair_units(log, units).await,
-        Step::Relist(spares) => relist_spares(log, &spares).await,
+        Step::Relist(spares) => return Box::pin(return_empty(log, spares.iter())).await,
         Step::Return(due) => return Box::pin(return_units(log, layout, &due)).await,
         Step::Heal(scope) => Box::pin(heal(log, scope)).await,
         Step::SurveyMachines => {
@@ -145,14 +145,6 @@ async fn repair_units(log: &Log, units: Vec<ServerName>) -> Vec<Finding> {
     findings
 }
 
-async fn relist_spares(log: &Log, spares: &[ServerEntry]) {
-    for spare in spares {
-        if let Err(error) = Box::pin(return_empty(log, spare)).await {
-            tracing::info!(%error, unit = %spare.name, "a spare has a new identity, and could not be listed yet");
-        }
-    }
-}
-
 async fn return_units(log: &Log, layout: &Layout, due: &[DueUnit]) -> Vec<Finding> {
     let ready = due.iter().map(|unit| async move {
         (may_return(log, layout, &unit.listed).await).then_some(&unit.listed)
@@ -163,7 +155,7 @@ async fn return_units(log: &Log, layout: &Layout, due: &[DueUnit]) -> Vec<Findin
         return vec![];
     }
 
-    let mut returns = match Returns::make(log, layout, &ready).await {
+    let returns = match Returns::make(log, layout, &ready).await {
         Ok(returns) => returns,
         Err(error) => {
             tracing::info!(%error, "removed units cannot return yet");
@@ -172,22 +164,38 @@ async fn return_units(log: &Log, layout: &Layout, due: &[DueUnit]) -> Vec<Findin
     };
     let left_out = returns.left_out.iter();
     let mut findings: Vec<_> = (left_out.map(|unit| Finding::WastedTerm(unit.identity))).collect();
-    for DueUnit { listed, may_empty } in due {
-        if !returns.unfit.contains(&listed) {
-            continue;
-        }
-        if !may_empty {
-            findings.push(Finding::Unfit(listed.identity));
-        } else if let Err(error) = return_empty(log, listed).await {
-            tracing::info!(%error, unit = %listed.name, "a removed unit cannot be emptied yet");
-            returns.failed.push((listed, error));
-        }
-    }
-
-    for (unit, error) in returns.failed {
+    for (unit, error) in &returns.failed {
         if let ReturnError::Reset(ResetError::HasSoleCopies(..)) = error {
             findings.push(Finding::SoleCopies(unit.identity));
         }
+    }
+
+    let unfit = due
+        .iter()
+        .filter(|unit| returns.unfit.contains(&&unit.listed));
+    let (emptied, kept): (Vec<_>, Vec<_>) = unfit.partition(|unit| unit.may_empty);
+    findings.extend(kept.iter().map(|unit| Finding::Unfit(unit.listed.identity)));
+    let emptied: Vec<&ServerEntry> = emptied.iter().map(|unit| &unit.listed).collect();
+    findings.extend(return_empty(log, emptied.into_iter()).await);
+    findings
+}
+
+/// Resets `units`, and lists them in one term.
+async fn return_empty(log: &Log, units: impl Iterator<Item = &ServerEntry>) -> Vec<Finding> {
+    let (mut emptied, mut findings) = (vec![], vec![]);
+    for unit in units {
+        match empty_for_return(log, unit).await {
+            Ok(unit) => emptied.push(unit),
+            Err(error) => {
+                tracing::info!(%error, unit = %unit.name, "a unit cannot be emptied yet");
+                let has_sole_copies = matches!(error, ResetError::HasSoleCopies(..));
+                findings.extend(has_sole_copies.then_some(Finding::SoleCopies(unit.identity)));
+            }
+        }
+    }
+
+    if let Err(error) = list_emptied(log, emptied).await {
+        tracing::info!(%error, "emptied units could not be listed yet");
     }
     findings
 }

@@ -3,7 +3,7 @@
 //! - SCHEDULE-1 Each task has one job at a time.
 //! - SCHEDULE-2 A step that is wanted again waits twice as long as the last time, unless the
 //!   cluster has changed meanwhile.
-//! - SCHEDULE-3 A caretaker leaves a step to those with earlier turns, anew in each term.
+//! - SCHEDULE-3 A caretaker leaves a step to those with earlier turns, again in each term.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

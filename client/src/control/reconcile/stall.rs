@@ -1,7 +1,7 @@
 //! The time at which a client acts on appends that have stopped. Pure.
 //!
 //! It leaves the term to the caretakers with earlier turns, and to a proposer that is at work. It
-//! gives servers that are starting a moment (H19, H66). But it waits for nobody if its own seals
+//! gives servers that are starting a moment (H19, H66). But it does not wait if its own seals
 //! have stopped the log.
 
 use std::time::Duration;

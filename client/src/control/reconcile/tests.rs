@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use milonga_host::{Clock, Moment, join_all};
-use milonga_wire::{HealthReport, Role, ServerName};
+use milonga_wire::{HealthReport, LayoutRequest, Request, Role, ServerName};
 
 use crate::control::caretaking::{LayoutEdit, change};
 use crate::control::change::await_term::await_newer;
@@ -13,14 +13,14 @@ use crate::control::copy::heal::CopyScope;
 use crate::control::reconcile::alarms::Alarms;
 use crate::control::reconcile::appends::reconfigure;
 use crate::control::reconcile::facts::ServerFacts;
-use crate::control::reconcile::rounds::Reconciler;
+use crate::control::reconcile::rounds::{Reconciler, restore_replication};
 use crate::control::reconcile::schedule::Schedule;
 use crate::control::reconcile::stall::{Stall, StallStep};
 use crate::control::reconcile::steps::Step;
 use crate::control::tests::dead;
 use crate::control::timings::TIMINGS;
-use crate::log::Log;
 use crate::testing::{Cluster, Fault};
+use crate::{Log, Options};
 
 /// Has a caretaker make one round after a report of `u-01`.
 async fn check_report(cluster: &Cluster) {
@@ -136,7 +136,9 @@ async fn the_reason_for_a_term_names_the_server_and_what_happened_to_it() {
 async fn only_the_proposer_of_an_unfinished_term_goes_on_at_once() {
     let cluster = Cluster::new(1, 3, 1);
     let (proposer, other) = (cluster.client(Role::Control), cluster.client(Role::Control));
-    cluster.rule(|_, request| (request.verb() == "propose").then_some(Fault::Down));
+    cluster.rule(|_, request| {
+        matches!(request, Request::Layout(LayoutRequest::Propose { .. })).then_some(Fault::Down)
+    });
     let edit = LayoutEdit::default();
     change(&proposer, &edit, "a test").await.unwrap_err();
     cluster.heal();
@@ -244,7 +246,7 @@ fn a_placement_that_is_wanted_again_after_its_term_goes_on_waiting() {
 
 /// SCHEDULE-3.
 #[test]
-fn a_later_caretaker_waits_for_its_turn_anew_in_each_term() {
+fn a_later_caretaker_waits_for_its_turn_again_in_each_term() {
     let (mut schedule, mut now) = (Schedule::default(), Clock::real().now());
 
     let waits = [true, false, true].map(|is_new_term| {
@@ -253,4 +255,21 @@ fn a_later_caretaker_waits_for_its_turn_anew_in_each_term() {
     });
 
     assert_eq!(waits, [2_000, 100, 2_000]);
+}
+
+/// Regression: each took a term of its own, and each term pauses appends.
+#[tokio::test(start_paused = true)]
+async fn units_that_return_empty_share_one_term() {
+    let cluster = Cluster::new(2, 3, 1);
+    let log = cluster.client_with(Role::Control, Options::default().with_maintain(false));
+    dead(&cluster, "u-02");
+    dead(&cluster, "u-12");
+    reconfigure(&log, "a test", None).await.unwrap();
+    cluster.heal();
+    let term = cluster.layout().term;
+
+    restore_replication(&log).await;
+
+    let layout = cluster.layout();
+    assert_eq!((layout.term, layout.removed), (term.next(), vec![]));
 }
