@@ -16,8 +16,10 @@ use crate::sim::{Profile, World};
 /// The longest time from the second fault to an acknowledged append: the turns of two caretakers,
 /// and the five seconds of any fault.
 const GAP_MAX: Duration = Duration::from_secs(9);
-/// Time that is enough to get a failed machine removed, or one that has started taken back.
+/// Time that is enough to get a failed machine removed.
 const FAULT_PAUSE: Duration = Duration::from_secs(5);
+/// The same for the return of one that has started, which waits for the second caretaker's turn.
+const RETURN_PAUSE: Duration = Duration::from_secs(8);
 /// Long enough that neither failed machine counts as lost during a run.
 const REBUILD_AFTER_SECONDS: u32 = 3_600;
 /// Records of an append, which are enough to reach each chain soon.
@@ -60,7 +62,7 @@ async fn force_takeover(operator: &Operator, workload: &Workload) -> Result<(), 
         clock.sleep(FAULT_PAUSE).await;
         break_link(world, caretaker, first);
         first.start().await;
-        clock.sleep(FAULT_PAUSE).await;
+        clock.sleep(RETURN_PAUSE).await;
     };
     tokio::select! {
         biased;
