@@ -363,10 +363,20 @@ impl Player {
             return Ok(false);
         }
         let (end, term) = self.playback.reached();
+        self.apply_wide_below(end, Some(term)).await?;
+        Ok(true)
+    }
+
+    /// [`ReplayState::apply_wide_below`], with the inputs that it needs.
+    async fn apply_wide_below(
+        &mut self,
+        end: Position,
+        term: Option<Term>,
+    ) -> Result<(), PlayError> {
         loop {
-            let applied = self.replay_state.lock().apply_wide_below(end, Some(term));
+            let applied = self.replay_state.lock().apply_wide_below(end, term);
             match applied {
-                Ok(()) => return Ok(true),
+                Ok(()) => return Ok(()),
                 Err(missing) => self.provide(missing).await?,
             }
         }
@@ -492,7 +502,11 @@ impl Player {
 
     async fn await_place(&mut self, stream: StreamId, hold: &GroupHold) -> Result<(), PlayError> {
         match hold.await_place(&self.log, stream, &mut self.silence).await {
-            Ok(place) => {
+            Ok(mut place) => {
+                // After a restore, or in a mirror, the place names a term of another cluster.
+                if let Some(place) = &mut place {
+                    place.term = place.term.min(self.log.layout().await?.layout.term);
+                }
                 self.replay_state.lock().wide.place = Some((hold.position, place));
                 Ok(())
             }
@@ -832,6 +846,8 @@ impl Player {
         }
 
         self.play_to(of, term).await?;
+        // A record lies at `of`, so no later term has written below it.
+        self.apply_wide_below(of, None).await?;
         let state = self.replay_state.lock();
         if let Some(verdict) = state.decide(of, commit) {
             return Ok(ReplayedDecision::Decided(verdict));

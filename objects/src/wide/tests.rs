@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use milonga_client::{Log, Options};
-use milonga_wire::{Position, Role, StreamId, StreamTrim};
+use milonga_wire::{Position, Role, Span, StreamId, StreamTrim};
 use tokio::task::JoinHandle;
 
 use super::lookahead::StreamRecord;
@@ -319,6 +319,41 @@ async fn a_snapshot_after_a_hold_contains_the_transaction() {
     assert!(saved.unwrap().as_of > position);
     let found = updates(&process(&cluster).host(view.stream())).await;
     assert_eq!(found, [(between, 0), (position, 100)]);
+}
+
+/// Regression: a restored cluster has lower terms than its source. It overlooked a wide transaction
+/// until the next record, and so committed one that had a conflict with it.
+#[tokio::test(start_paused = true)]
+async fn a_wide_transaction_counts_in_a_cluster_that_has_other_terms() {
+    let records_of = async |objects: u8| {
+        let source = Cluster::new(1, 1, 1);
+        source.next_term().await;
+        let views = replicas(&source).into_iter().take(objects.into());
+        extend_all(views.collect()).await.unwrap();
+        let all = Span::new(Position::FIRST, Position(100));
+        let entries = source.client(Role::Trusted).read_range(all).await.unwrap();
+        Vec::from_iter(entries.iter().filter_map(StreamRecord::of))
+    };
+    let (mut records, conflicting) = (records_of(OBJECTS).await, records_of(2).await.remove(0));
+    // It follows the last hold at once.
+    records.insert(3, conflicting);
+    let restored = Cluster::new(1, 1, 1);
+    let log = restored.client(Role::Trusted);
+    for record in records {
+        log.append_to(record.payload, &record.streams)
+            .await
+            .unwrap();
+    }
+    let view = replica(&restored, 2);
+
+    let then = view.at(Position(2)).await;
+    let outcome = view.objects().transaction_outcome(Position(3)).await;
+
+    assert_eq!(then.unwrap().0, [(Position(2), 0)]);
+    assert!(
+        matches!(outcome, Ok(Some(TransactionOutcome::Aborted(_)))),
+        "{outcome:?}"
+    );
 }
 
 /// WIDE-1, O9: maps keep values in the log, and watches have a replay of their own.

@@ -95,8 +95,7 @@ impl UpkeepFacts {
     pub(super) async fn observe(log: &Log, servers: &ServerFacts) -> Self {
         let layout = servers.layout();
         let voters = join_all(layout.layout_servers.iter().map(|voter| async move {
-            let now = describe_soon(log, voter, ServerKind::Layout).await;
-            (voter, now.filter(|now| now.identity == voter.identity))
+            (voter, describe_soon(log, voter, ServerKind::Layout).await)
         }));
         let spares = layout.spares.iter();
         let spares = spares.filter(|spare| servers.survey.down.contains(&spare.identity));
@@ -112,10 +111,15 @@ impl UpkeepFacts {
             ..Self::default()
         };
         for (voter, now) in voters {
-            match now.filter(|now| now.state != ServerState::Failed) {
-                Some(now) => facts.has_lagging_voter |= now.term < layout.term,
-                None => {
-                    facts.absent_voters.insert(voter.name.site());
+            let site = voter.name.site();
+            match now {
+                Some(now) if now.identity == voter.identity && now.state != ServerState::Failed => {
+                    facts.has_lagging_voter |= now.term < layout.term;
+                }
+                // If it gave way at each delay, its grace periods would never end.
+                None if site == log.caller().name => {}
+                Some(_) | None => {
+                    facts.absent_voters.insert(site);
                 }
             }
         }

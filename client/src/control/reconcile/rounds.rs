@@ -190,7 +190,7 @@ impl Reconciler {
 
         let upkeep = UpkeepFacts::observe(&log, &servers);
         let upkeep = self.unless_alarmed(upkeep).await?;
-        self.start_upkeep(&servers, &upkeep);
+        self.start_due_steps(&servers, &upkeep);
         self.absent_voters = upkeep.absent_voters;
         if is_stalled {
             return Some(RoundOutcome::Changing);
@@ -259,7 +259,7 @@ impl Reconciler {
         self.next_round = began.plus(random.jittered(pause)).max(earliest);
     }
 
-    fn start_upkeep(&mut self, servers: &ServerFacts, upkeep: &UpkeepFacts) {
+    fn start_due_steps(&mut self, servers: &ServerFacts, upkeep: &UpkeepFacts) {
         while let Some(ended) = self.jobs.next_ended().now_or_never() {
             self.note_end(ended);
         }
