@@ -341,8 +341,10 @@ impl Membership {
         let done = CancellationToken::new();
         let (guard, namespace) = (done.clone().drop_guard(), Arc::clone(&self.namespace));
         let last_silent = self.last_silent.clone();
+        // Another front end may drop one during the read, and producers here need their notice.
+        let mut others: BTreeMap<_, _> = namespace.read_stale(list_others).into_iter().collect();
         self.namespace.log().host().tasks.spawn(async move {
-            let others = namespace.read(list_others).await.unwrap_or_default();
+            others.extend(namespace.read(list_others).await.unwrap_or_default());
             join_all(
                 others.into_iter().map(|(broker, renewed)| {
                     drop_if_ended(&namespace, &last_silent, broker, renewed)
