@@ -130,13 +130,8 @@ fn one_answer_gives_librdkafka_another_address_for_a_silent_machine() {
 
         world.machines.kill(0, true);
 
-        // A simulated call to the silent machine may hold the search up beyond the first answer.
-        let first = write().await;
-        world.clock.sleep(3 * SECOND).await;
-        let mut hints = vec![first, write().await, write().await];
-
-        hints.retain(|hint| *hint != (-1, vec![]));
-        assert_eq!(hints, [(own, vec![(silent, 1), (own, 1)])]);
+        assert_eq!(write().await, (own, vec![(silent, 1), (own, 1)]));
+        assert_eq!(write().await, (-1, vec![]));
     });
 }
 
